@@ -4,6 +4,7 @@
 //! [`run`] over [`ssh`] and journals every event in the [`store`]. The [`cli`], [`tui`] and
 //! [`wall`] show the [`status`] derived from the store. See `docs/architecture.md`.
 
+pub mod automation;
 pub mod captain;
 pub mod cli;
 pub mod client;

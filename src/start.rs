@@ -39,7 +39,7 @@ use pooldeck::{
 use tokio::runtime::Runtime;
 
 const DEMO_NOTICE: &str =
-    "Demo: all servers are simulated, and a simulated operator resizes the pool \"batch\"";
+    "Demo: all servers are simulated. Watch \"lab\" heal and \"batch\" scale up";
 
 /// Opens the dashboard, starting a captain if necessary.
 pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult {

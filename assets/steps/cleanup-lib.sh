@@ -53,6 +53,14 @@ remove_containers() {
         timeout 30 ctr -n k8s.io tasks delete --force "$task" >/dev/null 2>&1 || :
     done
     for container in $(ctr_list containers); do timeout 30 ctr -n k8s.io containers delete "$container" >/dev/null 2>&1 || :; done
+    # containerd 2.3 sometimes leaves the shim of a deleted sandbox running, which would fail the next preflight.
+    [ -n "$(ctr_list containers || say unknown)" ] || pod_shims | xargs -r kill -KILL 2>/dev/null || :
+}
+# Prints the PIDs of this containerd's shims in the k8s.io namespace.
+pod_shims() {
+    grep -lsx containerd-shim /proc/[0-9]*/comm | cut -d / -f 3 | while read -r pid; do
+        ! grep -qsa -e '-namespace.k8s\.io.*-address./run/containerd/containerd\.sock' "/proc/$pid/cmdline" || say "$pid"
+    done
 }
 # Private images must not leak to the next pool.
 remove_images() {

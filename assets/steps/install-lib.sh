@@ -66,7 +66,7 @@ install_runtime() {
 }
 install_node() {
     # The package starts the kubelet, which would crash-loop without a configuration.
-    is_node || [ -z "$node_specs" ] || systemctl -q mask --runtime kubelet 2>/dev/null || :
+    is_node || [ -z "$node_specs" ] || systemctl -q mask --runtime --no-reload kubelet 2>/dev/null || :
     # shellcheck disable=SC2086
     [ -z "$node_specs" ] || packages install $node_specs
     packages hold

@@ -226,6 +226,18 @@ redact_urls() { sed 's|://[^/ ]*@|://|g'; }
 
 # kubectl as cluster admin, on a control plane.
 k() { kubectl --kubeconfig /etc/kubernetes/admin.conf --request-timeout=15s "$@"; }
+# Whether this server's Node is Ready in the current boot.
+local_node_ready() {
+    node=$(kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s get node "$POOLDECK_NODE" \
+        -o 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) ||
+        { unsatisfied 'cannot read the Node from the API server'; return; }
+    read -r boot_id </proc/sys/kernel/random/boot_id
+    case $node in
+        "$boot_id True") ;;
+        "$boot_id "*) unsatisfied 'the node is NotReady' ;;
+        *) unsatisfied 'kubelet has not reported its status since the reboot' ;;
+    esac
+}
 # pod_warnings SELECTOR...: prints the last crash message and Warning events of up to three matching pods that are not Ready.
 pod_warnings() {
     k get pods -A "$@" -o 'jsonpath={range .items[*]}{.metadata.namespace} {.metadata.name} {.metadata.uid} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}' |
@@ -329,19 +341,19 @@ stop_on_kubelet_crash() {
         return
     done
 }
-# Prints the kubelet's latest distinct errors without their klog headers, newest first.
+# kubelet_errors SINCE: prints the kubelet's latest distinct errors without their klog headers, newest first.
 kubelet_errors() {
-    timeout 10 journalctl -qru kubelet --since "@$kubeadm_started" -o cat 2>/dev/null |
+    timeout 10 journalctl -qru kubelet --since "@$1" -o cat 2>/dev/null |
         sed -nE 's/^[EF][0-9]{4} [^]]*\] //p; t; /^(Error|panic):|Failed at step/p' | awk '!seen[$0]++' | head -n 3 | redact | cut -c 1-500
 }
 # kubeadm_failed COMMAND fail|retry_later: ends the step after kubeadm_run. The second argument applies unless the
 # cause is known to be permanent.
 kubeadm_failed() {
     [ -z "$kubelet_crashed" ] || fail "kubeadm $1 failed: the kubelet keeps exiting
-$(kubelet_errors)" 'check /etc/default/kubelet or /etc/sysconfig/kubelet, `systemctl cat kubelet` and `kubelet_configuration`'
+$(kubelet_errors "$kubeadm_started")" 'check /etc/default/kubelet or /etc/sysconfig/kubelet, `systemctl cat kubelet` and `kubelet_configuration`'
     ! say "$kubeadm_errors" | grep -F '[ERROR ' | grep -qvE 'ERROR (CRI|ImagePull|Port-)' || set -- "$1" fail
     "$2" "kubeadm $1 failed
-$(say "$kubeadm_errors"; kubelet_errors | sed 's/^/kubelet: /')" 'see `pooldeck run logs`, and `journalctl -u kubelet` on the server'
+$(say "$kubeadm_errors"; kubelet_errors "$kubeadm_started" | sed 's/^/kubelet: /')" 'see `pooldeck run logs`, and `journalctl -u kubelet` on the server'
 }
 # Prints the value for kubeadm's --ignore-preflight-errors. Never `all`.
 ignored_checks() {

@@ -4,6 +4,7 @@
 # Apply runs twice. The first attempt records the boot ID and is ended by the shutdown. The retry finds a different
 # boot ID and only waits, so a run never reboots a server twice.
 # POOLDECK_ETCD: the addresses of all etcd members. Set only on control planes.
+# POOLDECK_UNLESS_READY: the node was NotReady and is not drained, so it is left alone if it has recovered.
 #
 # Facts: the kernel generates a new boot ID on every boot. A Node stays Ready for 40 to 50 s after its host goes down,
 # so Ready counts only together with the current boot ID, which kubelet posts in the same status update. kubelet's
@@ -14,19 +15,9 @@ marker=reboot-$POOLDECK_RUN
 has_rebooted() { grep -qs "^$marker-" "$STATE/made" && ! has_marker "$marker-$boot_id"; }
 
 check() {
+    [ -z "${POOLDECK_UNLESS_READY:-}" ] || ! local_node_ready >/dev/null || return 0
     has_rebooted || { unsatisfied 'the boot ID has not changed'; return; }
-    node_ready && control_plane_ready && say "node $POOLDECK_NODE is Ready with new boot ID $boot_id"
-}
-
-node_ready() {
-    node=$(kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s get node "$POOLDECK_NODE" \
-        -o 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) ||
-        { unsatisfied 'cannot read the Node from the API server'; return; }
-    case $node in
-        "$boot_id True") ;;
-        "$boot_id "*) unsatisfied 'the node is NotReady' ;;
-        *) unsatisfied 'kubelet has not reported its status since the reboot' ;;
-    esac
+    local_node_ready && control_plane_ready && say "node $POOLDECK_NODE is Ready with new boot ID $boot_id"
 }
 
 control_plane_ready() {

@@ -9,9 +9,9 @@ use std::{
 use jiff::Timestamp;
 use pooldeck::{
     model::{
-        Bytes, Capacity, ClusterStatus, Cni, ConnectError, ConnectErrorKind, ExpectedHardware,
-        Facts, FileLocation, MachineId, Member, NodeStatus, Pool, Repos, Role, Server, ServerName,
-        ServerStatus, SshAccess, Usage,
+        AutomationSettings, Bytes, Capacity, ClusterStatus, Cni, ConnectError, ConnectErrorKind,
+        ExpectedHardware, Facts, FileLocation, MachineId, Member, NodeStatus, Pool, Repos, Role,
+        Server, ServerName, ServerStatus, SshAccess, Usage,
         pods::{EvictablePods, NamedPod},
         scheduling::{PodTemplate, Workload},
         usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
@@ -226,6 +226,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         repos: Repos::default(),
         env: Some("PROD".to_owned()),
         protected: true,
+        automation: AutomationSettings::default(),
         generation: 1,
         members: (0..).zip(names).map(member).collect(),
     }

@@ -67,6 +67,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             .with_hint("run the command again");
             return respond(&mut self.state, CommandResult::Rejected(result));
         }
+// Opening a BMC session takes long enough for a worker to recover.
+ if matches!(command.kind, CommandKind::Power { .. }) && !super::power::is_started(&self.state.snapshot, key) && let Some(reason) = self.obsolete_action(command, now) { return respond(&mut self.state, CommandResult::Rejected(reason)); }
         match &command.kind {
             CommandKind::Confirm { .. } | CommandKind::Check(_) | CommandKind::Resume(_) => {
                 self.probe_then_execute(key, command, now)
@@ -217,7 +219,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let result = match &command.kind {
             CommandKind::Resume(_) => return resume_run(&mut self.state, key, command, now),
             CommandKind::Confirm { plan, .. } => {
-                let Some(reason) = self.stale_data_error(command, plan, unprobed, now) else {
+                let Some(reason) = self
+                    .obsolete_action(command, now)
+                    .or_else(|| self.stale_data_error(command, plan, unprobed, now))
+                else {
                     let site = self.site();
                     return confirm_plan(&mut self.state, &site, key, command, now);
                 };
@@ -748,6 +753,12 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
             reason,
             ..
         }) => format!("acknowledge {alert} until {}: {reason}", until(at)),
+        CommandKind::UpdateMetadata(MetadataUpdate::EndQuarantine(server)) => {
+            format!("end the quarantine of {server}")
+        }
+        CommandKind::UpdateMetadata(MetadataUpdate::Automation { pool, settings }) => {
+            format!("set {pool}: {}", settings.summary())
+        }
         CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(alert)) => {
             format!("unacknowledge {alert}")
         }

@@ -37,6 +37,7 @@ use super::{
     workload_outcome,
 };
 use crate::{
+    automation::Scanner,
     k8s::ClusterApi,
     model::{
         BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
@@ -79,6 +80,7 @@ pub struct Controller<T, C> {
     notifier: Option<Notifier>,
     manuals: ManualUploader,
     usage: UsageRecorder,
+    pub(super) scanner: Scanner,
     pub(super) partition: Option<SuspectedPartition>,
     gateway: Option<GatewayStatus>,
     pub(super) cache: CacheWriter,
@@ -117,6 +119,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             backup: StateBackup::default(),
             notifier: None,
             manuals: ManualUploader::default(),
+            scanner: Scanner::new((options.clock)()),
             partition: None,
             gateway: None,
             cache: CacheWriter::default(),
@@ -287,9 +290,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);
         self.power.poll_due(&self.state.snapshot, now);
-        let can_start =
-            self.state.snapshot.inventory.blocking_error().is_none() && !self.is_low_on_disk();
-        if can_start && self.partition.is_none() && self.state.snapshot.stop.is_none() {
+self.automate(now)?;
+if self.halt_reason().is_none() {
             let site = self.site();
             reconcile::start_next_run(&mut self.state, &site, now)?;
         }
@@ -370,8 +372,26 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         });
         starting.is_none_or(|starting| {
             let ready = run.ready(now);
-            !self.is_suspended() && ready.iter().any(|job| (job.step, job.verb) == starting)
+            !self.is_suspended()
+                && self.state.snapshot.stop_of(run).is_none()
+                && ready.iter().any(|job| (job.step, job.verb) == starting)
         })
+    }
+
+    /// Returns why the captain must not start a run by itself.
+    pub(super) fn halt_reason(&self) -> Option<&'static str> {
+        let snapshot = &self.state.snapshot;
+        [
+            (snapshot.stop.is_some(), "an emergency stop is set"),
+            (
+                !snapshot.inventory.errors.is_empty(),
+                "the inventory is invalid",
+            ),
+            (self.partition.is_some(), "a network partition is suspected"),
+            (self.is_low_on_disk(), "the store's disk is nearly full"),
+        ]
+        .into_iter()
+        .find_map(|(applies, reason)| applies.then_some(reason))
     }
 
     fn is_suspended(&self) -> bool {
@@ -396,6 +416,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             machine: self.options.machine.clone(),
             blocked_reason: partition.or_else(|| low_disk_warning(self.state.store.as_ref())),
             partition: self.partition.clone(),
+            decisions: self.scanner.decisions().to_vec(),
             gateway: self.gateway,
             backup_error: self.backup.last_error(),
             notification_error: self.notifier.as_ref().and_then(Notifier::error),

@@ -80,7 +80,9 @@ impl<T: Transport> Engine<T> {
         self.awaiting_fence.clear();
         let open = state.snapshot.runs.values().filter(|run| run.is_open());
         for run in open.clone() {
-            for (job, resumed) in self.jobs(run, now, suspended) {
+            for (job, resumed) in
+                self.jobs(run, now, suspended || state.snapshot.stop_of(run).is_some())
+            {
                 let Some(task) = self.build_task(state, run, job, resumed, holder, now) else {
                     all_started = false;
                     continue;

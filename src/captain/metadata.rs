@@ -115,6 +115,42 @@ fn prepare_write(
             )
             .with_hint("list alerts with `pooldeck alert list`"))
         }
+        MetadataUpdate::EndQuarantine(server)
+            if !state.snapshot.fleet.quarantined.contains_key(server) =>
+        {
+            Err(Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("`{server}` is not quarantined"),
+            )
+            .with_hint(format!("see `pooldeck server show {server}`")))
+        }
+        MetadataUpdate::EndQuarantine(server) => Ok((
+            metadata::quarantine_key(server),
+            None,
+            format!("{server} is no longer quarantined"),
+        )),
+        MetadataUpdate::Automation {
+            pool: name,
+            settings,
+        } => {
+            settings.validate()?;
+            let mut pool = state
+                .snapshot
+                .fleet
+                .pools
+                .get(name)
+                .cloned()
+                .ok_or_else(|| {
+                    Diagnostic::new(ErrorKind::NotFound, format!("pool `{name}` not found"))
+                        .with_hint("list pools with `pooldeck pool list`")
+                })?;
+            pool.automation = *settings;
+            Ok((
+                key::pool(name),
+                Some(json(&pool)?),
+                format!("{name}: {}", settings.summary()),
+            ))
+        }
         MetadataUpdate::Unacknowledge(alert) => {
             let done = format!("{alert} is no longer acknowledged");
             Ok((metadata::acknowledged_key(alert), None, done))

@@ -3,6 +3,7 @@
 //! It journals every action before performing it and stops when another controller takes the lease.
 //! `controller` is the event loop, `engine` schedules steps and `step_task` runs one.
 
+mod automation;
 mod cache_writer;
 mod channel;
 mod cluster_watch;

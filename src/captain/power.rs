@@ -233,10 +233,10 @@ impl PowerControl {
             ..
         } = report;
         let snapshot = &state.snapshot;
-        // The command may have been withdrawn.
+        // The command may have been withdrawn or rejected.
         let Some(&CommandKind::Power {
             action, ref typed, ..
-        }) = snapshot.commands.get(&command_key).map(|it| &it.kind)
+        }) = snapshot.commands.get(&command_key).filter(|it| it.result.is_none()).map(|it| &it.kind)
         else {
             return Ok(());
         };
@@ -356,7 +356,7 @@ fn not_ready_members(snapshot: &Snapshot) -> BTreeSet<&ServerName> {
     names
 }
 
-fn is_started(snapshot: &Snapshot, command_key: &str) -> bool {
+pub(super) fn is_started(snapshot: &Snapshot, command_key: &str) -> bool {
     snapshot.revisions.contains_key(&key::started(command_key))
 }
 

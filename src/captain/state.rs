@@ -494,6 +494,13 @@ impl ControllerState {
         for (name, record) in &records {
             commit.writes.insert(key::server(name), Some(json(record)?));
         }
+        if let Some((server, quarantine)) = run.quarantine()
+            && self.snapshot.fleet.quarantined.get(server) != Some(&quarantine)
+        {
+            commit
+                .writes
+                .insert(metadata::quarantine_key(server), Some(json(&quarantine)?));
+        }
         finalize_maintenance(run, commit)?;
         self.finalize_pool(run, &departed, commit)
     }

@@ -212,9 +212,9 @@ pub enum PoolCommand {
         #[arg(long)]
         without_drain: bool,
     },
-    /// Change a pool's environment tag or protection
+    /// Configure a pool's auto-heal, autoscaling, protection and environment tag
     #[command(args = [flags::confirm(), flags::output()])]
-    #[command(after_help = example("pool set web --env PROD"))]
+    #[command(after_help = example("pool set web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128"))]
     Set(SetArgs),
     /// Apply the inventory's repositories, proxy, CAs and registry settings to a pool
     #[command(args = flags::operation(), after_help = example("pool set-sources web --plan-only"))]
@@ -333,6 +333,8 @@ pub struct SetArgs {
     /// Allow a yes/no confirmation for removing less than a quarter of the pool
     #[arg(long, group = "change", conflicts_with = "protected")]
     pub unprotected: bool,
+    #[command(flatten)]
+    pub automation: super::automation::AutomationArgs,
 }
 
 fn env_tag(tag: &str) -> Result<String, &'static str> {
@@ -389,7 +391,28 @@ pub enum ServerCommand {
         #[command(flatten)]
         note: NoteArgs,
     },
-    /// End a server's maintenance, uncordoning it if it is in a pool
+    /// Restart the kubelet of a NotReady worker, or reboot it
+    #[command(args = flags::operation(), after_help = example("server repair s03"))]
+    Repair {
+        /// Server name
+        name: ServerName,
+        /// Reboot the server without a drain
+        #[arg(long)]
+        reboot: bool,
+    },
+    /// Replace a worker with spares and quarantine it
+    #[command(args = flags::operation(), after_help = example("server replace s03 --with s09"))]
+    Replace {
+        /// Server name
+        name: ServerName,
+        /// Spare to add (repeatable) [default: the closest match]
+        #[arg(long, value_name = "SERVER")]
+        with: Vec<ServerName>,
+        /// Only add the spares; use this while the worker may still be running
+        #[arg(long)]
+        keep_node: bool,
+    },
+    /// End a server's quarantine or maintenance, uncordoning it if it is in a pool
     #[command(args = flags::operation(), after_help = example("server return s01"))]
     Return {
         /// Server name

@@ -2,6 +2,7 @@
 
 mod alert;
 mod args;
+mod automation;
 mod backup;
 mod confirm;
 mod context;

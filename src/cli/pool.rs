@@ -17,10 +17,13 @@ use super::{
 };
 use crate::{
     client,
-    model::{BackupStatus, Capacity, Fleet, Pool, PoolName, plural::count, usage::Ratio},
+    model::{
+        AutomationMode, BackupStatus, Capacity, Fleet, Pool, PoolName, Role, plural::count,
+        usage::Ratio,
+    },
     plan::{Create, Destroy, Request, Resize},
     status::{
-        FleetStatus, PoolRow, ResourceTotals, Total, certificate_expiries,
+        FleetStatus, PoolRow, ResourceTotals, Total, automation, certificate_expiries,
         format::{amount, exact_age},
     },
     store::{Commit, record::key, snapshot},
@@ -104,7 +107,7 @@ fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> CliResult {
     operation::run(ctx, &Request::Resize(resize))
 }
 
-/// Updates the pool's record directly, so no captain is needed.
+/// Updates the pool's record directly, so that automation can be turned off without a captain.
 fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
     let name = &args.name;
     let opened = session::open_writable(ctx)?;
@@ -114,6 +117,8 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
         .get(&key)?
         .ok_or_else(|| CliError::not_found("pool", name))?;
     let mut pool: Pool = snapshot::decode(&key, &stored.value)?;
+    pool.automation = args.automation.apply(pool.automation);
+    pool.automation.validate().map_err(CliError::Usage)?;
     if args.unprotected && pool.protected {
         let reason = "removing less than a quarter of the pool will no longer require its name";
         confirm::name(ctx, name.as_str(), reason)?;
@@ -129,14 +134,49 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
     } else {
         "not protected"
     };
-    let settings = format!("{name}: {env}, {protection}");
+    let settings = format!("{name}: {env}, {protection}; {}", pool.automation.summary());
     let record = serde_json::to_string(&pool).map_err(io::Error::from)?;
     let mut commit = Commit::default();
     commit.reads.insert(key.clone(), stored.revision);
     commit.writes.insert(key, Some(record));
     client::audit(&mut commit, &format!("set {settings}"))?;
     opened.store.commit(&commit)?;
+    if pool.automation.needs_captain() {
+        explain_automation(ctx, &opened.snapshot()?, &pool)?;
+        session::ensure_captain(ctx, &opened)?;
+    }
     ctx.done(settings)
+}
+
+/// Points out what would keep automation from doing what the operator expects.
+fn explain_automation(
+    ctx: &mut CliContext<'_>,
+    snapshot: &snapshot::Snapshot,
+    pool: &Pool,
+) -> CliResult<()> {
+    let settings = &pool.automation;
+    let without_bmc = pool
+        .with_role(Role::Worker)
+        .filter(|(name, _)| {
+            snapshot
+                .fleet
+                .servers
+                .get(*name)
+                .is_none_or(|it| it.bmc.is_none())
+        })
+        .count();
+    if settings.auto_heal == AutomationMode::Auto && without_bmc > 0 {
+        ctx.warn(format!("{} without `pooldeck_bmc` can be replaced, but you must confirm the release of their pods", count(without_bmc, "worker")))?;
+    }
+    if !settings.upper_limit().covers(pool.capacity()) {
+        ctx.warn("the pool is above its maximum; autoscaling removes only underused workers")?;
+    }
+    if snapshot.captain.as_ref().is_none_or(|it| it.until_idle) {
+        ctx.hint(
+            "the captain now keeps running; run it as a service so that it also survives a reboot",
+        )?;
+    }
+    Ok(())
 }
 
 fn list(ctx: &mut CliContext<'_>) -> CliResult {
@@ -235,7 +275,7 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         .pool(name)
         .ok_or_else(|| CliError::not_found("pool", name))?;
     if ctx.flags.json {
-        return ctx.print_json(&PoolDetailJson::new(&status, pool, row));
+        return ctx.print_json(&PoolDetailJson::new(&status, pool, row, ctx.now()));
     }
     let now = ctx.now();
     let usage = |ratio, resource, unit| {
@@ -267,6 +307,11 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         field("Protected", if pool.protected { "yes" } else { "no" }),
         field("Last backup", backup_text(&row.backup, now)),
     ];
+    lines.extend(
+        automation::fields(&status.snapshot, pool, now)
+            .into_iter()
+            .map(|(label, text)| field(label, text)),
+    );
     for (name, value) in pool.repos.settings() {
         lines.push(field("Setting", format!("{name}: {value}")));
     }

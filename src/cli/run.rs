@@ -63,7 +63,7 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
     ];
     let cells = |run: &Run| {
         let (verified, total) = run.step_counts();
-        let is_stopped = run.is_open() && snapshot.stopped().is_some();
+        let is_stopped = run.is_open() && snapshot.stop_of(run).is_some();
         let state = if is_stopped {
             "stopped"
         } else {

@@ -19,7 +19,7 @@ use crate::{
         Bytes, ErrorKind, Facts, PoolName, PreflightFinding, Server, ServerName, ServerState,
         plural::count,
     },
-    ops::Move,
+    ops::{Move, Repair, Replace},
     plan::{Clean, Maintain, Request, Return},
     status::{FleetStatus, ServerRow, format::exact_age, power::describe_bmc, runbook},
     store::{command::CommandKind, metadata::MetadataUpdate},
@@ -41,6 +41,27 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult 
             operation::run(ctx, &Request::Clean(Clean { server }))
         }
         ServerCommand::Maintain { name, note } => start_maintenance(ctx, name.clone(), note),
+        ServerCommand::Repair { name, reboot } => {
+            let repair = Repair {
+                pool: member_pool(ctx, name)?,
+                server: name.clone(),
+                reboot: *reboot,
+            };
+            operation::run(ctx, &repair.into())
+        }
+        ServerCommand::Replace {
+            name,
+            with,
+            keep_node,
+        } => {
+            let replace = Replace {
+                pool: member_pool(ctx, name)?,
+                server: name.clone(),
+                with: with.iter().cloned().collect(),
+                keep_node: *keep_node,
+            };
+            operation::run(ctx, &replace.into())
+        }
         ServerCommand::Return { name } => end_maintenance(ctx, name.clone()),
         ServerCommand::Power { name, action } => super::power::power(ctx, name, *action),
         ServerCommand::Trust { names } => host_keys::trust(ctx, names),
@@ -52,6 +73,17 @@ fn find<'s>(status: &'s FleetStatus, name: &ServerName) -> CliResult<&'s ServerR
     status
         .server(name)
         .ok_or_else(|| CliError::not_found("server", name))
+}
+
+fn member_pool(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult<PoolName> {
+    let status = session::open_for_planning(ctx)?.status()?;
+    find(&status, name)?.pool.clone().ok_or_else(|| {
+        CliError::failed(
+            ErrorKind::FailedPrecondition,
+            format!("{name} is not in a pool"),
+            format!("see `pooldeck server show {name}`"),
+        )
+    })
 }
 
 fn print_list<'r>(
@@ -152,6 +184,16 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
             field("Preflight", finding),
             field("Remedy", &finding.remedy),
         ]);
+    }
+    if let Some(quarantine) = fleet.quarantined.get(name) {
+        lines.push(field(
+            "Quarantine",
+            format!(
+                "for {}, {}",
+                exact_age(quarantine.since, now),
+                quarantine.reason()
+            ),
+        ));
     }
     if let Some(cleanup) = fleet.pending_cleanups.get(name) {
         let (age, pool) = (exact_age(cleanup.since, now), &cleanup.pool);
@@ -357,7 +399,18 @@ fn start_maintenance(ctx: &mut CliContext<'_>, server: ServerName, note: &NoteAr
 
 fn end_maintenance(ctx: &mut CliContext<'_>, server: ServerName) -> CliResult {
     let opened = session::open_for_planning(ctx)?;
-    match find(&opened.status()?, &server)?.pool.clone() {
+    let status = opened.status()?;
+    let fleet = &status.snapshot.fleet;
+    if fleet.quarantined.contains_key(&server) {
+        let update = MetadataUpdate::EndQuarantine(server.clone());
+        if !fleet.maintenance_windows.contains_key(&server) {
+            return update_note(ctx, &opened, update);
+        }
+        ctx.hint(format!(
+            "{server} is also quarantined; repeat this command to end that"
+        ))?;
+    }
+    match find(&status, &server)?.pool.clone() {
         Some(pool) => operation::run(ctx, &Request::Return(Return { pool, server })),
         None => update_note(ctx, &opened, MetadataUpdate::EndMaintenance(server)),
     }
@@ -365,7 +418,7 @@ fn end_maintenance(ctx: &mut CliContext<'_>, server: ServerName) -> CliResult {
 
 fn update_note(ctx: &mut CliContext<'_>, opened: &OpenStore, update: MetadataUpdate) -> CliResult {
     if ctx.flags.plan_only {
-        return ctx.done("no plan needed: this would only update the maintenance note");
+        return ctx.done("no plan needed: this would only update the server's record");
     }
     session::submit_and_print(ctx, opened, CommandKind::UpdateMetadata(update))
 }

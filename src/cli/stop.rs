@@ -33,7 +33,9 @@ pub fn stop(ctx: &mut CliContext<'_>, all: bool, clear: bool) -> CliResult {
     let message = match (clear, all) {
         (true, _) => "emergency stop cleared",
         (false, true) => "emergency stop set: new runs are blocked and open runs are paused",
-        (false, false) => "emergency stop set: new runs are blocked; open runs continue",
+        (false, false) => {
+            "emergency stop set: new runs are blocked and automation is halted; other open runs continue"
+        }
     };
 
     let mut commit = Commit::default();

@@ -2,6 +2,7 @@
 //!
 //! This module performs no I/O and never reads the clock.
 
+pub mod automation;
 pub mod backup;
 pub mod capacity;
 pub mod claim;
@@ -22,6 +23,7 @@ pub mod pool;
 pub mod power;
 pub mod preflight;
 pub mod quantity;
+pub mod quarantine;
 pub mod release;
 pub mod repos;
 pub mod scheduling;
@@ -39,6 +41,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    automation::{Automation, AutomationMode, AutomationSettings},
     backup::BackupStatus,
     capacity::{Bytes, Capacity, SizeChange},
     claim::Claim,
@@ -51,6 +54,7 @@ pub use self::{
     observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
     pool::{Member, Pool, Role},
     preflight::{MIN_DISK, PreflightFinding, PreflightReport},
+    quarantine::Quarantine,
     repos::Repos,
     script::{Script, ScriptVerb},
     server::{ExpectedHardware, FileLocation, Server, SshAccess},
@@ -77,6 +81,8 @@ pub struct Fleet {
     pub pools: BTreeMap<PoolName, Pool>,
     /// Servers that left a pool without verified cleanup.
     pub pending_cleanups: BTreeMap<ServerName, PendingCleanup>,
+    /// Replaced servers, which no pool may add.
+    pub quarantined: BTreeMap<ServerName, Quarantine>,
     /// The machine ID first observed under each name. It stays pinned until `server forget`.
     pub machines: BTreeMap<ServerName, MachineId>,
     /// Incremented by every accepted run that affects the server.
@@ -101,6 +107,7 @@ impl Fleet {
             servers: BTreeMap::new(),
             pools: BTreeMap::new(),
             pending_cleanups: BTreeMap::new(),
+            quarantined: BTreeMap::new(),
             machines: BTreeMap::new(),
             generations: BTreeMap::new(),
             busy: BTreeMap::new(),

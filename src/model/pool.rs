@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    AutomationSettings,
     capacity::Capacity,
     cni::Cni,
     id::MachineId,
@@ -59,6 +60,7 @@ pub struct Pool {
     pub env: Option<String>,
     /// Whether removing servers requires typing the pool name. On by default.
     pub protected: bool,
+    pub automation: AutomationSettings,
     /// Incremented by every accepted run that affects the pool.
     pub generation: u64,
     pub members: BTreeMap<ServerName, Member>,

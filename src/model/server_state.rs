@@ -30,6 +30,8 @@ pub enum ServerState {
     Foreign(String),
     /// It left a pool without verified cleanup, or still has this fleet's claim.
     NeedsCleanup(String),
+    /// It was replaced, and waits for an operator to return it.
+    Quarantined(String),
     /// It is clean but does not meet the node requirements.
     Ineligible(String),
     /// It can join a pool.
@@ -48,6 +50,7 @@ impl ServerState {
             Self::InUse(_) => "in use",
             Self::Foreign(_) => "foreign",
             Self::NeedsCleanup(_) => "needs cleanup",
+            Self::Quarantined(_) => "quarantined",
             Self::Ineligible(_) => "ineligible",
             Self::Spare => "spare",
         }
@@ -59,6 +62,7 @@ impl ServerState {
             | Self::InUse(reason)
             | Self::Foreign(reason)
             | Self::NeedsCleanup(reason)
+            | Self::Quarantined(reason)
             | Self::Ineligible(reason) => Some(reason),
             Self::Maintenance(note) => Some(&note.reason),
             Self::Disabled | Self::Member(_) | Self::Busy(_) | Self::Spare => None,
@@ -128,6 +132,9 @@ pub fn state_if_enabled(
         return ServerState::NeedsCleanup(
             reason + &foreign_workloads_suffix(status.and_then(|status| status.facts.as_ref())),
         );
+    }
+    if let Some(quarantine) = fleet.quarantined.get(server) {
+        return ServerState::Quarantined(quarantine.reason());
     }
     let Some(status) = status else {
         return ServerState::Unknown("never probed".to_owned());

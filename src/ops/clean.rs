@@ -73,7 +73,9 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
     let status = context.observed.servers.get(name);
     match server_state(context.fleet, status, name, context.now) {
         ServerState::NeedsCleanup(_) => {}
-        ServerState::Spare | ServerState::Ineligible(_) => return Ok(empty_plan(request)),
+        ServerState::Spare | ServerState::Ineligible(_) | ServerState::Quarantined(_) => {
+            return Ok(empty_plan(request));
+        }
         ServerState::Member(pool) => {
             return Err(reject(
                 format!("it is a member of pool \"{pool}\""),

@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::{
-    model::{Bytes, Capacity, Cni, Pool, PoolName, Repos, Role, ServerName, error::ErrorKind},
+    model::{
+        AutomationSettings, Bytes, Capacity, Cni, Pool, PoolName, Repos, Role, ServerName,
+        error::ErrorKind,
+    },
     plan::{
         PlanError, Request, ServerGroup, WarningKind, builder,
         candidates::{Exclusion, Survey},
@@ -286,6 +289,7 @@ fn new_pool(
         repos: placement.sources.clone(),
         env: None,
         protected: true,
+        automation: AutomationSettings::default(),
         generation: 0,
         members: BTreeMap::new(),
     };

@@ -10,6 +10,8 @@ pub mod maintain;
 pub mod move_server;
 pub mod prewarm;
 pub mod reboot;
+pub mod repair;
+pub mod replace;
 pub mod resize;
 pub mod set_sources;
 
@@ -87,6 +89,8 @@ operations! {
     resize::Resize,
     destroy::Destroy,
     reboot::Reboot,
+    repair::Repair,
+    replace::Replace,
     set_sources::SetSources,
     move_server::Move,
     prewarm::Prewarm,
@@ -109,6 +113,16 @@ impl Request {
     /// Returns the pool's status during the run, such as `creating`.
     pub fn activity(&self) -> &'static str {
         self.operation().activity()
+    }
+
+    /// Returns the worker that is repaired or replaced.
+    pub const fn heal_target(&self) -> Option<&ServerName> {
+        match self {
+            Self::Repair(Repair { server, .. }) | Self::Replace(Replace { server, .. }) => {
+                Some(server)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the worker that enters or leaves maintenance.

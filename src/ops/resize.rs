@@ -243,6 +243,11 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     summary.desired = desired;
     summary.near_match = near_match;
     summary.pods = pods;
+    if pool.automation.autoscale == crate::model::AutomationMode::Auto {
+        summary.notes.push(
+            "autoscaling is on and may reverse this; its limits are set with `pool set`".to_owned(),
+        );
+    }
     draft.note_survey(&survey);
     // Adding or removing servers by name also changes the desired capacity.
     if resolution.totals.is_none() && !resolution.keeps_membership() && desired != pool.desired {
@@ -367,21 +372,10 @@ impl Resolution<'_> {
             incoming: &self.incoming,
             outgoing: &self.outgoing,
             lost,
-            unavailable: &self.unavailable(context),
+            unavailable: &context.unavailable(self.pool, &self.outgoing),
             accepted_losses: &pods.accepted_losses(),
             awaits_cni: context.observed.awaits_cni(self.pool),
         })
-    }
-
-    /// Returns the remaining members that are in maintenance or lost.
-    fn unavailable(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
-        let remaining = self.pool.members.keys();
-        let remaining = remaining.filter(|name| !self.outgoing.contains(name));
-        let is_unavailable = |name: &&ServerName| {
-            context.fleet.maintenance(name, context.now).is_some()
-                || context.observed.is_lost(&self.pool.name, name)
-        };
-        remaining.filter(is_unavailable).cloned().collect()
     }
 
     fn keeps_membership(&self) -> bool {

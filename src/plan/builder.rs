@@ -98,18 +98,17 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
     let pool = change.pool;
     let mut before_verify = Vec::new();
     let mut removed = Vec::new();
-    // Delete lost nodes first: nothing depends on them, and their pods are rescheduled sooner.
+    let added = join_servers(&mut builder, change);
     for name in change.lost {
         let mut env = env::node(pool, name);
         env.insert("POOLDECK_LOST".to_owned(), "1".to_owned());
-        let step = builder.add(Action::RemoveNode, name, &[], env);
+        let step = builder.add(Action::RemoveNode, name, &added, env);
         builder
             .policy(step)
             .on_success
             .push(StateChange::ForceRemove);
         removed.push(step);
     }
-    let added = join_servers(&mut builder, change);
     before_verify.extend(&added);
     for name in change.outgoing {
         if !change.lost.contains(name) {

@@ -108,6 +108,50 @@ impl<'a> PlanContext<'a> {
         }
     }
 
+    /// Fails unless the server is a worker of the pool. `verb` names the operation.
+    pub fn require_worker(
+        &self,
+        verb: &str,
+        pool: &Pool,
+        name: &ServerName,
+    ) -> Result<(), PlanError> {
+        self.server(name)?;
+        if pool
+            .members
+            .get(name)
+            .is_some_and(|it| it.role == Role::Worker)
+        {
+            return Ok(());
+        }
+        let pool = &pool.name;
+        Err(PlanError::cannot(
+            verb,
+            name,
+            format!("it is not a worker of pool \"{pool}\""),
+            format!("see `pooldeck pool show {pool}`"),
+        ))
+    }
+
+    /// Returns whether a member's Node is missing, or NotReady for a reason other than a pool
+    /// without a CNI. Fails if the API is unreachable.
+    pub fn is_down(&self, pool: &Pool, name: &ServerName) -> Result<bool, PlanError> {
+        let node = self.cluster(pool)?.nodes.get(name.as_str());
+        Ok(!node.is_some_and(|it| it.ready || it.lacks_cni && self.observed.awaits_cni(pool)))
+    }
+
+    /// Returns the members, other than `outgoing`, that are in maintenance or lost.
+    pub fn unavailable(&self, pool: &Pool, outgoing: &[ServerName]) -> Vec<ServerName> {
+        pool.members
+            .keys()
+            .filter(|name| !outgoing.contains(name))
+            .filter(|name| {
+                self.fleet.maintenance(name, self.now).is_some()
+                    || self.observed.is_lost(&pool.name, name)
+            })
+            .cloned()
+            .collect()
+    }
+
     /// Returns the number of control planes as `(Ready, total)`.
     pub fn healthy(&self, pool: &Pool) -> (u8, u8) {
         let nodes = self

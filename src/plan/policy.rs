@@ -20,6 +20,9 @@ pub struct RunPolicy {
     pub joining: BTreeSet<ServerName>,
     /// Servers that the run removes from the pool.
     pub leaving: BTreeSet<ServerName>,
+    /// The server that is quarantined once it has left or another has joined in its place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<ServerName>,
     /// Servers besides `joining` whose steps stop if they are disabled in the inventory.
     pub must_be_enabled: BTreeSet<ServerName>,
     /// The run rolls back when one of these groups can no longer reach its minimum.

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use crate::{
     model::{
         Bytes, Capacity, Claim, Cni, Epoch, Facts, FleetId, MachineId, Maintenance, Member,
-        PoolName, Role, RunId, Server, ServerName,
+        PoolName, Quarantine, Role, RunId, Server, ServerName,
         error::{Diagnostic, ErrorKind},
         plural::count,
     },
@@ -80,10 +80,11 @@ pub struct FetchedBackup {
     pub open_runs: BTreeMap<RunId, String>,
     pub pools: BTreeMap<PoolName, BackupPool>,
     pub maintenance: BTreeMap<ServerName, Maintenance>,
+    pub quarantined: BTreeMap<ServerName, Quarantine>,
     pub stop: Option<EmergencyStop>,
 }
 
-/// A pool's record in a backup, without its repositories and protection setting.
+/// A pool's record in a backup, without its repositories, protection and automation settings.
 #[derive(Debug, Clone)]
 pub struct BackupPool {
     pub desired: Capacity,
@@ -287,6 +288,7 @@ impl FetchedBackup {
                 .collect(),
             pools,
             maintenance: fleet.maintenance_windows,
+            quarantined: fleet.quarantined,
             stop: snapshot.stop,
         }
     }

@@ -55,6 +55,12 @@ pub fn write(
         if let Some(stop) = &backup.stop {
             records.insert(key::STOP.to_owned(), json(stop)?);
         }
+        for (name, quarantine) in &backup.quarantined {
+            records.insert(
+                crate::store::metadata::quarantine_key(name),
+                json(quarantine)?,
+            );
+        }
         for (name, window) in &backup.maintenance {
             records.insert(maintenance_key(name), json(window)?);
         }

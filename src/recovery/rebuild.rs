@@ -15,7 +15,8 @@ use super::evidence::{
 };
 use crate::{
     model::{
-        Capacity, Epoch, Facts, Member, PendingCleanup, Pool, PoolName, Role, RunId, ServerName,
+        AutomationSettings, Capacity, Epoch, Facts, Member, PendingCleanup, Pool, PoolName, Role,
+        RunId, ServerName,
     },
     store::Revision,
 };
@@ -273,6 +274,7 @@ impl<'a> PoolEvidence<'a> {
             repos: control_plane.server.repos.clone(),
             env: self.backup.and_then(|backup| backup.env.clone()),
             protected: true,
+            automation: AutomationSettings::default(),
             generation: recovery.revision,
             members: BTreeMap::new(),
         };

@@ -28,7 +28,7 @@ pub use self::{
     schedule::{Job, MAX_RETRY_DELAY},
 };
 use crate::{
-    model::{Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName},
+    model::{Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName},
     plan::{
         Plan, RunsOn, Step, StepId, Undo,
         pods::{ActualPods, WorkloadImpact},
@@ -204,6 +204,11 @@ impl Run {
             overridden: self.overridden_budgets(),
             ..RunEnv::new(fleet.clone(), self.id(), pool)
         }
+    }
+
+    /// Returns the controller that started the run, or `None` for any other run.
+    pub fn automation(&self) -> Option<Automation> {
+        Automation::from_actor(&self.record.by)
     }
 
     /// Returns whether the run has not ended.

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::{
-    model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, ServerName},
+    model::{Quarantine, Capacity, Diagnostic, ErrorKind, Pool, PoolName, ServerName},
     plan::{IfBlocked, OnFailure, StateChange, Step, StepId, StepScope, Undo, UndoRule},
     steps::NodeEffect,
 };
@@ -529,6 +529,30 @@ impl Run {
         self.must_finish()
             || self.rollback.is_none()
                 && steps.all(|(step, _)| step.policy.on_failure == OnFailure::SkipServer)
+    }
+
+    /// Returns the server that the run has replaced so far, with its quarantine record.
+    pub fn quarantine(&self) -> Option<(&ServerName, Quarantine)> {
+        let plan = self.plan();
+        let (server, pool) = (plan.policy.replaces.as_ref()?, plan.pool.as_ref()?);
+        let stays = |name| self.has_joined(name) && self.direction(name) != Direction::Back;
+        let (joined, failed): (Vec<_>, Vec<_>) = plan
+            .summary
+            .incoming
+            .iter()
+            .partition(|it| stays(&it.server));
+        let is_replaced = self.has_left(server) || !self.is_open() && !joined.is_empty();
+        is_replaced.then(|| {
+            (
+                server,
+                Quarantine {
+                    pool: pool.name.clone(),
+                    run: self.id(),
+                    since: self.record.accepted,
+                    missing: failed.iter().map(|it| it.capacity).sum(),
+                },
+            )
+        })
     }
 
     /// Returns the departure that `event` causes immediately.

@@ -88,6 +88,8 @@ pub struct ScheduledFault {
 /// The faults active on one server.
 #[derive(Debug, Clone, Default)]
 pub struct HostFaults {
+    /// The host keeps running, but is cut off from SSH and from its cluster.
+    pub partitioned: bool,
     /// Fails every command with this error.
     pub connect_error: Option<ConnectErrorKind>,
     pub link: Option<LinkFault>,

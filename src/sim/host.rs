@@ -203,7 +203,7 @@ impl SimHost {
     }
 
     pub fn is_up(&self, now: Timestamp) -> bool {
-        self.power && self.up_from <= now
+        self.power && self.up_from <= now && !self.faults.partitioned
     }
 
     /// Returns whether the host runs a kubelet joined to `cluster`.

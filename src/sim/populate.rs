@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     model::{
-        Bytes, Capacity, Claim, Cni, FleetId, Member, Pool, PoolName, Repos, Role, ServerName,
-        release::DEFAULT_VERSION,
+        AutomationSettings, Bytes, Capacity, Claim, Cni, FleetId, Member, Pool, PoolName, Repos,
+        Role, ServerName, release::DEFAULT_VERSION,
     },
     plan::flannel,
     store::{
@@ -142,6 +142,7 @@ fn pool(
         repos: Repos::default(),
         env: None,
         protected: true,
+        automation: AutomationSettings::default(),
         generation: 1,
         members,
     };

@@ -3,6 +3,7 @@
 //! Nothing here depends on a terminal, and the current time is always a parameter.
 
 mod alerts;
+pub mod automation;
 mod certificates;
 pub mod doctor;
 pub mod fleet_map;
@@ -128,7 +129,8 @@ impl FleetStatus {
 
     /// Estimates the time an open run still needs; `None` if unknown or if the fleet is stopped.
     pub fn time_remaining(&self, run: &Run, now: Timestamp) -> Option<Estimate> {
-        let is_running = self.snapshot.stopped().is_none() && self.unreachable_in(run).is_empty();
+        let is_running =
+            self.snapshot.stop_of(run).is_none() && self.unreachable_in(run).is_empty();
         is_running
             .then(|| self.step_times.remaining(run, now))
             .flatten()

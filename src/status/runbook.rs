@@ -109,6 +109,9 @@ pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
         ServerState::Maintenance(_) => {
             &format!("wait for the window to end, or run `pooldeck server return {name}`")
         }
+        ServerState::Quarantined(_) => {
+            &format!("repair it, then run `pooldeck server return {name}`")
+        }
         ServerState::InUse(_) => "stop and remove its workloads manually; pooldeck never does",
         ServerState::Foreign(_) => "ask its owner to release it; pooldeck never cleans it",
         ServerState::NeedsCleanup(_) => &format!("run `pooldeck server clean {name}`"),

@@ -47,7 +47,7 @@ pub fn run_health(run: &Run) -> Health {
 
 /// Describes what an open run is doing, for example `join s15`.
 pub fn run_activity(snapshot: &Snapshot, run: &Run) -> String {
-    if let Some(stop) = snapshot.stopped() {
+    if let Some(stop) = snapshot.stop_of(run) {
         return format!("stopped by {}", stop.by);
     }
     match run.activity() {

@@ -42,6 +42,7 @@ pub enum ServerCondition {
     InUse,
     Foreign,
     NeedsCleanup,
+    Quarantined,
     Ineligible,
     /// Reserved by a run that has not started on it.
     Queued,
@@ -98,6 +99,7 @@ impl ServerCondition {
             Self::InUse => (Health::Unavailable, "in use"),
             Self::Foreign => (Health::Unavailable, "foreign"),
             Self::NeedsCleanup => (Health::Unavailable, "needs cleanup"),
+            Self::Quarantined => (Health::Unavailable, "quarantined"),
             Self::Ineligible => (Health::Unavailable, "ineligible"),
             Self::Queued => (Health::Changing, "queued"),
             Self::Joining => (Health::Changing, "joining"),
@@ -208,6 +210,12 @@ impl ServerRow {
             ServerState::Unknown(_) => connect_failed.unwrap_or(ServerCondition::PendingProbe),
             ServerState::InUse(_) => ServerCondition::InUse,
             ServerState::Foreign(_) => ServerCondition::Foreign,
+            ServerState::NeedsCleanup(_)
+                if error.is_some() && fleet.quarantined.contains_key(name) =>
+            {
+                ServerCondition::Quarantined
+            }
+            ServerState::Quarantined(_) => ServerCondition::Quarantined,
             ServerState::NeedsCleanup(_) => ServerCondition::NeedsCleanup,
             ServerState::Ineligible(_) => ServerCondition::Ineligible,
             ServerState::Spare if warm_for.is_some() => ServerCondition::Warm,

@@ -1,4 +1,4 @@
-//! Steps that service the operating system of a drained node.
+//! Steps that service the operating system of a node.
 
 use super::{Action, NodeEffect, Phase, RunsOn, StepSpec, Undo};
 
@@ -13,6 +13,20 @@ pub(super) const UPDATE_OS: StepSpec = StepSpec {
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Update,
+    )
+};
+
+pub(super) const RESTART_KUBELET: StepSpec = StepSpec {
+    description: "Restart containerd and the kubelet, and wait until the node is Ready",
+    label: "restarting",
+    hint: "check `journalctl -u containerd -u kubelet` on the server",
+    timeout_s: 360,
+    variables: &["NODE"],
+    ..StepSpec::new(
+        script!("restart-kubelet"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Ready,
     )
 };
 

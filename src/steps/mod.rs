@@ -65,6 +65,7 @@ registry! {
     UpdateOs => host::UPDATE_OS,
     UpdateSources => sources::UPDATE_SOURCES,
     UpdateImages => sources::UPDATE_IMAGES,
+    RestartKubelet => host::RESTART_KUBELET,
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
     StopKubelet => teardown::STOP_KUBELET,

@@ -32,6 +32,8 @@ pub struct ControllerStatus {
     pub blocked_reason: Option<String>,
     #[serde(default)]
     pub partition: Option<SuspectedPartition>,
+    /// The result of the latest auto-heal and autoscale scan.
+    pub decisions: Vec<super::decision::Decision>,
     /// The host's default gateway, if known.
     #[serde(default)]
     pub gateway: Option<GatewayStatus>,

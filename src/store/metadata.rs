@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Note, ServerName,
+    AutomationSettings, Note, PoolName, ServerName,
     error::{Diagnostic, ErrorKind},
     name::is_label,
 };
@@ -26,6 +26,13 @@ pub fn maintenance_key(server: &ServerName) -> String {
     format!("{MAINTENANCE}{server}")
 }
 
+/// Key prefix of [`crate::model::Quarantine`] records.
+pub const QUARANTINE: &str = "quarantine/";
+
+pub fn quarantine_key(server: &ServerName) -> String {
+    format!("{QUARANTINE}{server}")
+}
+
 /// A change to operator metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -39,6 +46,12 @@ pub enum MetadataUpdate {
         reason: String,
     },
     Unacknowledge(AlertId),
+    EndQuarantine(ServerName),
+    /// Replace a pool's auto-heal and autoscale settings.
+    Automation {
+        pool: PoolName,
+        settings: AutomationSettings,
+    },
     /// Start a maintenance window, or change the end of the current one.
     Maintain {
         server: ServerName,

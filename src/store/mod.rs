@@ -8,6 +8,7 @@ pub mod actor;
 pub mod atomic_write;
 pub mod audit;
 pub mod command;
+pub mod decision;
 pub mod disk;
 mod error;
 pub mod heartbeat;

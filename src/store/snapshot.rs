@@ -12,7 +12,7 @@ use super::{
     audit::{AUDIT_PREFIX, AuditEntry},
     command::Command,
     heartbeat::ControllerStatus,
-    metadata::{ACKNOWLEDGED, Acknowledged, AlertId, MAINTENANCE},
+    metadata::{ACKNOWLEDGED, Acknowledged, AlertId, MAINTENANCE, QUARANTINE},
     record::{EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord, cache_key, key},
 };
 use crate::{
@@ -149,6 +149,12 @@ impl Snapshot {
         } else if let Some(server) = name.strip_prefix(MAINTENANCE) {
             set(
                 &mut self.fleet.maintenance_windows,
+                parse_name(name, server)?,
+                decode_optional(name, value)?,
+            );
+        } else if let Some(server) = name.strip_prefix(QUARANTINE) {
+            set(
+                &mut self.fleet.quarantined,
                 parse_name(name, server)?,
                 decode_optional(name, value)?,
             );
@@ -333,6 +339,14 @@ impl Snapshot {
         self.stop.as_ref().filter(|stop| stop.all)
     }
 
+    /// Returns the emergency stop if it halts this run. Even a plain stop halts automatic runs,
+    /// except for their rollback.
+    pub fn stop_of(&self, run: &Run) -> Option<&EmergencyStop> {
+        self.stop
+            .as_ref()
+            .filter(|stop| stop.all || run.automation().is_some() && run.rollback.is_none())
+    }
+
     /// Returns whether the controller may start background work on the server: it is enabled,
     /// reachable and not in maintenance.
     pub fn allows_background_work(&self, server: &ServerName, now: Timestamp) -> bool {
@@ -348,7 +362,7 @@ impl Snapshot {
         let lease = self.lease.as_ref();
         let has_controller = lease.is_some_and(|lease| lease.age <= super::LEASE_TTL);
         match () {
-            () if self.stopped().is_some() => "is halted until `pooldeck stop --clear`",
+            () if self.stop_of(run).is_some() => "is halted until `pooldeck stop --clear`",
             () if !has_controller => "is halted until a captain starts",
             () if run.is_stuck() => "needs operator action",
             () => "continues in the background",

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, num::NonZeroUsize};
 use jiff::Timestamp;
 
 use super::{
-    Effect,
+    Effect, automation,
     context::Context,
     keymap::Command,
     screens::{
@@ -56,11 +56,11 @@ impl Action {
         }
     }
 
-    fn dialog(dialog: Dialog) -> Self {
+    pub(super) fn dialog(dialog: Dialog) -> Self {
         Self::new(dialog.title.clone(), dialog)
     }
 
-    fn command(label: String, explanation: &str, command: CommandKind) -> Self {
+    pub(super) fn command(label: String, explanation: &str, command: CommandKind) -> Self {
         Self::dialog(Dialog::command(label, explanation, command))
     }
 
@@ -148,7 +148,7 @@ impl Target {
     /// Returns the actions that are possible now, most common first.
     pub fn actions(&self, ctx: &Context) -> Vec<Action> {
         let status = &ctx.status;
-        let mut actions = Vec::new();
+        let mut actions = automation::proposals(ctx, self);
         match self {
             Self::Fleet => (),
             Self::Pool(name, server) => {
@@ -224,6 +224,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     );
     actions.extend([resize(status, name), backup(name)]);
     actions.extend(reboots(name, &[]));
+    actions.extend(automation::settings(pool));
     actions.push(Action::new(
         format!("Set sources of {name}"),
         Review::new(SetSources { pool: name.clone() }),
@@ -421,6 +422,7 @@ fn for_servers(
     }
     if let [row] = rows[..] {
         actions.extend(maintenance(row));
+        actions.extend(automation::for_server(ctx, row));
         actions.extend(repairs(status, row));
         let all = [
             PowerAction::Status,

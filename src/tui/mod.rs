@@ -6,6 +6,7 @@
 
 mod actions;
 mod app;
+mod automation;
 mod chrome;
 pub mod config;
 mod context;

@@ -7,7 +7,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
-    model::{Epoch, PoolName, Role, RunId, Script, ServerName},
+    model::{Automation, AutomationMode, Epoch, PoolName, Role, RunId, Script, ServerName},
     plan::{Action, Request, Step, StepId},
     run::{Event, EventKind, Outcome, Run, StepProgress, StepState},
     sim::{
@@ -67,6 +67,13 @@ pub enum Invariant {
     NoSecret,
     /// A controller exits only when it is killed or fenced.
     NoUnexpectedExit,
+    /// Automation respects its mode, the emergency stop, pool sizes, the spare reserve and the
+    /// repair rate, and autoscaling loses no data.
+    AutomationLimits,
+    /// A scale-down respects the cooldown, and is not reversed while the load is constant.
+    NoOscillation,
+    /// Auto-heal deletes a Node only after its server has been powered off.
+    PoweredOff,
     /// Every command gets a result.
     CommandsComplete,
     /// Every run finishes once faults stop.
@@ -502,7 +509,70 @@ impl InvariantChecker {
         }
     }
 
+    fn check_automatic_run(&self, view: &CheckContext<'_>, run: &Run, automation: Automation) {
+        let (fleet, plan, now) = (&view.snapshot.fleet, run.plan(), run.record.accepted);
+        let settings = fleet.pools[plan.request.pool().unwrap()].automation;
+        let require = |invariant, holds, text: &str| {
+            self.require(invariant, view.violations, holds, || {
+                format!("{}: {text}", plan.summary.title)
+            });
+        };
+        let limit = |holds, text| require(Invariant::AutomationLimits, holds, text);
+        let runs_within = |age| {
+            view.snapshot
+                .runs
+                .values()
+                .filter(move |it| now.duration_since(it.last_event_at) < age)
+        };
+        limit(view.snapshot.stop.is_none(), "started despite the stop");
+        if automation == Automation::AutoHeal {
+            limit(settings.auto_heal == AutomationMode::Auto, "wrong mode");
+            let healed: BTreeSet<_> = runs_within(SignedDuration::from_hours(1))
+                .filter(|it| it.automation().is_some())
+                .filter_map(|it| it.plan().request.heal_target())
+                .collect();
+            limit(
+                healed.len() <= fleet.settings.max_repairs_per_hour as usize,
+                "too many repairs",
+            );
+            for server in &plan.policy.leaving {
+                // A fault may have restored the power since the BMC was read.
+                let was_off = view.sim.machine(server, |it| {
+                    !it.power || now.duration_since(it.boot.since).as_secs() <= 30
+                });
+                require(Invariant::PoweredOff, was_off.unwrap(), "it is running");
+            }
+            return;
+        }
+        limit(settings.autoscale == AutomationMode::Auto, "wrong mode");
+        if plan.policy.leaving.is_empty() {
+            limit(
+                settings.upper_limit().covers(plan.summary.after),
+                "above the maximum",
+            );
+            let free = fleet
+                .servers
+                .keys()
+                .filter(|it| fleet.pool_of(it).is_none() && !view.off_limits.contains(*it));
+            limit(
+                free.count() >= fleet.settings.reserve_spares as usize,
+                "took the reserve",
+            );
+        } else {
+            limit(plan.summary.after.covers(settings.min), "below the minimum");
+            limit(plan.summary.pods.losing().next().is_none(), "loses data");
+            let grew = runs_within(settings.scale_down_delay_after_add).any(|it| {
+                it.plan().request.pool() == plan.request.pool()
+                    && !it.plan().policy.joining.is_empty()
+            });
+            require(Invariant::NoOscillation, !grew, "during the cooldown");
+        }
+    }
+
     pub fn check_new_run(&self, view: &CheckContext<'_>, run: &Run) {
+        if let Some(automation) = run.automation() {
+            self.check_automatic_run(view, run, automation);
+        }
         for new in &run.plan().summary.incoming {
             let holds =
                 view.snapshot.is_enabled(&new.server) && !view.off_limits.contains(&new.server);
@@ -561,7 +631,10 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
         .peekable();
     if drains.peek().is_none() {
         // Lost servers and pools destroyed without a drain have no drain step.
-        let needs_drain = matches!(run.plan().request, Request::Resize(_) | Request::Reboot(_));
+        let needs_drain = matches!(
+            run.plan().request,
+            Request::Resize(_) | Request::Replace(_) | Request::Reboot(_)
+        );
         return !needs_drain || run.is_force_removed(&step.target);
     }
     let verified = drains.all(|(_, progress)| progress.state == StepState::Verified);

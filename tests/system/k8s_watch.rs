@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pooldeck::{
     k8s::{ClusterApi, watch::KubeApi},
-    model::{Capacity, Cni, Pool, Repos},
+    model::{AutomationSettings, Capacity, Cni, Pool, Repos},
     ssh::Transport,
 };
 use secrecy::SecretString;
@@ -37,6 +37,7 @@ async fn watch_reports_closed_ssh_connection() {
         repos: Repos::default(),
         env: None,
         protected: true,
+        automation: AutomationSettings::default(),
         generation: 1,
         members: std::collections::BTreeMap::new(),
     };

@@ -4,6 +4,7 @@
 //! Field names include their unit, unknown values are `null`, and doc comments become the schema's
 //! descriptions.
 
+mod automation;
 mod health;
 mod inventory;
 mod notify;

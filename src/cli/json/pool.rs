@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{DesiredJson, server::ServerJson};
+use super::{DesiredJson, automation::AutomationJson, server::ServerJson};
 use crate::{
     model::{BackupStatus, Cni, Pool, Repos, cluster_health::WarningEvent, usage::Ratio},
     status::{
@@ -141,6 +141,7 @@ pub struct PoolDetailJson {
     /// Host name of the API server.
     endpoint: String,
     protected: bool,
+    automation: AutomationJson,
     /// The pool's `pooldeck_kubernetes` settings, in the inventory's syntax and without defaults.
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     settings: Repos,
@@ -156,7 +157,7 @@ pub struct PoolDetailJson {
 }
 
 impl PoolDetailJson {
-    pub fn new(status: &FleetStatus, pool: &Pool, row: &PoolRow) -> Self {
+    pub fn new(status: &FleetStatus, pool: &Pool, row: &PoolRow, now: Timestamp) -> Self {
         let cluster = status.snapshot.observed.pools.get(&pool.name);
         let members = status
             .servers
@@ -171,6 +172,7 @@ impl PoolDetailJson {
             cni: pool.cni,
             endpoint: pool.endpoint(),
             protected: pool.protected,
+            automation: AutomationJson::new(&status.snapshot, pool, now),
             settings: pool.repos.clone(),
             servers: members.map(Into::into).collect(),
             last_seen: cluster.and_then(|it| it.last_seen),

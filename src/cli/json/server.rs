@@ -123,6 +123,8 @@ pub struct ServerDetailJson {
     bmc: Option<BmcJson>,
     node: Option<NodeJson>,
     pending_cleanup: Option<CleanupJson>,
+    /// Set from the server's replacement until `server return`.
+    quarantined_since: Option<Timestamp>,
     /// Suggested operator actions.
     next_steps: Vec<String>,
     /// IDs of the runs that involve this server, newest first.
@@ -148,6 +150,7 @@ impl ServerDetailJson {
             node: cluster
                 .and_then(|it| it.nodes.get(name.as_str()))
                 .map(Into::into),
+            quarantined_since: snapshot.fleet.quarantined.get(name).map(|it| it.since),
             pending_cleanup: snapshot.fleet.pending_cleanups.get(name).map(Into::into),
             next_steps: runbook::for_server(status, name),
             runs: status.runs_on(name).map(|run| run.id().0).collect(),

@@ -1,129 +1,49 @@
-//! The demo's scripted activity: resizes, outages of spares and a Deployment that scales.
+//! The demo's scripted activity: bursts of batch pods, outages of spares and a Deployment that scales.
 
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    model::{Bytes, Capacity, PoolName, Role, ServerName, SizeChange},
-    plan::{Confirmation, IfBlocked, Plan, Request, Resize, Site, plan},
+    model::{Bytes, ServerName},
     sim::{Simulator, cluster::PodController, prng::Prng},
-    store::{
-        Store, StoreError,
-        command::{Command, CommandKind, CommandResult},
-        heartbeat::ControllerStatus,
-        snapshot::Snapshot,
-    },
+    store::{Store, StoreError, snapshot::Snapshot},
 };
 
-pub const OPERATOR: &str = "simulated operator";
-/// The pool that the scripted operator resizes.
-const POOL: &str = "batch";
-const FIRST_RUN_DELAY: Duration = Duration::from_secs(20);
-
-/// Generates activity until the demo ends, using the same commands as a real operator.
+/// Generates activity until the demo ends.
 pub async fn operate(sim: Simulator, store: Arc<dyn Store>, seed: u64) {
-    let resizing = resize_periodically(&sim, store.as_ref());
+    let bursts = submit_bursts(&sim);
     let outages = power_cycle_spares(&sim, store.as_ref(), Prng::new(seed));
     let load = vary_load(&sim, Prng::new(seed ^ 0xff));
-    tokio::join!(resizing, outages, load);
+    tokio::join!(bursts, outages, load);
 }
 
-/// Alternately grows and shrinks the pool by one server.
-async fn resize_periodically(sim: &Simulator, store: &dyn Store) {
-    sim.clock.sleep(FIRST_RUN_DELAY).await;
-    for turn in 0_u64.. {
-        let Ok(Some(size)) = worker_capacity(store) else {
-            sim.clock.sleep(Duration::from_secs(30)).await;
-            continue;
-        };
-        let cores = if turn % 2 == 0 {
-            SizeChange::More(size.cores)
-        } else {
-            SizeChange::Less(size.cores)
-        };
-        if resize(sim, store, cores).await.is_err() {
-            return;
-        }
-        sim.clock.sleep(Duration::from_secs(90)).await;
-    }
-}
-
-fn worker_capacity(store: &dyn Store) -> Result<Option<Capacity>, StoreError> {
-    let snapshot = Snapshot::read(store)?;
-    let pool = snapshot.fleet.pools.get(POOL);
-    let mut sizes = pool
-        .into_iter()
-        .flat_map(|pool| pool.with_role(Role::Worker));
-    Ok(sizes.next().map(|(_, member)| member.capacity))
-}
-
-async fn resize(
-    sim: &Simulator,
-    store: &dyn Store,
-    cores: SizeChange<u32>,
-) -> Result<(), StoreError> {
-    let Ok(pool) = POOL.parse::<PoolName>() else {
-        return Ok(());
-    };
-    let request = Request::Resize(Resize {
-        pool,
-        cores: Some(cores),
-        memory: None,
-        add: std::collections::BTreeSet::new(),
-        remove: std::collections::BTreeSet::new(),
-        shrink: true,
-        accept_less: false,
-        if_blocked: IfBlocked::Revert,
-    });
-    let snapshot = Snapshot::read(store)?;
-    let site = snapshot
-        .captain
-        .as_ref()
-        .map_or_else(Site::default, ControllerStatus::site);
-    let planned = plan(
-        &snapshot.fleet,
-        &snapshot.observed,
-        &request,
-        sim.clock.now(),
-        &site,
-    );
-    match planned {
-        Ok(plan) if !plan.is_empty() => confirm(sim, store, plan).await,
-        // The pool is busy or there is no spare server. Try again next time.
-        _ => Ok(()),
-    }
-}
-
-/// Confirms a plan and waits for its run to end.
-async fn confirm(sim: &Simulator, store: &dyn Store, plan: Plan) -> Result<(), StoreError> {
-    let typed = match &plan.summary.confirm {
-        Confirmation::Yes => None,
-        Confirmation::TypeName { name, .. } => Some(name.clone()),
-    };
-    let command = Command {
-        by: OPERATOR.to_owned(),
-        at: sim.clock.now(),
-        kind: CommandKind::Confirm {
-            plan: Box::new(plan),
-            typed,
-        },
-        result: None,
-    };
-    let name = command.submit(store)?;
+/// Repeatedly gives `batch` slightly more pods than it has room for, and removes them again.
+async fn submit_bursts(sim: &Simulator) {
+    const WORKLOAD: &str = "ml/train";
+    const MILLICORES: u64 = 2000;
+    sim.clock.sleep(Duration::from_secs(8)).await;
     loop {
-        sim.clock.sleep(Duration::from_secs(1)).await;
-        let snapshot = Snapshot::read(store)?;
-        let answer = snapshot
-            .commands
-            .get(&name)
-            .and_then(|command| command.result.clone());
-        let run = match answer {
-            Some(CommandResult::Run(run)) => snapshot.runs.get(&run),
-            Some(_) => return Ok(()),
-            None => continue,
-        };
-        if run.is_some_and(|run| !run.is_open()) {
-            return Ok(());
-        }
+        sim.cluster("batch", |cluster| {
+            let requested = cluster.requested();
+            let workers = cluster.nodes.iter().filter(|(_, node)| !node.control_plane);
+            let free = workers.map(|(name, node)| {
+                (u64::from(node.allocatable.cores) * 1000)
+                    .saturating_sub(requested.get(name).map_or(0, |it| it.0))
+                    / MILLICORES
+            });
+            for _ in 0..free.sum::<u64>() + 5 {
+                cluster.add_pod(
+                    WORKLOAD,
+                    PodController::Deployment,
+                    MILLICORES,
+                    Bytes::gib(1),
+                );
+            }
+        });
+        sim.clock.sleep(Duration::from_mins(2)).await;
+        sim.cluster("batch", |cluster| {
+            cluster.pods.retain(|pod| pod.workload != WORKLOAD)
+        });
+        sim.clock.sleep(Duration::from_mins(2)).await;
     }
 }
 

@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::operator::OPERATOR;
 use crate::{
     model::{Epoch, Fleet, Observed, Role, RunId},
     plan::{Action, IfBlocked, Plan, Request, Resize, Site, plan, pods::ActualPods},
@@ -30,7 +29,7 @@ pub fn record(
             let record = RunRecord {
                 id,
                 plan: Arc::new(plan),
-                by: OPERATOR.to_owned(),
+                by: "simulated operator".to_owned(),
                 accepted: now - SignedDuration::from_mins(minutes),
             };
             commit.writes.insert(key::run(id), Some(json(&record)?));

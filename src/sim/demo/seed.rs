@@ -2,9 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use jiff::SignedDuration;
+
 use super::{past_runs, past_usage, site::OUTAGE_AGE};
 use crate::{
-    model::{Bytes, ConnectErrorKind, Observed, Server, ServerStatus},
+    model::{
+        AutomationMode, AutomationSettings, Bytes, Capacity, ConnectErrorKind, Observed, Pool,
+        Server, ServerStatus,
+    },
     sim::{
         api,
         fleet::SimFleet,
@@ -32,7 +37,12 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     // Without a memory target, lowering the cores is enough to shrink the pool.
     if let Some(web) = fleet.pools.get_mut("web") {
         web.desired.memory = Bytes(0);
-        commit.writes.insert(key::pool(&web.name), Some(json(web)?));
+    }
+    for pool in fleet.pools.values_mut() {
+        pool.automation = automation(pool);
+        commit
+            .writes
+            .insert(key::pool(&pool.name), Some(json(pool)?));
     }
     let mut cache = BTreeMap::new();
     site.sim.with(|world| -> Result<(), StoreError> {
@@ -79,6 +89,27 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     past_runs::record(fleet, observed, now, &mut commit)?;
     store.write_cache(&cache)?;
     store.commit(&commit)
+}
+
+/// The delays are short enough to show a heal and a scale-up in the first minute.
+fn automation(pool: &Pool) -> AutomationSettings {
+    let (defaults, cores) = (AutomationSettings::default(), pool.capacity().cores);
+    match pool.name.as_str() {
+        "lab" => AutomationSettings {
+            auto_heal: AutomationMode::Auto,
+            heal_after: SignedDuration::from_secs(15),
+            ..defaults
+        },
+        "batch" => AutomationSettings {
+            autoscale: AutomationMode::Auto,
+            min: Capacity::new(cores, Bytes(0)),
+            max: Capacity::new(cores * 2, Bytes(0)),
+            scale_down_unneeded_time: SignedDuration::from_secs(30),
+            scale_down_delay_after_add: SignedDuration::from_mins(1),
+            ..defaults
+        },
+        _ => defaults,
+    }
 }
 
 /// Returns the server's status at the start of the demo.

@@ -14,6 +14,9 @@ pub fn check(world: &mut SimState, call: &ScriptCall, spec: &StepSpec) -> Result
     if spec.runs_on == RunsOn::ControlPlane {
         node::cluster(world, call)?;
     }
+    if !call.env("POOLDECK_UNLESS_READY").is_empty() {
+        return ScriptExit::require(is_healthy(world, call), "the node is NotReady");
+    }
     ScriptExit::require(
         world.completed_steps.contains(&step_key(call)),
         "not applied yet",
@@ -41,6 +44,12 @@ pub async fn run(shell: &Shell, spec: &StepSpec) -> Result<(), ScriptExit> {
         };
         Ok(())
     })
+}
+
+pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(1_500).await;
+    shell.machine(|host| host.boot.kubelet = host.disk.kubelet);
+    wait_until_healthy(shell, 60, "not Ready 1 min after the restart").await
 }
 
 /// The first attempt reboots the host. Later attempts only wait for it.

@@ -301,6 +301,7 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Init, Apply) => kubeadm::init(shell).await,
         (Action::Join, Apply) => kubeadm::join(shell).await,
         (Action::Init | Action::Join, Undo) | (Action::Reset, Apply) => kubeadm::reset(shell).await,
+        (Action::RestartKubelet, Apply) => generic::restart_kubelet(shell).await,
         (Action::StopKubelet, Apply) => kubeadm::stop_kubelet(shell).await,
         (Action::Clean, Apply) => kubeadm::clean(shell).await,
         (Action::VerifyClean, Apply) => kubeadm::verify_clean(shell).await,

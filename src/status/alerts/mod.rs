@@ -2,6 +2,7 @@
 //!
 //! These rules run on every status update. [`super::doctor`] adds consistency checks on demand.
 
+mod automation;
 pub(super) mod fleet;
 mod pools;
 mod runs;
@@ -75,6 +76,10 @@ pub enum AlertKind {
     ApiUnreachable,
     Quorum,
     PodsPending,
+    HealProposed,
+    HealBlocked,
+    ScaleProposed,
+    ScaleBlocked,
     MemoryOveruse,
     BelowDesired,
     Certificate,
@@ -120,6 +125,10 @@ impl AlertKind {
             Self::ApiUnreachable
             | Self::Quorum
             | Self::PodsPending
+            | Self::HealProposed
+            | Self::HealBlocked
+            | Self::ScaleProposed
+            | Self::ScaleBlocked
             | Self::MemoryOveruse
             | Self::BelowDesired
             | Self::Certificate
@@ -239,6 +248,7 @@ pub(super) fn detect(
     now: Timestamp,
 ) -> Vec<Alert> {
     let mut alerts = fleet::detect(snapshot, servers);
+    alerts.extend(automation::detect(snapshot, now));
     alerts.extend(
         pools
             .iter()

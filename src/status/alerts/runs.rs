@@ -16,6 +16,10 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     let Some(outcome) = &run.outcome else {
         return blockers(run);
     };
+    // A failed repair leaves nothing behind, and the worker has an alert of its own.
+    if matches!(run.plan().request, crate::plan::Request::Repair(_)) {
+        return Vec::new();
+    }
     let (kind, error) = match outcome {
         Outcome::Stuck(error) => (AlertKind::Stuck, error),
         Outcome::Failed(error) => (AlertKind::Failed, error),

@@ -11,7 +11,7 @@ use crate::{
         hardware_id::Ownership,
         power::{BmcStatus, PowerAction},
     },
-    status::{Health, ServerCondition, ServerRow, format, runbook},
+    status::{Health, ServerCondition, ServerRow, automation, format, runbook},
     store::snapshot::Snapshot,
 };
 
@@ -21,6 +21,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
     }
     let alerts = [
         unhealthy(snapshot, row, now),
+        quarantined(snapshot, row),
         changed_address(snapshot, row),
         unusable_bmc(snapshot, row),
     ];
@@ -42,6 +43,7 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
     });
     Some(match (&row.state, &row.maintenance) {
         (ServerState::Disabled, _) => return None,
+        _ if row.condition == ServerCondition::Quarantined => return None,
         // An expired window does not uncordon the node, because the work may be unfinished.
         (ServerState::Member(_), Some(window)) if row.condition == ServerCondition::Cordoned => {
             let message = "maintenance expired, still cordoned";
@@ -55,9 +57,14 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
         }
         _ if row.health >= Health::Degraded => {
             let message = describe_failure(row, now);
-            alert(row, kind, &message, &repair_hint(snapshot, row))
-                .with_health(row.health)
-                .since(row.since)
+            alert(
+                row,
+                kind,
+                &message,
+                &heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row)),
+            )
+            .with_health(row.health)
+            .since(row.since)
         }
         _ => {
             let message = hardware_mismatch(snapshot, row)?;
@@ -65,6 +72,35 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
             alert(row, AlertKind::HardwareMismatch, &message, hint)
         }
     })
+}
+
+fn quarantined(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let name = &row.name;
+    let quarantine = snapshot
+        .fleet
+        .quarantined
+        .get(name)
+        .filter(|_| row.state != ServerState::Disabled)?;
+    let hint = match row.pool {
+        Some(_) => format!(
+            "remove it with `pooldeck server replace {name}`, or keep it with `pooldeck server return {name}`"
+        ),
+        None => format!("repair it, then run `pooldeck server return {name}`"),
+    };
+    let (kind, message) = (
+        AlertKind::Server(ServerCondition::Quarantined),
+        format!("quarantined: {}", quarantine.reason()),
+    );
+    Some(alert(row, kind, &message, &hint).since(Some(quarantine.since)))
+}
+
+/// Returns what auto-heal does about a failed worker, or asks the operator to do.
+fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<String> {
+    let decision = automation::decisions(snapshot, now)
+        .iter()
+        .find(|it| it.server.as_ref() == Some(&row.name))?;
+    let explain = || format!("auto-heal: {}", automation::explain(&decision.verdict, now));
+    Some(decision.verdict.hint.clone().unwrap_or_else(explain))
 }
 
 /// For example `SSH unreachable for 4m (pool web)`.

@@ -99,6 +99,14 @@ impl Dialog {
         self
     }
 
+    /// Sets the initial text of the field that was added last.
+    pub fn value(mut self, text: String) -> Self {
+        if let Some(field) = self.fields.last_mut() {
+            field.input = TextInput::new(text);
+        }
+        self
+    }
+
     /// Adds a field in which `required` must be typed.
     pub fn typed_confirmation(mut self, required: String) -> Self {
         self.fields.push(Field {

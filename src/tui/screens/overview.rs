@@ -22,7 +22,8 @@ use crate::{
         usage::{Ratio, Resource, UsageScope},
     },
     status::{
-        Health, fleet_map::FleetMap, format, progress::RunProgress, run_activity, run_health,
+        Health, automation, fleet_map::FleetMap, format, progress::RunProgress, run_activity,
+        run_health,
     },
     tui::{
         Subscription,
@@ -438,6 +439,21 @@ fn alert_lines(ctx: &Context, area: Rect) -> Vec<Line<'static>> {
                 alert.health,
                 &format!("{}: {}", alert.subject, format::first_line(&alert.message)),
             );
+            let mut decisions = automation::decisions(&ctx.status.snapshot, ctx.now).iter();
+            let heal = decisions.find(|it| {
+                it.server
+                    .as_ref()
+                    .is_some_and(|name| name.as_str() == alert.subject)
+            });
+            if let Some(due) = heal
+                .and_then(|it| it.verdict.due)
+                .filter(|_| count * 2 <= rows)
+            {
+                text.line(theme.muted(format!(
+                    "  Auto-heal is due in {}",
+                    format::age(due.max(ctx.now).duration_since(ctx.now))
+                )));
+            }
         }
         if shown < count {
             text.line(theme.muted(format!(

@@ -21,8 +21,8 @@ use crate::{
         usage::{Resource, UsageScope},
     },
     status::{
-        AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, certificate_expiries,
-        format,
+        AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, automation,
+        certificate_expiries, format,
     },
     tui::{
         Subscription,
@@ -165,6 +165,16 @@ impl Screen for PoolPage {
         let target = AlertTarget::Pool(self.name.clone());
         for alert in ctx.status.alerts.iter().filter(|it| it.target == target) {
             text.finding(alert.health, &format::sentence(&alert.message));
+        }
+        for decision in automation::decisions(&ctx.status.snapshot, ctx.now) {
+            if decision.pool == self.name && decision.verdict.due.is_some() {
+                let message = format!(
+                    "{}: {}",
+                    decision.automation,
+                    automation::explain(&decision.verdict, ctx.now)
+                );
+                text.finding(Health::Changing, &format::sentence(&message));
+            }
         }
         events(ctx, &self.name, &mut text, |_| true);
         render_lines(text.lines, inner, buf);
@@ -380,6 +390,9 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
             pool.pod_cidr, pool.service_cidr, pool.cni
         ),
     );
+    for (label, value) in automation::fields(&status.snapshot, pool, ctx.now) {
+        text.field(label, &ctx.hint(&value));
+    }
     text.field("Protected", if pool.protected { "yes" } else { "no" });
     text.field(
         "Workers",

@@ -383,7 +383,7 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
             }
         }
         None => {
-            if let Some(stop) = snapshot.stopped() {
+            if let Some(stop) = snapshot.stop_of(run) {
                 text.finding(
                     Health::Degraded,
                     &ctx.hint(&format!(

@@ -21,6 +21,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("ops", "model steps plan"),
     ("run", "model steps plan"),
     ("store", "model steps plan ops run"),
+    ("automation", "model plan ops run store"),
     ("ssh", "model steps"),
     ("k8s", "model ssh"),
     ("power", "model"),
@@ -132,6 +133,7 @@ pub fn impure(files: &Files) -> Vec<String> {
     let mut violations = Vec::new();
     for (path, text) in files {
         let pure = [
+            "src/automation/",
             "src/model/",
             "src/inventory/",
             "src/scheduler/",

@@ -1,5 +1,7 @@
 //! Scripted simulator scenarios, one module per feature.
 
+mod auto_heal;
+mod autoscale;
 mod blocked_drain;
 mod cleanup;
 mod commands;

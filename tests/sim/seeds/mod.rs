@@ -8,6 +8,7 @@
 )]
 
 mod actors;
+mod automation;
 mod controllers;
 mod convergence;
 pub mod faults;

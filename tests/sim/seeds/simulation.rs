@@ -26,6 +26,7 @@ use tokio::{sync::watch, time::sleep};
 
 use super::{
     actors::{create_pods, finish_cleanup, interrupt_runs, submit_requests, unblock_runs},
+    automation,
     controllers::Supervisor,
     convergence::find_mismatches,
     faults::{clear_faults, inject_faults},
@@ -254,6 +255,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
     let fork_prng = |salt: u64| Prng::new(pooldeck::sim::prng::mix(seed) ^ salt);
     let mut prng = fork_prng(0);
     let (first, second) = (prng.between(1, 2), prng.below(4) / 3);
+    automation::enable(&simulation, fork_prng(7));
     let scenario = async {
         tokio::join!(
             inject_faults(&simulation, fork_prng(1)),
@@ -261,9 +263,11 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
             submit_requests(&simulation, fork_prng(3), second * first),
             interrupt_runs(&simulation, fork_prng(4)),
             create_pods(&simulation, fork_prng(6)),
+            automation::provoke(&simulation, fork_prng(8)),
         );
         clear_faults(&simulation);
         simulation.trace(|| "faults stopped".to_owned());
+        automation::settle(&simulation, fork_prng(9)).await;
         if simulation.wait_until_idle().await {
             // Give servers time to boot and the controller time to run automatic cleanups.
             sleep(Duration::from_secs(10)).await;
@@ -308,6 +312,9 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
         for run in it.runs.values() {
             let label = run.outcome.as_ref().map_or("open", |it| it.label());
             *stats.outcomes.entry(label).or_default() += 1;
+            if let Some(kind) = crate::support::automation::kind(run) {
+                *stats.request_kinds.entry(kind).or_default() += 1;
+            }
         }
     });
     let log = std::mem::take(&mut *store.log.lock().unwrap());

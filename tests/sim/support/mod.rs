@@ -1,5 +1,6 @@
 //! The simulation harness.
 
+pub mod automation;
 mod requests;
 pub mod site;
 pub mod store;

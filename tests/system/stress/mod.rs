@@ -146,8 +146,10 @@ impl Sandbox {
     }
 }
 
-/// The demo's built-in operator, whose commands this test ignores.
-const OPERATOR: &str = "simulated operator";
+/// Tells the test's clients, which are `user@host`, from the demo's history and automation.
+fn is_client(actor: &str) -> bool {
+    actor.contains('@')
+}
 
 /// Waits for at least four spare servers.
 fn spares(sandbox: &Sandbox) -> Vec<ServerName> {
@@ -274,7 +276,7 @@ fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
     let commands = snapshot
         .commands
         .values()
-        .filter(|command| command.by != OPERATOR);
+        .filter(|command| is_client(&command.by));
     let commands: Vec<&pooldeck::store::command::Command> = commands.collect();
     let count = |predicate: fn(&CommandResult) -> bool| {
         commands
@@ -301,7 +303,7 @@ fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
     let runs = snapshot
         .runs
         .values()
-        .filter(|run| run.record.by != OPERATOR)
+        .filter(|run| is_client(&run.record.by))
         .count();
     if accepted != runs {
         discrepancies.push(format!("{accepted} runs were accepted, {runs} are stored"));

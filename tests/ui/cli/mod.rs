@@ -1,5 +1,6 @@
 //! End-to-end tests of the `pooldeck` binary against a simulated fleet.
 
+mod automation;
 mod blocked_drain;
 mod confirmation;
 mod credentials;

@@ -6,6 +6,7 @@ use pooldeck::{
     plan::Request,
     store::{
         command::{CommandKind, CommandResult},
+        decision::{AutomaticAction, Decision, DecisionState, Verdict},
         metadata::{Acknowledged, AlertId, MetadataUpdate, Severity},
     },
     tui::{Effect, Msg},
@@ -212,4 +213,45 @@ fn sources_are_reviewed_first() {
         .wrote_nothing();
     let request = ui.press("Y").submitted_plan().request;
     assert_eq!(request.to_string(), "pooldeck pool set-sources web");
+}
+
+#[test]
+fn autoscale_dialog_rejects_a_minimum_above_the_maximum() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Configure autoscale")
+        .press("Backspace Backspace Backspace auto Tab 64 Tab 32 Tab Tab Tab Enter");
+    ui.shows("above max-cores 32").wrote_nothing();
+    let command = ui.press("Tab Tab Tab 0 Tab Tab Tab Enter").submitted();
+    let CommandKind::UpdateMetadata(MetadataUpdate::Automation { settings, .. }) = command else {
+        panic!("{command:?}")
+    };
+    assert_eq!(
+        (settings.autoscale, settings.min.cores, settings.max.cores),
+        (AutomationMode::Auto, 64, 320)
+    );
+}
+
+#[test]
+fn proposal_is_reviewed_from_its_alert() {
+    let request = Request::from(Resize {
+        add: [name("s24")].into(),
+        ..Resize::unchanged("web".parse().unwrap())
+    });
+    let status = fixture::changed(|it| {
+        it.captain.as_mut().unwrap().decisions.push(Decision {
+            automation: Automation::Autoscale,
+            pool: "web".parse().unwrap(),
+            server: None,
+            verdict: Verdict {
+                state: DecisionState::Proposed,
+                reason: "add s24".to_owned(),
+                due: None,
+                hint: Some("review it".to_owned()),
+                action: Some(AutomaticAction::Run(Box::new(request.clone()))),
+            },
+        })
+    });
+    let mut ui = Driver::on(status, "4 /proposal Enter");
+    ui.choose("Review autoscale proposal").wrote_nothing();
+    assert_eq!(ui.press("Y").submitted_plan().request, request);
 }

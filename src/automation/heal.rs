@@ -1,0 +1,356 @@
+//! Auto-heal: restart the kubelet, reboot, add spares, power off, and only then delete the Node.
+//!
+//! Each remedy is a run of its own, so a worker that cannot be fenced does not block its pool.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use super::{
+    scan::{FAILURE_BACKOFF, HISTORY, Scan},
+    timers::{Condition, Timers},
+};
+use crate::{
+    model::{
+        Automation, AutomationMode, Bytes, Capacity, ClusterStatus, Pool, ServerName,
+        power::{Fencing, fencing},
+    },
+    ops::{Repair, Replace, Request, replace},
+    plan::{format, pods},
+    run::{Outcome, Run},
+    store::decision::{AutomaticAction, DecisionState, Verdict},
+};
+
+/// After this many failures the cause is unlikely to be in the spares.
+const MAX_FAILED_REPLACEMENTS: usize = 3;
+
+/// With less free space the kubelet and containerd cannot write their state, even after a reboot.
+const FULL_DISK: Bytes = Bytes(100 << 20);
+
+/// Returns a verdict for each failed worker, or a single one for the whole pool.
+pub(super) fn decide<'a>(
+    scan: &mut Scan<'a>,
+    timers: &mut Timers,
+    pool: &'a Pool,
+) -> Vec<(Option<ServerName>, Verdict)> {
+    let cluster = match scan.cluster(pool) {
+        Ok(cluster) => cluster,
+        Err(verdict) => return vec![(None, verdict)],
+    };
+    let failed = scan.failed_workers(pool, cluster);
+    if failed.is_empty() {
+        return vec![(None, Verdict::idle("no worker has failed"))];
+    }
+    // This also resets the timers, so the last servers to boot after an outage get a full grace period.
+    if let Some(outage) = scan.mass_failure(pool, cluster, &failed) {
+        let hint =
+            "check power and network, or replace workers with `pooldeck server replace NAME`";
+        return vec![(
+            None,
+            Verdict::blocked(format!("stopped because {outage}"), hint),
+        )];
+    }
+    failed
+        .into_iter()
+        .map(|name| {
+            let observed_at = timers.observe(Condition::NotReady(name.clone()), scan.now);
+            let reported_at = cluster.nodes[name.as_str()]
+                .not_ready_since
+                .map_or(observed_at, |at| at.min(observed_at));
+            let spares = select_spares(scan, pool, name);
+            let failure = Failure {
+                scan,
+                pool,
+                cluster,
+                name,
+                observed_at,
+                reported_at,
+            };
+            let verdict = failure.decide(spares).unwrap_or_else(|wait| wait);
+            // This includes the grace period of a proposal, in which the worker may just be rebooting.
+            if matches!(
+                verdict.state,
+                DecisionState::Waiting | DecisionState::Acting
+            ) {
+                scan.healing.insert(pool.name.clone(), name.clone());
+            }
+            (Some(name.clone()), verdict)
+        })
+        .collect()
+}
+
+/// Selects the replacements already during the grace period, so that a pool with a lower priority
+/// does not take them. `None` if none fit, and empty if the worker has been replaced.
+fn select_spares<'a>(
+    scan: &mut Scan<'a>,
+    pool: &'a Pool,
+    name: &ServerName,
+) -> Option<BTreeSet<ServerName>> {
+    let is_being_replaced = scan
+        .runs(pool)
+        .next()
+        .is_some_and(|run| run.is_open() && run.plan().policy.replaces.as_ref() == Some(name));
+    if is_being_replaced
+        || replace::missing_capacity(&scan.snapshot.fleet, pool, name) == Capacity::default()
+    {
+        return Some(BTreeSet::new());
+    }
+    let spares = scan.spares(pool, Automation::AutoHeal);
+    let selected = replace::select(&scan.context, pool, name, &spares)?;
+    scan.hold(pool, Automation::AutoHeal, &selected);
+    Some(selected)
+}
+
+/// A NotReady worker.
+struct Failure<'s, 'a> {
+    scan: &'s Scan<'a>,
+    pool: &'a Pool,
+    cluster: &'a ClusterStatus,
+    name: &'a ServerName,
+    /// Since when this captain has seen the failure without interruption.
+    observed_at: Timestamp,
+    /// When the failure began according to the Node.
+    reported_at: Timestamp,
+}
+
+struct Diagnosis {
+    /// Follows the server's name in a sentence.
+    symptom: &'static str,
+    restart_may_help: bool,
+}
+
+impl<'a> Failure<'_, 'a> {
+    /// Returns the next remedy, or as an error what it has to wait for.
+    fn decide(&self, spares: Option<BTreeSet<ServerName>>) -> Result<Verdict, Verdict> {
+        let (name, settings) = (self.name, &self.pool.automation);
+        self.scan.await_run(self.pool, self.cluster)?;
+        let inhibitor = self.inhibitor();
+        let is_auto = settings.auto_heal == AutomationMode::Auto && inhibitor.is_none();
+        let since = if is_auto {
+            self.observed_at
+        } else {
+            self.reported_at
+        };
+        let due = since + settings.heal_after;
+        if self.scan.now < due {
+            let verb = if is_auto { "starts" } else { "is proposed" };
+            return Err(Verdict::waiting(
+                format!("a repair of {name} {verb}"),
+                Some(due),
+            ));
+        }
+        if let Some(run) = self.failed_replacements().next()
+            && is_auto
+            && self.scan.is_within(run.last_event_at, FAILURE_BACKOFF)
+        {
+            let reason = format!("run {} failed to replace {name}; trying again", run.id());
+            return Err(Verdict::waiting(
+                reason,
+                Some(run.last_event_at + FAILURE_BACKOFF),
+            ));
+        }
+
+        let Diagnosis {
+            symptom,
+            restart_may_help,
+        } = self.diagnose()?;
+        let explain = |remedy: &str| match &inhibitor {
+            Some(inhibitor) => {
+                format!("{name} {symptom}: {remedy} (not automatic because {inhibitor})")
+            }
+            None => format!("{name} {symptom}: {remedy}"),
+        };
+        if spares.as_ref().is_some_and(BTreeSet::is_empty) {
+            return Ok(if is_auto {
+                self.fence_and_release()
+            } else {
+                Verdict::run(
+                    false,
+                    explain("delete its Node to release its pods"),
+                    self.replace(),
+                )
+            });
+        }
+        if let Some(repair) = self.next_repair().filter(|_| restart_may_help) {
+            let remedy = if repair.reboot {
+                "reboot it"
+            } else {
+                "restart its kubelet"
+            };
+            return Ok(Verdict::run(is_auto, explain(remedy), repair));
+        }
+        let Some(with) = spares else {
+            let missing = format::size(replace::missing_capacity(
+                &self.scan.snapshot.fleet,
+                self.pool,
+                name,
+            ));
+            return Ok(Verdict::blocked(
+                format!("{name} {symptom}, and no available spare provides its {missing}"),
+                format!(
+                    "enable another server, or choose one with `pooldeck server replace {name} --with SERVER`"
+                ),
+            ));
+        };
+        let reason = explain(&format!("replace it with {}", format::list(&with, 3)));
+        Ok(Verdict::run(
+            is_auto,
+            reason,
+            Replace {
+                with,
+                keep_node: is_auto,
+                ..self.replace()
+            },
+        ))
+    }
+
+    fn replace(&self) -> Replace {
+        Replace::new(self.pool.name.clone(), self.name.clone())
+    }
+
+    fn power(&self) -> Fencing {
+        let snapshot = self.scan.snapshot;
+        fencing(
+            &snapshot.fleet,
+            &snapshot.observed,
+            self.name,
+            self.scan.now,
+        )
+    }
+
+    /// Returns the attempts to heal this failure or one in the last hour, newest first.
+    fn attempts(&self) -> impl Iterator<Item = &'a Run> {
+        self.scan.runs(self.pool).filter(|run| {
+            run.plan().request.heal_target() == Some(self.name)
+                && (self.reported_at <= run.last_event_at
+                    || self.scan.is_within(run.last_event_at, HISTORY))
+        })
+    }
+
+    fn failed_replacements(&self) -> impl Iterator<Item = &'a Run> {
+        self.attempts().filter(|run| {
+            matches!(run.plan().request, Request::Replace(_))
+                && run.outcome != Some(Outcome::Succeeded)
+                && self.scan.is_within(run.last_event_at, HISTORY)
+        })
+    }
+
+    /// Each repair is tried once, so a worker that keeps failing ends up replaced.
+    fn next_repair(&self) -> Option<Repair> {
+        let rebooted = self
+            .attempts()
+            .map(|run| {
+                !matches!(
+                    run.plan().request,
+                    Request::Repair(Repair { reboot: false, .. })
+                )
+            })
+            .max();
+        (rebooted != Some(true)).then(|| Repair {
+            pool: self.pool.name.clone(),
+            server: self.name.clone(),
+            reboot: rebooted.is_some(),
+        })
+    }
+
+    /// Returns why the remedy is only proposed although the mode is `auto`.
+    fn inhibitor(&self) -> Option<String> {
+        if self.pool.automation.auto_heal != AutomationMode::Auto {
+            return None;
+        }
+        let snapshot = self.scan.snapshot;
+        let healed: BTreeSet<_> = self
+            .scan
+            .recent_runs()
+            .filter(|run| run.automation() == Some(Automation::AutoHeal))
+            .filter_map(|run| run.plan().request.heal_target())
+            .collect();
+        let limit = snapshot.fleet.settings.max_repairs_per_hour as usize;
+        if !snapshot.is_enabled(self.name) {
+            Some("it is not enabled".to_owned())
+        } else if self.cluster.nodes[self.name.as_str()].cordoned {
+            Some("it is cordoned".to_owned())
+        } else if healed.len() >= limit && !healed.contains(self.name) {
+            Some(format!(
+                "the limit of {} per hour is reached",
+                format::count(limit, "repair")
+            ))
+        } else if self.failed_replacements().count() >= MAX_FAILED_REPLACEMENTS {
+            Some(format!("{MAX_FAILED_REPLACEMENTS} attempts failed"))
+        } else {
+            self.scan.cancellation(self.pool, Automation::AutoHeal)
+        }
+    }
+
+    fn diagnose(&self) -> Result<Diagnosis, Verdict> {
+        let snapshot = self.scan.snapshot;
+        let is_current = |at| {
+            self.reported_at <= at
+                && self
+                    .scan
+                    .is_within(at, snapshot.fleet.stale_after(false) * 2)
+        };
+        let status = snapshot
+            .observed
+            .servers
+            .get(self.name)
+            .filter(|it| it.last_attempt.is_some_and(is_current));
+        let (symptom, restart_may_help) = match status.map(|it| (&it.error, &it.facts)) {
+            Some((Some(_), _)) if matches!(self.power(), Fencing::Off) => ("is powered off", false),
+            Some((Some(_), _)) => ("is NotReady and SSH fails", false),
+            Some((None, Some(facts))) if facts.disk_total.0 > 0 && facts.disk_free < FULL_DISK => {
+                ("is NotReady and its disk is full", false)
+            }
+            Some((None, Some(facts))) if !facts.runs_kubelet() => ("has no running kubelet", true),
+            Some((None, Some(_))) => ("is NotReady although its kubelet is running", true),
+            _ => {
+                return Err(Verdict::waiting(
+                    format!("waiting for a probe of {}", self.name),
+                    None,
+                ));
+            }
+        };
+        Ok(Diagnosis {
+            symptom,
+            restart_may_help: restart_may_help && snapshot.is_enabled(self.name),
+        })
+    }
+
+    /// Deleting the Node lets `StatefulSet` pods start elsewhere, which is safe only once the old ones
+    /// cannot be running.
+    fn fence_and_release(&self) -> Verdict {
+        let name = self.name;
+        let obstacle = match (
+            pods::has_local_volumes(self.cluster, name.as_str()),
+            self.power(),
+        ) {
+            (Some(true), _) => "it has local PersistentVolumes".to_owned(),
+            (None, _) => "its volumes are unknown".to_owned(),
+            (_, Fencing::Unavailable(reason)) => format!("it may still be running ({reason})"),
+            (_, Fencing::On) => {
+                return Verdict::acting(
+                    format!("{name} was replaced: power it off"),
+                    AutomaticAction::PowerOff(name.clone()),
+                );
+            }
+            (_, Fencing::Off) => {
+                return Verdict::run(
+                    true,
+                    format!("{name} is powered off: delete its Node to release its pods"),
+                    self.replace(),
+                );
+            }
+        };
+        Verdict {
+            state: DecisionState::Blocked,
+            hint: Some(format!(
+                "make sure that it is powered off, then run `pooldeck server replace {name}`"
+            )),
+            ..Verdict::run(
+                false,
+                format!("{name} was replaced, but keeps its pods because {obstacle}"),
+                self.replace(),
+            )
+        }
+    }
+}

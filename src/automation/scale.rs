@@ -1,0 +1,437 @@
+//! Autoscale: grows a pool for unschedulable pods, its minimum or its headroom, and removes one
+//! underused worker at a time.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::{
+    scan::{FAILURE_BACKOFF, Scan},
+    timers::{Condition, Timers},
+};
+use crate::{
+    model::{
+        Automation, AutomationMode, Bytes, Capacity, ClusterStatus, NodeStatus, Pool, Role,
+        ServerName, pods::Resources,
+    },
+    ops::Resize,
+    plan::{format, pods},
+    run::Outcome,
+    store::decision::{DecisionState, Verdict},
+};
+
+/// Lets a burst of pods arrive, and a rollout's surge pass, before servers are selected.
+const SCALE_UP_DELAY: SignedDuration = SignedDuration::from_secs(15);
+
+/// A shrink must leave this many percentage points more than the headroom, so that a small
+/// increase in requests does not reverse it.
+const HYSTERESIS: u8 = 10;
+
+/// Cluster Autoscaler's `--unremovable-node-recheck-timeout`.
+const RECHECK_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
+
+/// Bounds the time for which a scan of a large pool blocks the event loop.
+const MAX_SIMULATIONS: usize = 3;
+
+const UNLIMITED: Capacity = Capacity::new(u32::MAX, Bytes(u64::MAX));
+
+/// Why each underused worker could not be removed, and when to simulate its removal again.
+pub(super) type Blockers = BTreeMap<ServerName, (String, Timestamp)>;
+
+type Spare<'a> = (&'a ServerName, Capacity);
+
+pub(super) fn decide<'a>(
+    scan: &mut Scan<'a>,
+    timers: &mut Timers,
+    blockers: &mut Blockers,
+    pool: &'a Pool,
+) -> Verdict {
+    let cluster = match scan.cluster(pool) {
+        Ok(cluster) => cluster,
+        Err(verdict) => return verdict,
+    };
+    let workers = pool
+        .with_role(Role::Worker)
+        .filter_map(|(name, _)| Some((name, cluster.nodes.get(name.as_str())?)))
+        .filter(|(_, node)| node.is_schedulable() && !node.startup_taint)
+        .collect();
+    blockers.retain(|_, (_, until)| scan.now < *until);
+    Scaler {
+        scan,
+        pool,
+        cluster,
+        workers,
+    }
+    .decide(timers, blockers)
+    .unwrap_or_else(|wait| wait)
+}
+
+struct Scaler<'s, 'a> {
+    scan: &'s mut Scan<'a>,
+    pool: &'a Pool,
+    cluster: &'a ClusterStatus,
+    /// The schedulable workers.
+    workers: BTreeMap<&'a ServerName, &'a NodeStatus>,
+}
+
+/// A reason to grow.
+struct Demand {
+    reason: String,
+    /// Empty if no spare helps.
+    servers: Vec<ServerName>,
+    /// Why some pods fit no spare.
+    misfit: Option<String>,
+}
+
+impl<'a> Scaler<'_, 'a> {
+    /// Returns the next change, or as an error what it has to wait for.
+    fn decide(&mut self, timers: &mut Timers, blockers: &mut Blockers) -> Result<Verdict, Verdict> {
+        let (pool, cluster) = (self.pool, self.cluster);
+        let failed = self.scan.failed_workers(pool, cluster);
+        if let Some(outage) = self.scan.mass_failure(pool, cluster, &failed) {
+            return Err(Verdict::waiting(format!("stopped because {outage}"), None));
+        }
+        let underused = self.underused(timers);
+        self.scan.await_run(pool, cluster)?;
+        if let Some(run) = self
+            .scan
+            .runs(pool)
+            .find(|run| run.automation() == Some(Automation::Autoscale))
+            && run.outcome != Some(Outcome::Succeeded)
+            && self.scan.is_within(run.last_event_at, FAILURE_BACKOFF)
+        {
+            return Err(Verdict::waiting(
+                format!("run {} did not succeed; continuing", run.id()),
+                Some(run.last_event_at + FAILURE_BACKOFF),
+            ));
+        }
+        // Growing for the pods of a failed worker would replace it twice.
+        if let Some(name) = self.scan.healing.get(&pool.name) {
+            return Err(Verdict::waiting(
+                format!("waiting for auto-heal of {name}"),
+                None,
+            ));
+        }
+
+        let growth = self.grow(timers)?;
+        if let Some(verdict) = growth.as_ref().filter(|it| it.action.is_some()) {
+            return Ok(verdict.clone());
+        }
+        let shrink = match failed.first() {
+            Some(name) => Verdict::idle(format!("no scale-down while {name} is NotReady")),
+            None => self.shrink(&underused, blockers),
+        };
+        // A pod that fits no server at all must not prevent scale-down forever.
+        Ok(growth
+            .filter(|_| shrink.state != DecisionState::Acting)
+            .unwrap_or(shrink))
+    }
+
+    fn resize(&self, reason: String, request: Resize) -> Verdict {
+        match self.scan.cancellation(self.pool, Automation::Autoscale) {
+            Some(cancellation) => Verdict::run(
+                false,
+                format!("{reason} (not automatic because {cancellation})"),
+                request,
+            ),
+            None => Verdict::run(
+                self.pool.automation.autoscale == AutomationMode::Auto,
+                reason,
+                request,
+            ),
+        }
+    }
+
+    /// Returns the total requested and allocatable resources of the schedulable workers.
+    fn load(&self) -> (Resources, Resources) {
+        let sum = |of: fn(&NodeStatus) -> Resources| {
+            self.workers
+                .values()
+                .map(|node| of(node))
+                .fold(Resources::default(), Resources::saturating_add)
+        };
+        (
+            sum(|node| (node.requested_millicores, node.requested_memory).into()),
+            sum(allocatable),
+        )
+    }
+
+    /// Returns `None` if the pool needs no more capacity.
+    fn grow(&mut self, timers: &mut Timers) -> Result<Option<Verdict>, Verdict> {
+        let (pool, now) = (self.pool, self.scan.now);
+        if self.demand(&[], 0, UNLIMITED).is_none() {
+            return Ok(None);
+        }
+        let spares = self.scan.spares(pool, Automation::Autoscale);
+        let spares: Vec<Spare<'_>> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
+        let reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
+        let room = pool
+            .automation
+            .upper_limit()
+            .saturating_sub(pool.capacity());
+        let Some(Demand {
+            reason, servers, ..
+        }) = self.demand(&spares, spares.len().saturating_sub(reserve), room)
+        else {
+            return Ok(None);
+        };
+        self.scan.hold(pool, Automation::Autoscale, &servers);
+        let due = timers.observe(Condition::NeedsCapacity(pool.name.clone()), now) + SCALE_UP_DELAY;
+        if now < due {
+            return Err(Verdict::waiting(format!("{reason}; deciding"), Some(due)));
+        }
+        if servers.is_empty() {
+            return Ok(Some(self.explain_no_growth(&reason, &spares, room)));
+        }
+        let reason = format!("{reason}: add {}", format::list(&servers, 3));
+        Ok(Some(self.resize(
+            reason,
+            Resize {
+                add: servers.into_iter().collect(),
+                ..Resize::unchanged(pool.name.clone())
+            },
+        )))
+    }
+
+    fn explain_no_growth(&self, reason: &str, spares: &[Spare<'_>], room: Capacity) -> Verdict {
+        let helps = |demand: &Demand| !demand.servers.is_empty();
+        let unlimited = self.demand(spares, 1, UNLIMITED);
+        let (obstacle, hint) = if spares.is_empty() {
+            (
+                "no spare is available".to_owned(),
+                "enable more servers, or raise the pool's priority".to_owned(),
+            )
+        } else if self.demand(spares, 1, room).as_ref().is_some_and(helps) {
+            (
+                "the remaining spares are reserved for auto-heal".to_owned(),
+                "enable more servers, or run `pooldeck fleet set --reserve-spares 0`".to_owned(),
+            )
+        } else if unlimited.as_ref().is_some_and(helps) {
+            (
+                format!(
+                    "another server would exceed the maximum of {}",
+                    format::amount(self.pool.automation.max)
+                ),
+                "raise the pool's `--max-cores` or `--max-memory`".to_owned(),
+            )
+        } else {
+            let misfit = unlimited
+                .and_then(|it| it.misfit)
+                .map(|it| format!(" ({it})"));
+            (
+                format!("no spare fits{}", misfit.unwrap_or_default()),
+                "change the pods, or enable a server that suits them".to_owned(),
+            )
+        };
+        Verdict::blocked(format!("{reason}, but {obstacle}"), hint)
+    }
+
+    /// Returns the most urgent demand that at most `limit` spares within `room` can help with, or
+    /// else the most urgent one.
+    fn demand(&self, spares: &[Spare<'_>], limit: usize, room: Capacity) -> Option<Demand> {
+        let (pool, settings) = (self.pool, &self.pool.automation);
+        let mut demands = Vec::new();
+        if self.cluster.pending > 0 {
+            let found = pods::scale_up(&self.scan.context, pool, spares, limit, room);
+            let count = (found.helped + found.remaining) as usize;
+            if count > 0 {
+                demands.push(Demand {
+                    reason: format!("{} cannot be scheduled", format::count(count, "pod")),
+                    servers: found.servers,
+                    misfit: found.reason,
+                });
+            }
+        }
+        let mut require = |reason, is_enough: &dyn Fn(&[Capacity]) -> bool| {
+            if !is_enough(&[]) {
+                demands.push(Demand {
+                    reason,
+                    servers: select(spares, limit, room, is_enough),
+                    misfit: None,
+                });
+            }
+        };
+        let capacity = pool.capacity();
+        require(
+            format!(
+                "the pool is below its minimum of {}",
+                format::amount(settings.min)
+            ),
+            &|added| (capacity + added.iter().copied().sum()).covers(settings.min),
+        );
+        let (requested, total) = self.load();
+        require(
+            format!(
+                "less than {}% of CPU or memory is unrequested",
+                settings.headroom
+            ),
+            &|added| {
+                let total = added
+                    .iter()
+                    .map(|it| pods::allocatable(pool, *it))
+                    .fold(total, Resources::saturating_add);
+                settings.headroom == 0 || has_headroom(requested, total, settings.headroom)
+            },
+        );
+        demands.into_iter().min_by_key(|it| it.servers.is_empty())
+    }
+
+    /// Returns the workers below the utilization threshold, each with its utilization and the time
+    /// from which it may be removed. Those that are due come first, emptiest first.
+    fn underused(&self, timers: &mut Timers) -> Vec<(Timestamp, u64, &'a ServerName)> {
+        let (settings, now) = (&self.pool.automation, self.scan.now);
+        let mut underused: Vec<_> = self
+            .workers
+            .keys()
+            .filter_map(|name| {
+                let percent = pods::node_utilization(self.cluster, name.as_str())
+                    .filter(|it| *it < settings.scale_down_utilization.into())?;
+                let since = timers.observe(Condition::Underused((*name).clone()), now);
+                Some((
+                    now.max(since + settings.scale_down_unneeded_time),
+                    percent,
+                    *name,
+                ))
+            })
+            .collect();
+        underused.sort_unstable();
+        underused
+    }
+
+    fn shrink(
+        &self,
+        underused: &[(Timestamp, u64, &ServerName)],
+        blockers: &mut Blockers,
+    ) -> Verdict {
+        let (pool, settings, now) = (self.pool, &self.pool.automation, self.scan.now);
+        let delay = settings.scale_down_delay_after_add;
+        let cooldown = self
+            .scan
+            .runs(pool)
+            .find(|run| !run.plan().policy.joining.is_empty())
+            .filter(|run| self.scan.is_within(run.last_event_at, delay));
+        let (load, capacity) = (
+            self.load(),
+            self.workers
+                .keys()
+                .map(|name| pool.members[*name].capacity)
+                .sum(),
+        );
+        let (mut first_obstacle, mut simulations) = (None, 0);
+        for &(due, percent, name) in underused {
+            let usage = format!("{name} is {percent}% requested");
+            let mut obstacle = self
+                .removal_limit(name, load, capacity)
+                .or_else(|| Some(blockers.get(name)?.0.clone()));
+            if obstacle.is_none() {
+                if let Some(run) = cooldown.filter(|run| due < run.last_event_at + delay) {
+                    return Verdict::waiting(
+                        format!("{usage}; the cooldown after run {} ends", run.id()),
+                        Some(run.last_event_at + delay),
+                    );
+                }
+                if now < due {
+                    return Verdict::waiting(
+                        format!("{usage}; its removal is considered"),
+                        Some(due),
+                    );
+                }
+                if simulations == MAX_SIMULATIONS {
+                    break;
+                }
+                simulations += 1;
+                obstacle = pods::scale_down_blocker(&self.scan.context, pool, name);
+                let recheck = now + RECHECK_TIMEOUT.min(settings.scale_down_unneeded_time);
+                blockers.extend(obstacle.clone().map(|it| (name.clone(), (it, recheck))));
+            }
+            let Some(obstacle) = obstacle else {
+                return self.resize(
+                    format!("{usage} and its pods fit elsewhere: remove it"),
+                    Resize {
+                        remove: [name.clone()].into(),
+                        ..Resize::unchanged(pool.name.clone())
+                    },
+                );
+            };
+            first_obstacle.get_or_insert_with(|| format!("{usage}, but stays: {obstacle}"));
+        }
+        Verdict::idle(first_obstacle.unwrap_or_else(|| {
+            format!(
+                "no pod needs another server, and no worker is below {}% requested",
+                settings.scale_down_utilization
+            )
+        }))
+    }
+
+    /// Returns a reason to keep the worker that needs no scheduling simulation.
+    fn removal_limit(
+        &self,
+        name: &ServerName,
+        (requested, total): (Resources, Resources),
+        capacity: Capacity,
+    ) -> Option<String> {
+        let (snapshot, settings) = (self.scan.snapshot, &self.pool.automation);
+        let headroom = settings.headroom + HYSTERESIS;
+        Some(if self.workers.len() == 1 {
+            "it is the only schedulable worker".to_owned()
+        } else if !capacity
+            .saturating_sub(self.pool.members[name].capacity)
+            .covers(settings.min)
+        {
+            format!("the minimum is {}", format::amount(settings.min))
+        } else if !has_headroom(
+            requested,
+            total.saturating_sub(allocatable(self.workers[name])),
+            headroom,
+        ) {
+            format!("less than {headroom}% of the pool would be unrequested")
+        } else if !snapshot.allows_background_work(name, self.scan.now) {
+            "it is disabled, unreachable or in maintenance".to_owned()
+        } else {
+            let run = self
+                .scan
+                .recent_runs()
+                .find(|run| run.reverted.contains_key(name))?;
+            format!("run {} could not drain it", run.id())
+        })
+    }
+}
+
+fn allocatable(node: &NodeStatus) -> Resources {
+    (node.allocatable_millicores, node.allocatable_memory).into()
+}
+
+fn has_headroom(requested: Resources, allocatable: Resources, percent: u8) -> bool {
+    let fits = |requested: u64, total: u64| {
+        u128::from(requested) * 100
+            <= u128::from(total) * u128::from(100_u8.saturating_sub(percent))
+    };
+    fits(requested.millicores, allocatable.millicores)
+        && fits(requested.memory.0, allocatable.memory.0)
+}
+
+/// Repeatedly takes the smallest spare that is enough, or else the largest, within the limits.
+fn select(
+    spares: &[Spare<'_>],
+    limit: usize,
+    mut room: Capacity,
+    is_enough: &dyn Fn(&[Capacity]) -> bool,
+) -> Vec<ServerName> {
+    let mut spares = spares.to_vec();
+    spares.sort_by_key(|(_, capacity)| (capacity.cores, capacity.memory.0 >> 30));
+    let (mut names, mut added) = (Vec::new(), Vec::new());
+    while names.len() < limit && !is_enough(&added) {
+        spares.retain(|(_, capacity)| room.covers(*capacity));
+        let enough = spares
+            .iter()
+            .position(|(_, capacity)| is_enough(&[&added[..], &[*capacity]].concat()));
+        let Some(index) = enough.or(spares.len().checked_sub(1)) else {
+            break;
+        };
+        let (name, capacity) = spares.remove(index);
+        room = room.saturating_sub(capacity);
+        names.push(name.clone());
+        added.push(capacity);
+    }
+    names
+}

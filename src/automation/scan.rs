@@ -1,0 +1,316 @@
+//! The inputs of one scan, and the safety rules that auto-heal and autoscale share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::{
+    model::{Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName},
+    plan::{PlanContext, Site, candidates::Candidate, placement, plan},
+    run::{RollbackCause, Run},
+    store::{
+        command::CommandResult,
+        decision::{DecisionState, Verdict},
+        snapshot::Snapshot,
+    },
+};
+
+/// A live watch reports at least every 10 seconds.
+const MAX_CLUSTER_AGE: SignedDuration = SignedDuration::from_secs(30);
+
+/// Time for the last change of a run to arrive through the watch.
+const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(2);
+
+/// How long failed, cancelled and completed runs affect decisions.
+pub(super) const HISTORY: SignedDuration = SignedDuration::from_hours(1);
+
+/// Cluster Autoscaler's `--scale-down-delay-after-failure`, applied to every automatic run.
+pub(super) const FAILURE_BACKOFF: SignedDuration = SignedDuration::from_mins(3);
+
+const REJECTION_BACKOFF: SignedDuration = SignedDuration::from_mins(1);
+
+/// The `maxUnhealthy` value in the examples of Cluster API's `MachineHealthCheck`.
+const MASS_FAILURE_PERCENT: usize = 40;
+
+/// Servers that went down this long before a worker, such as idle spares, are unrelated to it.
+const UNRELATED_OUTAGE: SignedDuration = SignedDuration::from_mins(15);
+
+pub(super) struct Scan<'a> {
+    pub snapshot: &'a Snapshot,
+    pub context: PlanContext<'a>,
+    pub now: Timestamp,
+    /// Spares that a decision of this scan needs, with the priority of its pool.
+    pub held: BTreeMap<ServerName, (Automation, i32)>,
+    /// Pools in which auto-heal is about to restore a worker, with that worker.
+    pub healing: BTreeMap<PoolName, ServerName>,
+    halted: Option<&'a str>,
+    started_at: Timestamp,
+}
+
+impl<'a> Scan<'a> {
+    pub fn new(
+        snapshot: &'a Snapshot,
+        site: &'a Site,
+        halted: Option<&'a str>,
+        started_at: Timestamp,
+        now: Timestamp,
+    ) -> Self {
+        let context = PlanContext {
+            fleet: &snapshot.fleet,
+            observed: &snapshot.observed,
+            now,
+            site,
+        };
+        Self {
+            snapshot,
+            context,
+            now,
+            held: BTreeMap::new(),
+            healing: BTreeMap::new(),
+            halted,
+            started_at,
+        }
+    }
+
+    /// Returns whether `at` is less than `age` ago. A date far in the future is not.
+    pub fn is_within(&self, at: Timestamp, age: SignedDuration) -> bool {
+        self.now.duration_since(at).abs() < age
+    }
+
+    /// Returns the pool's cluster, or the reason why it must not be acted on.
+    pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, Verdict> {
+        let is_current = |it: &&ClusterStatus| {
+            it.error.is_none()
+                && it.last_attempt.is_some_and(|at| self.started_at <= at)
+                && it
+                    .last_seen
+                    .is_some_and(|at| self.is_within(at, MAX_CLUSTER_AGE))
+        };
+        let wait = |reason| Err(Verdict::waiting(reason, None));
+        let Some(cluster) = self
+            .snapshot
+            .observed
+            .pools
+            .get(&pool.name)
+            .filter(is_current)
+        else {
+            return wait("no recent data from the API server");
+        };
+        let (ready, total) = self.context.healthy(pool);
+        if ready <= total / 2 {
+            return wait("waiting for a healthy control plane");
+        }
+        if self.snapshot.observed.awaits_cni(pool) {
+            return wait("waiting for a CNI");
+        }
+        Ok(cluster)
+    }
+
+    /// Returns the NotReady workers that are neither in maintenance nor being changed by a run
+    /// other than their own repair or replacement.
+    pub fn failed_workers(&self, pool: &'a Pool, cluster: &ClusterStatus) -> Vec<&'a ServerName> {
+        let fleet = &self.snapshot.fleet;
+        pool.with_role(Role::Worker)
+            .map(|(name, _)| name)
+            .filter(|name| {
+                let run = fleet
+                    .busy
+                    .get(*name)
+                    .and_then(|id| self.snapshot.runs.get(id));
+                cluster
+                    .nodes
+                    .get(name.as_str())
+                    .is_some_and(|node| !node.ready)
+                    && !fleet.maintenance_windows.contains_key(*name)
+                    && run.is_none_or(|run| run.plan().request.heal_target() == Some(name))
+            })
+            .collect()
+    }
+
+    /// Describes an outage that is too large to be a series of independent server faults.
+    pub fn mass_failure(
+        &self,
+        pool: &Pool,
+        cluster: &ClusterStatus,
+        failed: &[&ServerName],
+    ) -> Option<String> {
+        let (fleet, observed) = (&self.snapshot.fleet, &self.snapshot.observed);
+        let counts = |name: &&ServerName| {
+            !fleet.quarantined.contains_key(*name) && !fleet.maintenance_windows.contains_key(*name)
+        };
+        let is_mass =
+            |down: usize, total: usize| down > 1 && down * 100 >= total * MASS_FAILURE_PERCENT;
+        let failed_at = |name: &&ServerName| {
+            cluster.nodes[name.as_str()]
+                .not_ready_since
+                .unwrap_or(self.now)
+        };
+        let first_failure = failed.iter().map(failed_at).min()?;
+
+        let down = failed.iter().copied().filter(counts).count();
+        let total = pool
+            .with_role(Role::Worker)
+            .map(|(name, _)| name)
+            .filter(counts)
+            .count();
+        if is_mass(down, total) {
+            return Some(format!("{down} of {total} workers are NotReady"));
+        }
+
+        let (mut down, mut total) = (0, 0);
+        for (name, status) in &observed.servers {
+            if !counts(&name) || status.last_seen.is_none() || !self.snapshot.is_enabled(name) {
+                continue;
+            }
+            let offline = status.error.as_ref().filter(|it| it.kind.is_offline());
+            let node = fleet
+                .pool_of(name)
+                .and_then(|it| observed.pools.get(&it.name)?.nodes.get(name.as_str()));
+            let not_ready = node
+                .filter(|it| !it.is_kubelet_up())
+                .and_then(|it| it.not_ready_since);
+            let since = offline.map(|it| it.since).or(not_ready);
+            if since.is_none_or(|since| first_failure.duration_since(since) < UNRELATED_OUTAGE) {
+                total += 1;
+                down += usize::from(since.is_some() && !fleet.busy.contains_key(name));
+            }
+        }
+        if is_mass(down, total) {
+            return Some(format!("{down} of {total} servers in the fleet are down"));
+        }
+        let partition = self.snapshot.captain.as_ref()?.partition.as_ref();
+        partition.map(|_| "a network partition is suspected".to_owned())
+    }
+
+    /// Returns the pool's runs, newest first.
+    pub fn runs(&self, pool: &'a Pool) -> impl Iterator<Item = &'a Run> + use<'a> {
+        self.snapshot
+            .runs
+            .values()
+            .rev()
+            .filter(|run| run.plan().request.pool() == Some(&pool.name))
+    }
+
+    /// Returns the runs of the whole fleet that were active within [`HISTORY`].
+    pub fn recent_runs(&self) -> impl Iterator<Item = &'a Run> {
+        self.snapshot
+            .runs
+            .values()
+            .filter(|run| run.is_open() || self.is_within(run.last_event_at, HISTORY))
+    }
+
+    /// Waits for the pool's latest run to end, and for the cluster's status to include its changes.
+    pub fn await_run(&self, pool: &'a Pool, cluster: &ClusterStatus) -> Result<(), Verdict> {
+        let Some(run) = self.runs(pool).next() else {
+            return Ok(());
+        };
+        let id = run.id();
+        if run.is_open() {
+            return Err(Verdict::waiting(
+                format!("run {id} is in progress: {}", run.plan().summary.title),
+                None,
+            ));
+        }
+        if self.is_within(run.last_event_at, MAX_CLUSTER_AGE * 2)
+            && cluster.last_seen < Some(run.last_event_at + WATCH_DELAY)
+        {
+            return Err(Verdict::waiting(
+                format!("observing the result of run {id}"),
+                None,
+            ));
+        }
+        Ok(())
+    }
+
+    /// Describes a recent cancellation of an automatic run, which must not simply start again.
+    pub fn cancellation(&self, pool: &'a Pool, automation: Automation) -> Option<String> {
+        let run = self
+            .runs(pool)
+            .find(|run| run.automation() == Some(automation))?;
+        let (cause, by) = run.rollback.as_ref()?;
+        (*cause != RollbackCause::Failure && self.is_within(run.last_event_at, HISTORY))
+            .then(|| format!("{by} cancelled run {}", run.id()))
+    }
+
+    /// Returns the spares that can join the pool, warm ones first. Omits those that recently failed
+    /// to join and those that are held for a decision with precedence.
+    pub fn spares(&self, pool: &Pool, automation: Automation) -> Vec<Candidate<'a>> {
+        let mut survey = self.context.survey();
+        placement::retain_compatible(&self.context, pool, &mut survey);
+        let failed: BTreeSet<_> = self.recent_runs().flat_map(Run::failed_to_join).collect();
+        survey.candidates.retain(|spare| {
+            !failed.contains(spare.name())
+                && self
+                    .held
+                    .get(spare.name())
+                    .is_none_or(|held| *held == (automation, pool.automation.priority))
+        });
+        survey
+            .candidates
+            .sort_by_key(|spare| !spare.is_warm_for(pool));
+        survey.candidates
+    }
+
+    pub fn hold<'n>(
+        &mut self,
+        pool: &Pool,
+        automation: Automation,
+        spares: impl IntoIterator<Item = &'n ServerName>,
+    ) {
+        self.held.extend(
+            spares
+                .into_iter()
+                .map(|name| (name.clone(), (automation, pool.automation.priority))),
+        );
+    }
+
+    /// Withdraws the verdict's action if it cannot start now.
+    pub fn check(&self, verdict: Verdict) -> Verdict {
+        let Some(action) = &verdict.action else {
+            return verdict;
+        };
+        let is_acting = verdict.state == DecisionState::Acting;
+        if let Some(halted) = self.halted.filter(|_| is_acting) {
+            return Verdict::waiting(
+                format!("{}; on hold because {halted}", verdict.reason),
+                None,
+            );
+        }
+        let rejection = self
+            .snapshot
+            .commands
+            .values()
+            .find_map(|command| match &command.result {
+                Some(CommandResult::Rejected(error))
+                    if is_acting
+                        && error.kind != ErrorKind::Cancelled
+                        && Automation::from_actor(&command.by).is_some()
+                        && action.matches(&command.kind)
+                        && self.is_within(command.at, REJECTION_BACKOFF) =>
+                {
+                    Some(error.clone())
+                }
+                _ => None,
+            });
+        let PlanContext {
+            fleet,
+            observed,
+            now,
+            site,
+        } = self.context;
+        let plan_error = || {
+            plan(fleet, observed, verdict.request()?, now, site)
+                .err()
+                .map(Diagnostic::from)
+        };
+        match rejection.or_else(plan_error) {
+            None => verdict,
+            Some(error) => Verdict::blocked(
+                format!("{}; failed to start: {}", verdict.reason, error.summary()),
+                error
+                    .hint
+                    .unwrap_or_else(|| "fix the cause; it is retried automatically".to_owned()),
+            ),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The automation settings and decisions in the output of `pool show`.
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    model::{Automation, AutomationMode, Pool},
+    status::automation::decisions,
+    store::{decision::DecisionState, snapshot::Snapshot},
+};
+
+/// The settings of `pool set`. A limit that is not set is `null`.
+#[derive(Serialize, JsonSchema)]
+pub struct AutomationJson {
+    auto_heal: AutomationMode,
+    heal_after_seconds: i64,
+    autoscale: AutomationMode,
+    min_cores: Option<u32>,
+    max_cores: Option<u32>,
+    min_memory_bytes: Option<u64>,
+    max_memory_bytes: Option<u64>,
+    headroom_percent: u8,
+    scale_down_utilization_percent: u8,
+    scale_down_unneeded_seconds: i64,
+    scale_down_delay_after_add_seconds: i64,
+    priority: i32,
+    /// Empty if no captain is running.
+    decisions: Vec<DecisionJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DecisionJson {
+    automation: Automation,
+    /// The failed worker that the decision concerns.
+    server: Option<String>,
+    state: DecisionState,
+    reason: String,
+    /// When a grace period or cooldown ends.
+    due: Option<Timestamp>,
+    hint: Option<String>,
+    /// The equivalent of the proposed or starting run.
+    command: Option<String>,
+}
+
+impl AutomationJson {
+    pub fn new(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Self {
+        let settings = &pool.automation;
+        let ((min_cores, min_memory), (max_cores, max_memory)) =
+            (settings.min.constraints(), settings.max.constraints());
+        let decisions = decisions(snapshot, now)
+            .iter()
+            .filter(|it| it.pool == pool.name);
+        Self {
+            auto_heal: settings.auto_heal,
+            heal_after_seconds: settings.heal_after.as_secs(),
+            autoscale: settings.autoscale,
+            min_cores,
+            max_cores,
+            min_memory_bytes: min_memory.map(Into::into),
+            max_memory_bytes: max_memory.map(Into::into),
+            headroom_percent: settings.headroom,
+            scale_down_utilization_percent: settings.scale_down_utilization,
+            scale_down_unneeded_seconds: settings.scale_down_unneeded_time.as_secs(),
+            scale_down_delay_after_add_seconds: settings.scale_down_delay_after_add.as_secs(),
+            priority: settings.priority,
+            decisions: decisions
+                .map(|it| DecisionJson {
+                    automation: it.automation,
+                    server: it.server.as_ref().map(ToString::to_string),
+                    state: it.verdict.state,
+                    reason: crate::status::automation::explain(&it.verdict, now),
+                    due: it.verdict.due,
+                    hint: it.verdict.hint.clone(),
+                    command: it.verdict.request().map(ToString::to_string),
+                })
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! `server replace`: restores a worker's cores and memory from spares, then removes and quarantines
+//! it. A Ready worker is drained; the Node of a NotReady one is deleted.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Operation;
+use crate::{
+    model::{
+        Bytes, Capacity, Fleet, Pool, PoolName, Role, ServerName,
+        power::{Fencing, fencing},
+    },
+    plan::{
+        IfBlocked, PlanContext, PlanError, WarningKind, builder,
+        candidates::{Candidate, Survey},
+        cidr,
+        command::CommandLine,
+        context::current_version,
+        draft::Draft,
+        format, placement,
+        pods::{self, PodImpact},
+        removal,
+        repos::{ResolvedRepos, parse_version},
+        workers::{self, WorkerQuery},
+    },
+};
+
+/// Replaces a worker. Repeating the request after `keep_node` only removes the worker.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Replace {
+    pub pool: PoolName,
+    pub server: ServerName,
+    /// The spares to add. If empty, the planner selects them.
+    pub with: BTreeSet<ServerName>,
+    /// Only add the spares. The worker keeps its Node and its pods.
+    pub keep_node: bool,
+}
+
+impl Operation for Replace {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let (pool, name) = (context.pool(&self.pool)?, &self.server);
+        context.require_worker("replace", pool, name)?;
+        let is_down = context.is_down(pool, name)?;
+        let mut survey = context.survey();
+        placement::retain_compatible(context, pool, &mut survey);
+        let spares = self.spares(context, pool, &survey)?;
+
+        let worker = std::slice::from_ref(name);
+        let incoming: Vec<_> = spares.iter().map(|it| it.name().clone()).collect();
+        let outgoing = if self.keep_node { &[] } else { worker };
+        let lost = if is_down { outgoing } else { &[] };
+        let mut next = Pool {
+            version: current_version(context, pool, worker)?,
+            ..pool.clone()
+        };
+        next.members.extend(
+            spares
+                .iter()
+                .map(|it| (it.name().clone(), it.to_member(Role::Worker))),
+        );
+        cidr::check_capacity(&next)?;
+        let remaining = next.capacity().saturating_sub(pool.members[name].capacity);
+        next.desired = Capacity::new(
+            pool.desired.cores.min(remaining.cores),
+            pool.desired.memory.min(remaining.memory),
+        );
+
+        let repos = ResolvedRepos::of(&pool.repos, &parse_version(&next.version)?)?;
+        let joining: Vec<_> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
+        let impact = PodImpact::of(context, pool, outgoing, lost, &joining);
+        let awaits_cni = context.observed.awaits_cni(pool);
+        let steps = if incoming.is_empty() && outgoing.is_empty() {
+            Vec::new()
+        } else {
+            builder::change(&builder::MembershipChange {
+                pool: &next,
+                fleet: context.fleet,
+                repos: &repos,
+                incoming: &incoming,
+                outgoing,
+                lost,
+                unavailable: &context.unavailable(pool, outgoing),
+                accepted_losses: &impact.accepted_losses(),
+                awaits_cni,
+            })
+        };
+
+        let mut draft = Draft::for_pool(self.clone().into(), next.clone(), steps);
+        draft.policy.awaits_cni = awaits_cni;
+        draft.policy.replaces = Some(name.clone());
+        draft.incoming(&incoming, |_, _| format!("replaces {name}"));
+        draft.outgoing(outgoing, |_, _| "replaced".to_owned());
+        draft.baseline(context, pool);
+        draft.summary.after = if self.keep_node {
+            next.capacity()
+        } else {
+            remaining
+        };
+        draft.summary.desired = next.desired;
+        draft.summary.pods = impact;
+        self.describe(&mut draft, pool, &incoming);
+        if !incoming.is_empty() {
+            draft.note_survey(&survey);
+            draft.note_repos(context, &repos);
+            draft.allow_node_networks(context);
+            draft.note_smoke_test();
+            draft.note_reservations();
+        }
+        if !lost.is_empty() {
+            self.warn_node_deletion(&mut draft, context, pool);
+        } else if !self.keep_node {
+            removal::summarize(&mut draft, context, pool, IfBlocked::Revert, &[]);
+        }
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("server replace", &self.server)
+            .option("with", &self.with)
+            .flag("keep-node", self.keep_node)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "healing"
+    }
+}
+
+impl Replace {
+    /// Returns a request for a complete replacement with automatically selected spares.
+    pub const fn new(pool: PoolName, server: ServerName) -> Self {
+        Self {
+            pool,
+            server,
+            with: BTreeSet::new(),
+            keep_node: false,
+        }
+    }
+
+    fn spares<'s, 'a>(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        survey: &'s Survey<'a>,
+    ) -> Result<Vec<&'s Candidate<'a>>, PlanError> {
+        let name = &self.server;
+        for spare in &self.with {
+            if let Some(exclusion) = survey.excluded.iter().find(|it| it.server == *spare) {
+                return Err(PlanError::cannot(
+                    "add",
+                    spare,
+                    &exclusion.state,
+                    context.hint(spare, "choose another server"),
+                ));
+            }
+            context.require_spare(survey, spare)?;
+        }
+        let missing = missing_capacity(context.fleet, pool, name);
+        let names = if !self.with.is_empty() || missing == Capacity::default() {
+            self.with.clone()
+        } else {
+            select(context, pool, name, &survey.candidates).ok_or_else(|| {
+                let reason = format!("the spares cannot provide its {}", format::size(missing));
+                let hint = format!("enable another server, choose a smaller one with `--with`, or run `pooldeck pool resize {} --remove {name}`", pool.name);
+                PlanError::cannot("replace", name, reason, hint)
+            })?
+        };
+        Ok(survey
+            .candidates
+            .iter()
+            .filter(|it| names.contains(it.name()))
+            .collect())
+    }
+
+    fn describe(&self, draft: &mut Draft, pool: &Pool, incoming: &[ServerName]) {
+        let (name, summary) = (&self.server, &mut draft.summary);
+        summary.title = match incoming {
+            [] if self.keep_node => format!("{name} is already replaced"),
+            [] => format!("remove replaced {name} from {}", pool.name),
+            _ => format!(
+                "replace {name} in {} with {}",
+                pool.name,
+                format::list(incoming, 3)
+            ),
+        };
+        if self.keep_node {
+            summary.cautions.push(format!(
+                "{name} keeps its Node and its pods until `pooldeck server replace {name}`"
+            ));
+        }
+        summary.cautions.push(format!(
+            "{name} is quarantined until `pooldeck server return {name}`"
+        ));
+        if summary.desired != pool.desired {
+            summary.cautions.push(format!(
+                "the desired capacity of {} drops to {}",
+                pool.name,
+                summary.desired.format_desired()
+            ));
+        }
+    }
+
+    fn warn_node_deletion(&self, draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool) {
+        let (name, summary) = (&self.server, &mut draft.summary);
+        summary.warn(WarningKind::DataLoss, name, format!("pods and local data on {name}: it is NotReady, so its Node is deleted without a drain"));
+        summary
+            .unknown
+            .extend(pods::unknown(context, pool, std::slice::from_ref(name)));
+        summary.notes.push(removal::CLEANED_LATER.to_owned());
+        let doubt = match fencing(context.fleet, context.observed, name, context.now) {
+            Fencing::Off => None,
+            Fencing::On => Some(format!("{name} is still powered on")),
+            Fencing::Unavailable(reason) => Some(format!("{name} may still be running ({reason})")),
+        };
+        if let Some(doubt) = &doubt {
+            summary.warn(WarningKind::Disruption, name, format!("{doubt}, so its pods could run twice and corrupt shared storage; power it off first, or pass `--keep-node`"));
+        }
+        draft.note_rollback("the Node is deleted last, which cannot be undone");
+        draft.require_name(
+            &pool.name,
+            doubt.unwrap_or_else(|| format!("{name} is powered off and cannot be drained")),
+        );
+    }
+}
+
+/// Returns the part of a worker's capacity that no earlier run has replaced.
+pub(crate) fn missing_capacity(fleet: &Fleet, pool: &Pool, worker: &ServerName) -> Capacity {
+    let has_others = pool.with_role(Role::Worker).count() > 1;
+    fleet
+        .quarantined
+        .get(worker)
+        .filter(|_| has_others)
+        .map_or(pool.members[worker].capacity, |it| it.missing)
+}
+
+/// Selects spares with the worker's capacity, preferring those with its labels. Failing that, it
+/// settles for the pool's desired capacity. `None` if the spares provide neither.
+pub(crate) fn select(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    worker: &ServerName,
+    spares: &[Candidate<'_>],
+) -> Option<BTreeSet<ServerName>> {
+    let server = context.fleet.servers.get(worker)?;
+    let choose = |desired: Capacity, is_suitable: &dyn Fn(&Candidate<'_>) -> bool| {
+        // Servers with the same DIMMs report slightly different totals.
+        let desired = Capacity::new(desired.cores.max(1), Bytes(desired.memory.0 / 100 * 95));
+        let movable: Vec<_> = spares
+            .iter()
+            .filter(|it| is_suitable(it))
+            .map(placement::worker_option)
+            .collect();
+        let selection = workers::choose(&WorkerQuery {
+            desired,
+            shrinks: false,
+            fixed: &[],
+            movable: &movable,
+            accept_less: false,
+        })
+        .ok()?;
+        Some(
+            selection
+                .workers
+                .iter()
+                .map(|it| it.name.clone())
+                .collect::<BTreeSet<_>>(),
+        )
+    };
+    let has_labels = |it: &Candidate<'_>| {
+        server
+            .labels
+            .iter()
+            .all(|(key, value)| it.server.labels.get(key) == Some(value))
+    };
+    let in_zone = |it: &Candidate<'_>| has_labels(it) && it.server.zone == server.zone;
+    let missing = missing_capacity(context.fleet, pool, worker);
+    let working = pool
+        .with_role(Role::Worker)
+        .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
+    let shortfall = pool
+        .desired
+        .saturating_sub(working.map(|(_, it)| it.capacity).sum());
+    // Pods that spread over zones need the same zone, but that is not worth an extra server.
+    [choose(missing, &in_zone), choose(missing, &has_labels)]
+        .into_iter()
+        .flatten()
+        .min_by_key(BTreeSet::len)
+        .or_else(|| choose(missing, &|_| true))
+        .or_else(|| choose(shortfall, &|_| shortfall != Capacity::default()))
+}

@@ -1,0 +1,127 @@
+//! Autoscale: growth, shrinkage and their limits. Every worker has 16 cores.
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::{Automation::Autoscale, AutomationMode, AutomationSettings, Bytes},
+    sim::cluster::PodController,
+    store::decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
+};
+
+use crate::support::{automation::sleep_minutes, site::TestSite};
+
+fn start(workers: usize, spares: usize, change: impl FnOnce(&mut AutomationSettings)) -> TestSite {
+    let site = TestSite::uniform(&[("web", workers)], spares);
+    site.configure("web", |it| {
+        it.autoscale = AutomationMode::Auto;
+        it.scale_down_unneeded_time = SignedDuration::from_secs(30);
+        it.scale_down_delay_after_add = SignedDuration::from_mins(2);
+        change(it);
+    });
+    site.captain();
+    site
+}
+
+fn set_pods(site: &TestSite, pods: usize, cores: u64) {
+    site.sim
+        .cluster("web", |it| it.pods.retain(|pod| pod.workload != "ml/train"));
+    site.sim
+        .deploy("web", "ml/train", pods, None, (cores * 1000, Bytes::gib(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_grows_the_pool_and_it_shrinks_to_its_minimum_after_the_cooldown() {
+    let site = start(2, 4, |it| it.min.cores = 32);
+    set_pods(&site, 4, 10);
+    site.expect_runs(&["scale up"]).await;
+    assert_eq!(site.workers("web").len(), 4);
+    site.expect_decision(Autoscale, Idle, "no worker is below 50%")
+        .await;
+
+    set_pods(&site, 0, 0);
+    site.expect_decision(Autoscale, Waiting, "cooldown").await;
+    site.expect_decision(Autoscale, Idle, "the minimum is 32 CPUs")
+        .await;
+    site.expect_runs(&["scale up", "scale down", "scale down"])
+        .await;
+    site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn growth_stops_at_the_maximum_and_at_the_reserve() {
+    let site = start(1, 3, |it| it.max.cores = 40);
+    set_pods(&site, 9, 10);
+    site.expect_decision(Autoscale, Blocked, "maximum of 40 CPUs")
+        .await;
+    assert_eq!(site.workers("web").len(), 2);
+    site.configure("web", |it| it.max.cores = 0);
+    site.expect_decision(Autoscale, Blocked, "reserved for auto-heal")
+        .await;
+    assert_eq!(site.workers("web").len(), 3);
+    assert!(site.has_alert("web/scale-blocked"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_that_fits_no_spare_neither_grows_the_pool_nor_prevents_a_shrink() {
+    let site = start(2, 2, |_| ());
+    set_pods(&site, 1, 20);
+    site.expect_decision(Autoscale, Blocked, "no spare fits")
+        .await;
+    site.expect_runs(&["scale down"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn headroom_is_held_without_oscillation() {
+    let site = start(1, 3, |it| it.headroom = 50);
+    set_pods(&site, 9, 1);
+    site.expect_runs(&["scale up"]).await;
+    // One worker would now have the headroom, but only just.
+    set_pods(&site, 7, 1);
+    sleep_minutes(4).await;
+    site.expect_decision(Autoscale, Idle, "less than 60%").await;
+    site.expect_runs(&["scale up"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_with_local_data_stay() {
+    let site = start(2, 0, |_| ());
+    for worker in site.workers("web") {
+        site.sim.cluster("web", |cluster| {
+            let pod = cluster.add_pod("shop/cache", PodController::Deployment, 100, Bytes::gib(1));
+            (pod.local, pod.node) = (true, Some(worker.to_string()));
+        });
+    }
+    sleep_minutes(2).await;
+    site.expect_decision(Autoscale, Idle, "shop/cache").await;
+    site.expect_runs(&[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn proposal_changes_nothing_until_it_is_confirmed() {
+    let site = start(1, 3, |it| {
+        (it.autoscale, it.min.cores) = (AutomationMode::Propose, 40)
+    });
+    sleep_minutes(1).await;
+    let proposal = site
+        .expect_decision(Autoscale, Proposed, "below its minimum")
+        .await;
+    assert!(site.has_alert("web/scale-proposed") && site.snapshot().runs.is_empty());
+    site.wait_for_outcome(site.start(proposal.request().unwrap().clone()).await)
+        .await;
+    assert_eq!(site.workers("web").len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_spare_goes_to_the_higher_priority() {
+    let site = TestSite::uniform(&[("batch", 1), ("web", 1)], 2);
+    for (pool, priority) in [("batch", 0), ("web", 1)] {
+        site.configure(pool, |it| {
+            (it.autoscale, it.min.cores, it.priority) = (AutomationMode::Auto, 32, priority)
+        });
+    }
+    site.captain();
+    sleep_minutes(2).await;
+    assert_eq!(
+        ["batch", "web"].map(|pool| site.workers(pool).len()),
+        [1, 2]
+    );
+}

@@ -1,0 +1,123 @@
+//! Turns on auto-heal and autoscale, gives them work, and checks that they come to rest.
+
+use std::time::Duration;
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::{AutomationMode, AutomationSettings, Bytes},
+    sim::{cluster::PodController, prng::Prng},
+};
+use tokio::time::sleep;
+
+use super::{
+    faults::{clear_faults, random_index},
+    simulation::Simulation,
+};
+use crate::invariants::Invariant;
+
+const POOL: &str = "web";
+const BURST: &str = "ml/train";
+
+fn pools(simulation: &Simulation) -> Vec<String> {
+    simulation
+        .site
+        .store
+        .with(|it| it.fleet.pools.keys().map(ToString::to_string).collect())
+}
+
+/// Puts every initial pool into `auto` mode, with random limits and short delays.
+pub fn enable(simulation: &Simulation, mut prng: Prng) {
+    let mut between = |min, max| u8::try_from(prng.between(min, max)).unwrap();
+    for pool in pools(simulation) {
+        simulation.site.configure(&pool, |it| {
+            (it.auto_heal, it.autoscale) = (AutomationMode::Auto, AutomationMode::Auto);
+            [
+                it.heal_after,
+                it.scale_down_unneeded_time,
+                it.scale_down_delay_after_add,
+            ] = [20, 30, 60].map(|max| SignedDuration::from_secs(between(10, max).into()));
+            it.min.cores = between(0, 32).into();
+            it.max.cores = it.min.cores + u32::from(between(8, 120));
+            it.max.memory = Bytes::gib(256 * u64::from(between(0, 3)));
+            it.headroom = 20 * between(0, 3);
+            it.scale_down_utilization = between(30, 100);
+            it.priority = between(0, 2).into();
+        });
+    }
+    simulation.site.configure_fleet(|it| {
+        it.reserve_spares = between(0, 1).into();
+        it.max_repairs_per_hour = between(1, 3).into();
+    });
+}
+
+/// Causes failures and bursts of pods that last long enough to trigger automation.
+pub async fn provoke(simulation: &Simulation, mut prng: Prng) {
+    let sim = &simulation.site.sim;
+    while prng.chance(25) {
+        sleep(Duration::from_secs(prng.between(3, 15))).await;
+        let workers = simulation.site.workers(POOL);
+        let Some(worker) = workers.get(random_index(&mut prng, workers.len())) else {
+            return;
+        };
+        sim.machine(worker, |it| it.faults.bmc_unreachable = prng.chance(20));
+        let fault = prng.below(5);
+        match fault {
+            0 => sim.power_off(worker),
+            1 => drop(sim.machine(worker, |it| it.faults.partitioned = true)),
+            2 => drop(sim.machine(worker, |it| it.boot.kubelet = false)),
+            _ => drop(sim.cluster(POOL, |cluster| {
+                let millicores = 1000 * prng.between(2, 20);
+                for _ in 0..prng.between(1, 8) {
+                    cluster.add_pod(BURST, PodController::Deployment, millicores, Bytes::gib(2));
+                }
+            })),
+        }
+        simulation.trace(|| format!("lasting fault {fault}, worker {worker}"));
+        sleep(Duration::from_secs(prng.between(40, 150))).await;
+        if fault == 2 {
+            sim.machine(worker, |it| it.boot.kubelet = it.disk.kubelet);
+        }
+        if prng.chance(60) {
+            sim.cluster(POOL, |it| it.pods.retain(|pod| pod.workload != BURST));
+        }
+    }
+}
+
+/// Sometimes lets automation continue under a constant load, then turns it off.
+pub async fn settle(simulation: &Simulation, mut prng: Prng) {
+    let site = &simulation.site;
+    let is_steady = !simulation.large && simulation.lost.lock().unwrap().is_empty();
+    if is_steady && prng.chance(25) && simulation.wait_until_idle().await {
+        let earlier = site.automatic_runs().len();
+        // Longer than any delay that `enable` sets.
+        for _ in 0..10 {
+            let count = site.store.with(|it| it.runs.len());
+            if !simulation
+                .wait(Duration::from_secs(75), |it| it.runs.len() > count)
+                .await
+            {
+                break;
+            }
+            simulation.wait_until_idle().await;
+        }
+        let runs = site.automatic_runs().split_off(earlier);
+        let turns = runs
+            .windows(2)
+            .filter(|it| *it == ["scale down", "scale up"])
+            .count();
+        site.store
+            .require(Invariant::NoOscillation, turns == 0, || {
+                format!("under constant load: {runs:?}")
+            });
+    }
+    for pool in pools(simulation) {
+        site.configure(&pool, |it| *it = AutomationSettings::default());
+    }
+    // Restore the power of a server that was being fenced.
+    simulation
+        .wait(Duration::from_mins(2), |it| {
+            it.commands.values().all(|command| command.result.is_some())
+        })
+        .await;
+    clear_faults(simulation);
+}

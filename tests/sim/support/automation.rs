@@ -1,0 +1,162 @@
+//! Helpers for the tests of auto-heal and autoscale.
+
+use std::time::Duration;
+
+use pooldeck::{
+    model::{Automation, AutomationSettings, Bytes, Capacity, FleetSettings, Role, ServerName},
+    plan::Request,
+    run::Run,
+    sim::{
+        Clock, fleet,
+        populate::{self, Anomalies, PoolTemplate},
+    },
+    status::FleetStatus,
+    store::{
+        Commit, Store,
+        decision::{DecisionState, Verdict},
+        json,
+        record::key,
+    },
+};
+
+use super::site::TestSite;
+
+/// Classifies a run that auto-heal or autoscale started.
+pub fn kind(run: &Run) -> Option<&'static str> {
+    run.automation()?;
+    Some(
+        match (&run.plan().request, run.plan().policy.leaving.is_empty()) {
+            (Request::Repair(repair), _) if repair.reboot => "heal: reboot",
+            (Request::Repair(_), _) => "heal: restart",
+            (Request::Replace(_), true) => "heal: replace",
+            (Request::Replace(_), false) => "heal: release",
+            (_, true) => "scale up",
+            (_, false) => "scale down",
+        },
+    )
+}
+
+pub async fn sleep_minutes(minutes: u64) {
+    tokio::time::sleep(Duration::from_mins(minutes)).await;
+}
+
+impl TestSite {
+    /// Creates pools without workloads, given as names and worker counts. Every worker and spare
+    /// has 16 cores and 64 GiB.
+    pub fn uniform(pools: &[(&'static str, usize)], spares: usize) -> Self {
+        let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
+        let mut fleet = fleet::generate(24, 3, clock).unwrap();
+        fleet.small.truncate(pools.len());
+        fleet
+            .large
+            .truncate(pools.iter().map(|it| it.1).sum::<usize>() + spares);
+        fleet
+            .inventory
+            .retain(|name, _| fleet.small.contains(name) || fleet.large.contains(name));
+        fleet.sim.with(|world| {
+            world
+                .machines
+                .retain(|name, _| fleet.inventory.contains_key(name));
+            for host in world.machines.values_mut() {
+                host.hardware.capacity = Capacity::new(16, Bytes::gib(64));
+            }
+        });
+        let templates: Vec<_> = pools
+            .iter()
+            .map(|&(name, workers)| PoolTemplate {
+                name,
+                env: None,
+                protected: true,
+                workers,
+            })
+            .collect();
+        let anomalies = Anomalies {
+            kinds: Vec::new(),
+            disabled: 0,
+        };
+        Self::populated(fleet, |fleet, store| {
+            populate::populate_with_workloads(fleet, store, &templates, &anomalies, |_, _| ())
+                .unwrap()
+        })
+    }
+
+    /// Changes the settings directly in the store, as `pool set` does.
+    pub fn configure(&self, pool: &str, change: impl FnOnce(&mut AutomationSettings)) {
+        let mut pool = self.store.with(|it| it.fleet.pools[pool].clone());
+        change(&mut pool.automation);
+        pool.automation.validate().unwrap();
+        self.write(key::pool(&pool.name), &pool);
+    }
+
+    pub fn configure_fleet(&self, change: impl FnOnce(&mut FleetSettings)) {
+        let mut settings = self.store.with(|it| it.fleet.settings);
+        change(&mut settings);
+        self.write(key::SETTINGS.to_owned(), &settings);
+    }
+
+    pub fn write(&self, key: String, value: &impl serde::Serialize) {
+        let mut commit = Commit::default();
+        commit.writes.insert(key, Some(json(value).unwrap()));
+        self.store.commit(&commit).unwrap();
+    }
+
+    pub fn workers(&self, pool: &str) -> Vec<ServerName> {
+        self.store.with(|it| {
+            it.fleet
+                .pools
+                .get(pool)
+                .into_iter()
+                .flat_map(|pool| pool.with_role(Role::Worker))
+                .map(|(name, _)| name.clone())
+                .collect()
+        })
+    }
+
+    /// Returns the [`kind`] of each automatic run, oldest first.
+    pub fn automatic_runs(&self) -> Vec<&'static str> {
+        self.store
+            .with(|it| it.runs.values().filter_map(kind).collect())
+    }
+
+    /// Waits until as many automatic runs as `expected` have ended, and compares their kinds.
+    pub async fn expect_runs(&self, expected: &[&str]) {
+        self.wait_until("automatic runs ended", |it| {
+            let ended = it
+                .runs
+                .values()
+                .filter(|run| !run.is_open())
+                .filter_map(kind);
+            (ended.count() >= expected.len()).then_some(())
+        })
+        .await;
+        assert_eq!(self.automatic_runs(), expected);
+    }
+
+    /// Waits for a decision in this state whose reason contains `reason`.
+    pub async fn expect_decision(
+        &self,
+        automation: Automation,
+        state: DecisionState,
+        reason: &str,
+    ) -> Verdict {
+        self.wait_until(reason, |it| {
+            let decisions = it
+                .captain
+                .as_ref()?
+                .decisions
+                .iter()
+                .filter(|it| it.automation == automation);
+            decisions
+                .map(|it| &it.verdict)
+                .find(|it| it.state == state && it.reason.contains(reason))
+                .cloned()
+        })
+        .await
+    }
+
+    pub fn has_alert(&self, id: &str) -> bool {
+        FleetStatus::new(self.snapshot(), self.sim.clock.now())
+            .alert(&id.parse().unwrap())
+            .is_some()
+    }
+}

@@ -1,0 +1,80 @@
+//! The automation flags of `pool set`, and `server repair` and `server replace`.
+
+use serde_json::Value;
+
+use super::support::{CliFleet, eventually};
+
+fn fleet_with_pool() -> CliFleet {
+    let fleet = CliFleet::new(&[(8, 32); 5]).probed();
+    let created =
+        fleet.run("pool create web --control-plane-server s01 --server s02 s03 --yes --wait");
+    assert_eq!(created.code, 0, "{created:?}");
+    fleet.await_healthy("web");
+    fleet
+}
+
+#[test]
+fn invalid_settings_change_nothing() {
+    let fleet = fleet_with_pool();
+    let set = fleet.run("pool set web --max-cores 32 --max-memory 1TiB --priority -1");
+    assert_eq!(set.code, 0, "{set:?}");
+    for (flags, message) in [
+        ("--min-cores 33", "above max-cores 32"),
+        ("--min-memory 2TiB", "above max-memory"),
+        ("--headroom 95", "0 to 80"),
+        ("--heal-after 0s", "from 10s"),
+        ("--heal-after 5", "a number and a unit"),
+        ("--auto-heal yes", "off, propose or auto"),
+    ] {
+        let refused = fleet.run(&format!("pool set web --autoscale auto {flags}"));
+        assert!(
+            refused.code == 2 && refused.stderr.contains(message),
+            "{refused:?}"
+        );
+    }
+    let settings = &fleet.json("pool show web")["automation"];
+    assert_eq!(
+        [&settings["auto_heal"], &settings["autoscale"]],
+        ["propose", "off"]
+    );
+    assert_eq!([&settings["max_cores"], &settings["priority"]], [32, -1]);
+    assert_eq!(settings["min_cores"], Value::Null);
+}
+
+#[test]
+fn dead_worker_is_replaced_in_two_steps() {
+    let fleet = fleet_with_pool();
+    for (command, message) in [
+        ("repair s02", "is healthy"),
+        ("replace s01", "not a worker"),
+        ("replace s04", "not in a pool"),
+        ("replace s02 --with s05", "disabled"),
+    ] {
+        let refused = fleet.run(&format!("server {command} --confirm web"));
+        assert!(
+            refused.code == 1 && refused.stderr.contains(message),
+            "{refused:?}"
+        );
+    }
+    fleet.rack.power_off(&"s02".parse().unwrap());
+    eventually("s02 is down", || {
+        (fleet.json("server show s02")["state"] == "down").then_some(())
+    });
+    let added = fleet.run("server replace s02 --keep-node --yes --wait");
+    assert_eq!(added.code, 0, "{added:?}");
+    assert_eq!(fleet.rack.nodes("web").unwrap().len(), 4);
+
+    let refused = fleet.run("server replace s02 --yes");
+    assert!(
+        refused.code == 1 && refused.stderr.contains("may still be running"),
+        "{refused:?}"
+    );
+    let removed = fleet.run("server replace s02 --confirm web --wait");
+    assert_eq!(removed.code, 0, "{removed:?}");
+    assert_eq!(fleet.json("server show s02")["state"], "quarantined");
+    assert_eq!(fleet.run("server return s02").code, 0);
+    assert_eq!(
+        fleet.json("server show s02")["quarantined_since"],
+        Value::Null
+    );
+}
