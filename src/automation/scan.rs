@@ -201,7 +201,12 @@ impl<'a> Scan<'a> {
 
     /// Waits for the pool's latest run to end, and for the cluster's status to include its changes.
     pub fn await_run(&self, pool: &'a Pool, cluster: &ClusterStatus) -> Result<(), Verdict> {
-        let Some(run) = self.runs(pool).next() else {
+        // A move reserves its second pool while its first run is open.
+        let reserved = pool
+            .members
+            .keys()
+            .find_map(|name| self.snapshot.runs.get(self.snapshot.fleet.busy.get(name)?));
+        let Some(run) = reserved.or_else(|| self.runs(pool).next()) else {
             return Ok(());
         };
         let id = run.id();

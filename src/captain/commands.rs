@@ -67,8 +67,13 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             .with_hint("run the command again");
             return respond(&mut self.state, CommandResult::Rejected(result));
         }
-// Opening a BMC session takes long enough for a worker to recover.
- if matches!(command.kind, CommandKind::Power { .. }) && !super::power::is_started(&self.state.snapshot, key) && let Some(reason) = self.obsolete_action(command, now) { return respond(&mut self.state, CommandResult::Rejected(reason)); }
+        // Opening a BMC session takes long enough for a worker to recover.
+        if matches!(command.kind, CommandKind::Power { .. })
+            && !super::power::is_started(&self.state.snapshot, key)
+            && let Some(reason) = self.obsolete_action(command, now)
+        {
+            return respond(&mut self.state, CommandResult::Rejected(reason));
+        }
         match &command.kind {
             CommandKind::Confirm { .. } | CommandKind::Check(_) | CommandKind::Resume(_) => {
                 self.probe_then_execute(key, command, now)

@@ -290,8 +290,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);
         self.power.poll_due(&self.state.snapshot, now);
-self.automate(now)?;
-if self.halt_reason().is_none() {
+        self.automate(now)?;
+        if self.halt_reason().is_none() {
             let site = self.site();
             reconcile::start_next_run(&mut self.state, &site, now)?;
         }

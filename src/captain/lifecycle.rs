@@ -92,7 +92,13 @@ pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) ->
     if busy || has_commands {
         return false;
     }
-    if snapshot.fleet.settings.warm_spares > 0 || snapshot.fleet.pools.values().any(|pool| pool.automation.needs_captain()) {
+    if snapshot.fleet.settings.warm_spares > 0
+        || snapshot
+            .fleet
+            .pools
+            .values()
+            .any(|pool| pool.automation.needs_captain())
+    {
         return false;
     }
     let Ok(readers) = state.store.read_cache(cache_key::READERS) else {

@@ -236,7 +236,11 @@ impl PowerControl {
         // The command may have been withdrawn or rejected.
         let Some(&CommandKind::Power {
             action, ref typed, ..
-        }) = snapshot.commands.get(&command_key).filter(|it| it.result.is_none()).map(|it| &it.kind)
+        }) = snapshot
+            .commands
+            .get(&command_key)
+            .filter(|it| it.result.is_none())
+            .map(|it| &it.kind)
         else {
             return Ok(());
         };

@@ -495,7 +495,12 @@ impl ControllerState {
             commit.writes.insert(key::server(name), Some(json(record)?));
         }
         if let Some((server, quarantine)) = run.quarantine()
-            && self.snapshot.fleet.quarantined.get(server) != Some(&quarantine)
+            && self
+                .snapshot
+                .runs
+                .get(&run.id())
+                .and_then(Run::quarantine)
+                .is_none()
         {
             commit
                 .writes

@@ -22,6 +22,7 @@ use crate::{
         pods::{self, PodImpact},
         removal,
         repos::{ResolvedRepos, parse_version},
+        warm,
         workers::{self, WorkerQuery},
     },
 };
@@ -249,12 +250,13 @@ pub(crate) fn select(
     let choose = |desired: Capacity, is_suitable: &dyn Fn(&Candidate<'_>) -> bool| {
         // Servers with the same DIMMs report slightly different totals.
         let desired = Capacity::new(desired.cores.max(1), Bytes(desired.memory.0 / 100 * 95));
-        let movable: Vec<_> = spares
+        let suitable: Vec<_> = spares
             .iter()
             .filter(|it| is_suitable(it))
-            .map(placement::worker_option)
+            .cloned()
             .collect();
-        let selection = workers::choose(&WorkerQuery {
+        let movable: Vec<_> = suitable.iter().map(placement::worker_option).collect();
+        let mut selection = workers::choose(&WorkerQuery {
             desired,
             shrinks: false,
             fixed: &[],
@@ -262,6 +264,7 @@ pub(crate) fn select(
             accept_less: false,
         })
         .ok()?;
+        warm::prefer(&mut selection, pool, &suitable, &BTreeSet::new(), desired);
         Some(
             selection
                 .workers

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::{
-    model::{Quarantine, Capacity, Diagnostic, ErrorKind, Pool, PoolName, ServerName},
+    model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, Quarantine, ServerName},
     plan::{IfBlocked, OnFailure, StateChange, Step, StepId, StepScope, Undo, UndoRule},
     steps::NodeEffect,
 };

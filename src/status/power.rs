@@ -4,8 +4,8 @@ use jiff::Timestamp;
 
 use super::{FleetStatus, format};
 use crate::{
-    model::{AutomationMode, 
-        Diagnostic, NodeStatus, Pool, Role, ServerName,
+    model::{
+        AutomationMode, Diagnostic, NodeStatus, Pool, Role, ServerName,
         hardware_id::Ownership,
         power::{BmcStatus, Fencing, PowerAction, fencing},
     },
@@ -101,7 +101,13 @@ fn member_warnings(
         "{pods} in pool {} will stop without a drain",
         pool.name
     )];
-let settings = &pool.automation; if settings.auto_heal == AutomationMode::Auto && pool.members[name].role == Role::Worker && !status.snapshot.fleet.maintenance_windows.contains_key(name) { warnings.push(format!("auto-heal replaces {name} once it has been NotReady for {:#}; maintenance prevents that", settings.heal_after)); }
+    let settings = &pool.automation;
+    if settings.auto_heal == AutomationMode::Auto
+        && pool.members[name].role == Role::Worker
+        && !status.snapshot.fleet.maintenance_windows.contains_key(name)
+    {
+        warnings.push(format!("auto-heal replaces {name} once it has been NotReady for {:#}; maintenance prevents that", settings.heal_after));
+    }
     let voters: Vec<_> = pool
         .with_role(Role::ControlPlane)
         .map(|(name, _)| name)
