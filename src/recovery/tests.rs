@@ -218,6 +218,7 @@ fn forged_backup(members: &[ForgedMember]) -> FetchedBackup {
         pool.members.insert(name(server), member);
     }
     FetchedBackup {
+        quarantined: BTreeMap::new(),
         server: name(0),
         revision: u64::MAX,
         epoch: u64::MAX,

@@ -76,7 +76,7 @@ pub fn populate_with(
 }
 
 /// Like [`populate_with`], with the pods that `deploy` adds to each cluster.
-pub(super) fn populate_with_workloads(
+pub fn populate_with_workloads(
     sim_fleet: &mut SimFleet,
     store: &dyn Store,
     templates: &[PoolTemplate],

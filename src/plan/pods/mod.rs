@@ -20,7 +20,7 @@ pub use self::{
 };
 pub(crate) use self::{
     new_node::allocatable,
-    scaling::{ScaleUp, has_local_volumes, node_utilization, scale_down_blocker, scale_up},
+    scaling::{has_local_volumes, node_utilization, scale_down_blocker, scale_up},
 };
 use super::{
     PlanContext,

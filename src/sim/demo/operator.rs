@@ -41,7 +41,7 @@ async fn submit_bursts(sim: &Simulator) {
         });
         sim.clock.sleep(Duration::from_mins(2)).await;
         sim.cluster("batch", |cluster| {
-            cluster.pods.retain(|pod| pod.workload != WORKLOAD)
+            cluster.pods.retain(|pod| pod.workload != WORKLOAD);
         });
         sim.clock.sleep(Duration::from_mins(2)).await;
     }

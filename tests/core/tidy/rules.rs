@@ -29,7 +29,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("recovery", "model inventory steps plan ops run store ssh"),
     (
         "captain",
-        "model inventory steps plan ops run store ssh k8s power notifications recovery",
+        "model inventory steps plan ops run store ssh k8s power automation notifications recovery",
     ),
     ("status", "model inventory steps plan ops run store"),
     ("client", "model inventory steps plan ops run store status"),

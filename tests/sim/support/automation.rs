@@ -8,7 +8,7 @@ use pooldeck::{
     run::Run,
     sim::{
         Clock, fleet,
-        populate::{self, Anomalies, PoolTemplate},
+        populate::{self, PoolTemplate},
     },
     status::FleetStatus,
     store::{
@@ -70,7 +70,7 @@ impl TestSite {
                 workers,
             })
             .collect();
-        let anomalies = Anomalies {
+        let anomalies = fleet::Anomalies {
             kinds: Vec::new(),
             disabled: 0,
         };

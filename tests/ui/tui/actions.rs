@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use pooldeck::{
-    model::{Diagnostic, ErrorKind, power::PowerAction},
-    plan::Request,
+    model::{Automation, AutomationMode, Diagnostic, ErrorKind, power::PowerAction},
+    plan::{Request, Resize},
     store::{
         command::{CommandKind, CommandResult},
         decision::{AutomaticAction, Decision, DecisionState, Verdict},
@@ -249,7 +249,7 @@ fn proposal_is_reviewed_from_its_alert() {
                 hint: Some("review it".to_owned()),
                 action: Some(AutomaticAction::Run(Box::new(request.clone()))),
             },
-        })
+        });
     });
     let mut ui = Driver::on(status, "4 /proposal Enter");
     ui.choose("Review autoscale proposal").wrote_nothing();
