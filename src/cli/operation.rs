@@ -28,20 +28,22 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     if !ctx.flags.plan_only {
         ctx.require_writable()?;
     }
-    let opened = session::open_for_planning(ctx)?;
-    let mut snapshot = opened.snapshot()?;
+    let opened = session::open(ctx)?;
+    let mut reader = session::current_state(ctx, &opened)?;
+    let mut snapshot = reader.snapshot();
     if let Some(error) = snapshot.inventory.blocking_error() {
         return Err(CliError::Usage(error));
     }
-    let mut plan = client::preview(&snapshot, request, ctx.now());
-    let stale = stale_preflights(&snapshot, plan.as_ref().ok(), ctx.now());
+    let mut plan = client::preview(snapshot, request, ctx.now());
+    let stale = stale_preflights(snapshot, plan.as_ref().ok(), ctx.now());
     if !stale.is_empty() && !ctx.global.read_only {
         // A preview must work on a full disk, and the captain checks again on confirmation.
         if let Err(error) = session::submit(ctx, &opened, CommandKind::Check(stale)) {
             ctx.warn(format!("failed to run preflight: {error}"))?;
         }
-        snapshot = opened.snapshot()?;
-        plan = client::preview(&snapshot, request, ctx.now());
+        reader.refresh(&*opened.store)?;
+        snapshot = reader.snapshot();
+        plan = client::preview(snapshot, request, ctx.now());
     }
     let plan = plan?;
     check_plan_id(ctx, &plan)?;

@@ -18,6 +18,7 @@ use crate::{
         Commit, StoreError,
         command::{CommandKind, CommandResult},
         location::{DefaultLocations, StoreLocation},
+        snapshot::SnapshotReader,
     },
 };
 
@@ -72,11 +73,20 @@ pub(super) fn load_ssh_options(ctx: &mut CliContext<'_>, fleet: &Fleet) -> CliRe
 /// Opens the store and, unless `--read-only` is set, waits for a captain and current observations.
 pub(super) fn open_for_planning(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     let opened = open(ctx)?;
-    if !ctx.global.read_only {
-        let started = ensure_captain(ctx, &opened)?;
-        await_observations(ctx, &opened, started)?;
-    }
+    current_state(ctx, &opened)?;
     Ok(opened)
+}
+
+/// Reads the store, after the same wait as [`open_for_planning`].
+pub(super) fn current_state(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+) -> CliResult<SnapshotReader> {
+    if ctx.global.read_only {
+        return Ok(SnapshotReader::new(&*opened.store)?);
+    }
+    let started = ensure_captain(ctx, opened)?;
+    Ok(await_observations(ctx, opened, started)?)
 }
 
 /// Waits for current observations, and says what is missing if that takes long.
@@ -84,7 +94,7 @@ pub(super) fn await_observations(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
     started: Option<Timestamp>,
-) -> Result<(), StoreError> {
+) -> Result<SnapshotReader, StoreError> {
     let mut notice = WaitNotice::new();
     client::await_observations(&*opened.store, started, |missing| {
         notice.print(ctx, missing);
@@ -167,7 +177,7 @@ pub(super) fn status(ctx: &mut CliContext<'_>) -> CliResult<FleetStatus> {
     if can_start_captain(ctx) {
         match ensure_captain(ctx, &opened) {
             Ok(None) => (),
-            Ok(started) => await_observations(ctx, &opened, started)?,
+            Ok(started) => drop(await_observations(ctx, &opened, started)?),
             Err(CliError::Failed(error)) if opened.snapshot()?.inventory.loaded_at.is_some() => {
                 ctx.warn(error)?;
             }

@@ -80,7 +80,8 @@ where
         {
             return Ok(result);
         }
-        thread::sleep(POLL_INTERVAL);
+        // Most commands complete within two ticks of the captain, and this poll is cheap.
+        thread::sleep(POLL_INTERVAL / 5);
     }
     // The result may have arrived since the last poll.
     let message = if Command::withdraw(store, &key)? {

@@ -12,7 +12,10 @@ use crate::{
     model::{ServerName, ServerStatus},
     plan::format::list,
     status::FleetStatus,
-    store::{Store, StoreError, snapshot::Snapshot},
+    store::{
+        Store, StoreError,
+        snapshot::{Snapshot, SnapshotReader},
+    },
 };
 
 /// Exceeds the captain's SSH connect timeout (15 s) plus the time to store the result.
@@ -26,20 +29,18 @@ const API_TIMEOUT: Duration = Duration::from_mins(1);
 ///
 /// `started` is the time at which the caller started the captain, if it did. A timeout is not an
 /// error: the planner rejects stale observations itself. `on_wait` is called on every poll with a
-/// description of what is missing.
+/// description of what is missing. Returns what was last read.
 pub fn await_observations(
     store: &dyn Store,
     started: Option<Timestamp>,
     mut on_wait: impl FnMut(&str),
-) -> Result<(), StoreError> {
+) -> Result<SnapshotReader, StoreError> {
     let requested_at = Timestamp::now();
     let since = Instant::now();
-    let (mut version, mut freshness) = (None, Freshness::default());
+    let mut version = store.version()?;
+    let mut reader = SnapshotReader::new(store)?;
     while since.elapsed() < API_TIMEOUT {
-        let current = store.version()?;
-        if version.replace(current) != Some(current) {
-            freshness = Freshness::of(&Snapshot::read(store)?, started, requested_at);
-        }
+        let freshness = Freshness::of(reader.snapshot(), started, requested_at);
         let servers = freshness
             .servers
             .as_ref()
@@ -49,8 +50,12 @@ pub fn await_observations(
         };
         on_wait(missing);
         thread::sleep(POLL_INTERVAL);
+        let current = store.version()?;
+        if std::mem::replace(&mut version, current) != current {
+            reader.refresh(store)?;
+        }
     }
-    Ok(())
+    Ok(reader)
 }
 
 /// Returns the status once it includes a probe of every selected server from `since` or later.

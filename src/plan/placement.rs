@@ -186,6 +186,7 @@ pub(crate) fn place<'a>(
         ));
     };
     let mut short = None;
+    let mut failed: Vec<Capacity> = Vec::new();
     let choices = if named.len() == count {
         1
     } else {
@@ -195,6 +196,12 @@ pub(crate) fn place<'a>(
         let Some(chosen) = spread_over_zones(&named, &eligible[from..], count, size) else {
             break;
         };
+        // Control planes at least as large as those of a failed attempt leave too little as well.
+        let reserved: Capacity = chosen.iter().map(|it| it.capacity).sum();
+        if failed.iter().any(|it| reserved.covers(*it)) {
+            continue;
+        }
+        failed.push(reserved);
         let rest: Vec<WorkerOption<'a>> = compatible
             .iter()
             .filter(|candidate| !contains(&chosen, candidate))
@@ -282,9 +289,11 @@ fn spread_over_zones<'b, 'a>(
         let free = eligible
             .iter()
             .filter(|candidate| !contains(&chosen, candidate));
-        let next = free
-            .filter(|candidate| size(candidate) <= largest)
-            .min_by_key(zone_count)?;
+        let small = free.take_while(|candidate| size(candidate) <= largest);
+        let next = small
+            .clone()
+            .find(|it| zone_count(it) == 0)
+            .or_else(|| small.min_by_key(zone_count))?;
         chosen.push(next);
     }
     chosen.sort_by_key(|candidate| candidate.name());

@@ -9,5 +9,6 @@ mod kubeadm_script;
 mod plan;
 mod recovery_scripts;
 mod run;
+mod scheduler;
 mod store;
 mod tidy;

@@ -313,3 +313,144 @@ pub(crate) fn has_local_volumes(cluster: &ClusterStatus, node: &str) -> Option<b
         .volumes_known
         .then(|| pods.named.iter().any(|it| it.local_volume))
 }
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::{
+        k8s::snapshot::from_objects,
+        model::{Bytes, Fleet, Observed},
+        plan::Site,
+        sim::{Clock, fleet, populate::populate},
+        store::{Store, sqlite::SqliteStore},
+    };
+
+    /// Calls `test` with `objects` in a cluster of the 4-CPU nodes `a` and `b`.
+    fn with_cluster<R>(objects: &[Value], test: impl FnOnce(&PlanContext<'_>, &Pool) -> R) -> R {
+        let (dir, now) = (tempfile::tempdir().unwrap(), Timestamp::UNIX_EPOCH);
+        let store = SqliteStore::open(&dir.path().join("store.db")).unwrap();
+        let pool = populate(
+            &mut fleet::generate(12, 1, Clock::starting(now, 1)).unwrap(),
+            &store,
+        )
+        .unwrap()
+        .remove(0);
+        let mut observed = Observed::default();
+        let objects = [&["a", "b"].map(node)[..], objects].concat();
+        observed
+            .pools
+            .insert(pool.name.clone(), from_objects(&objects, now).unwrap());
+        test(
+            &PlanContext {
+                fleet: &Fleet::empty(store.fleet()),
+                observed: &observed,
+                now,
+                site: &Site::default(),
+            },
+            &pool,
+        )
+    }
+
+    fn node(name: &str) -> Value {
+        let status = json!({"allocatable": {"cpu": "4"}, "conditions": [{"type": "Ready", "status": "True"}]});
+        json!({"kind": "Node", "metadata": {"name": name}, "status": status})
+    }
+
+    fn pod(number: u32, cpu: &str, spec: &Value) -> Value {
+        let mut spec = spec.clone();
+        spec["containers"] = json!([{"resources": {"requests": {"cpu": cpu}}}]);
+        let owner = json!({"kind": "StatefulSet", "name": "app", "controller": true});
+        let meta =
+            json!({"namespace": "x", "name": number.to_string(), "ownerReferences": [owner]});
+        let status = json!({"conditions": [{"type": "PodScheduled", "reason": "Unschedulable"}]});
+        json!({"kind": "Pod", "metadata": meta, "spec": spec, "status": status})
+    }
+
+    #[test]
+    fn scale_up_adds_few_servers_that_the_pods_can_use() {
+        let names = ["s4", "s32", "s8", "t8"].map(|it| it.parse().unwrap());
+        let spares: Vec<_> = names
+            .iter()
+            .zip([4, 32, 8, 8].map(|it| Capacity::new(it, Bytes::gib(32))))
+            .collect();
+        let only = |name| json!({"nodeSelector": {HOSTNAME_LABEL: name}});
+        for (count, cpu, spec, max_cores, servers, remaining, reason) in [
+            (1, "6", json!({}), u32::MAX, "s8", 0, ""),
+            (3, "6", json!({}), u32::MAX, "s32", 0, ""),
+            (3, "6", json!({}), 20, "s8 t8", 1, "exceed a limit"),
+            (1, "6", only("t8"), u32::MAX, "t8", 0, ""),
+            (1, "6", only("s4"), u32::MAX, "", 1, "insufficient CPU"),
+            (1, "6", json!({"priority": -11}), u32::MAX, "", 0, ""),
+            (1, "1", json!({}), u32::MAX, "", 0, ""),
+        ] {
+            let pods: Vec<_> = (0..count).map(|it| pod(it, cpu, &spec)).collect();
+            let limit = Capacity::new(max_cores, Bytes(u64::MAX));
+            let found = with_cluster(&pods, |context, pool| {
+                scale_up(context, pool, &spares, 9, limit)
+            });
+            assert!(
+                found
+                    .servers
+                    .iter()
+                    .map(ServerName::as_str)
+                    .eq(servers.split_whitespace()),
+                "{found:?}"
+            );
+            assert_eq!(found.remaining, remaining, "{found:?}");
+            assert!(found.reason.unwrap_or_default().contains(reason));
+        }
+    }
+
+    #[test]
+    fn scale_down_follows_cluster_autoscaler_conventions() {
+        let annotated = |object: &Value, key: &str, value: &str| {
+            let mut object = object.clone();
+            object["metadata"]["annotations"][format!("cluster-autoscaler.kubernetes.io/{key}")] =
+                value.into();
+            vec![object]
+        };
+        let plain = pod(0, "3", &json!({"nodeName": "a"}));
+        let cache = pod(
+            0,
+            "3",
+            &json!({"nodeName": "a", "volumes": [{"name": "tmp", "emptyDir": {}}]}),
+        );
+        for (objects, expected) in [
+            (vec![plain.clone()], None),
+            (annotated(&cache, "safe-to-evict", "true"), None),
+            (
+                annotated(&cache, "safe-to-evict-local-volumes", "log,tmp"),
+                None,
+            ),
+            (
+                annotated(&cache, "safe-to-evict-local-volumes", "log"),
+                Some("x/app has local data"),
+            ),
+            (
+                annotated(&plain, "safe-to-evict", "false"),
+                Some("x/app is annotated safe-to-evict=false"),
+            ),
+            (
+                annotated(&node("a"), "scale-down-disabled", "true"),
+                Some("it has the scale-down-disabled annotation"),
+            ),
+            (
+                vec![plain, pod(1, "3", &json!({"nodeName": "b"}))],
+                Some("x/app would not reschedule: insufficient CPU"),
+            ),
+            (
+                vec![pod(1, "3", &json!({}))],
+                Some("x/app is Pending and could use it"),
+            ),
+            (vec![pod(1, "9", &json!({}))], None),
+        ] {
+            let found = with_cluster(&objects, |context, pool| {
+                scale_down_blocker(context, pool, &"a".parse().unwrap())
+            });
+            assert_eq!(found.as_deref(), expected);
+        }
+    }
+}

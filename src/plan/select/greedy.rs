@@ -11,7 +11,9 @@ use crate::model::Capacity;
 /// Maximum number of improvement passes.
 const MAX_PASSES: usize = 4;
 /// Improvement is skipped if a pass would try more pairs than this.
-const MAX_PAIRS: usize = 20_000;
+const MAX_PAIRS: usize = 50_000;
+/// Swaps of equal servers stop once their number times the number of servers exceeds this.
+const TIE_BUDGET: usize = 100_000;
 
 /// Returns a valid solution. The caller has checked that the floor is reachable.
 pub(super) fn moves(
@@ -23,6 +25,24 @@ pub(super) fn moves(
     add_until_covered(goal, movable, weights, &mut moves);
     drop_surplus(goal, movable, weights, &mut moves);
     moves
+}
+
+/// Returns the number of moves in a valid solution, looking at few servers of each size.
+pub(super) fn move_count(
+    goal: &SelectionGoal<'_, '_>,
+    movable: &[WorkerOption<'_>],
+    weights: CapacityWeights,
+) -> usize {
+    let mut totals: BTreeMap<_, Capacity> = BTreeMap::new();
+    let sample = movable.iter().copied().filter(|it| {
+        it.member || {
+            let sum = totals
+                .entry((it.capacity.cores, it.capacity.memory))
+                .or_default();
+            !std::mem::replace(sum, *sum + it.capacity).covers(goal.floor)
+        }
+    });
+    moves(goal, &sample.collect::<Vec<_>>(), weights).len()
 }
 
 /// Repeatedly adds the server that covers most of the shortfall. Ties go to the smaller server,
@@ -92,7 +112,14 @@ fn drop_surplus(
                     && (goal.shrinks || !it.member)
                     && surplus.covers(it.capacity)
             })
-            .max_by_key(|(_, it)| (!it.member, weights.score(it.capacity), it.name))
+            .max_by_key(|(_, it)| {
+                (
+                    !it.member,
+                    weights.score(it.capacity),
+                    Reverse(it.disrupted_pods),
+                    it.name,
+                )
+            })
         else {
             return;
         };
@@ -115,6 +142,7 @@ pub(super) fn swap(
     }
     let mut best = rank(goal, movable, moves, weights);
     let mut sum = total(&after(goal, movable, moves));
+    let mut ties = 0;
     for _ in 0..MAX_PASSES {
         let before = moves.clone();
         for out in before.iter().copied() {
@@ -128,7 +156,16 @@ pub(super) fn swap(
                     (movable[out], movable[into])
                 };
                 let next = (sum + more.capacity).saturating_sub(less.capacity);
-                if !next.covers(goal.floor) || weights.distance(next, goal.desired) > best.distance
+                let (old, new) = (&movable[out], &movable[into]);
+                let is_worse = (new.disrupted_pods, weights.distance(next, goal.desired))
+                    > (old.disrupted_pods, best.distance);
+                // Ranking is linear in the number of servers, and large fleets have many equal ones.
+                let is_tie =
+                    (new.capacity, new.disrupted_pods) == (old.capacity, old.disrupted_pods);
+                ties += usize::from(is_tie);
+                if is_worse
+                    || !next.covers(goal.floor)
+                    || is_tie && ties * movable.len() > TIE_BUDGET
                 {
                     continue;
                 }

@@ -22,7 +22,7 @@ pub(crate) struct WorkerOption<'a> {
     pub member: bool,
     /// A member that currently accepts no pods.
     pub unschedulable: bool,
-    /// Number of pods that would lose data or block a drain.
+    /// Weighted number of pods that would be unschedulable, lose data or block a drain.
     pub disrupted_pods: usize,
 }
 
@@ -44,10 +44,10 @@ pub(crate) struct SelectionGoal<'s, 'a> {
 pub(crate) struct SelectionRank<'a> {
     /// Number of servers that join or leave.
     pub moved: usize,
+    /// Summed over the leaving workers.
+    pub disrupted_pods: usize,
     /// Weighted distance from the desired capacity.
     pub distance: u128,
-    /// Pods on leaving workers that would lose data or block a drain.
-    pub disrupted_pods: usize,
     /// Weighted difference between the largest and smallest worker.
     pub size_spread: u128,
     /// Workers in the fullest zone.
@@ -69,8 +69,7 @@ pub(crate) fn select(
         return None;
     }
     let weights = CapacityWeights::of(goal.desired);
-    let enough = greedy::moves(goal, movable, weights).len();
-    let narrowed = narrow(movable, enough);
+    let narrowed = narrow(goal, movable, greedy::move_count(goal, movable, weights));
     let shortlist: Vec<WorkerOption<'_>> = narrowed.iter().map(|index| movable[*index]).collect();
     let mut first = greedy::moves(goal, &shortlist, weights);
     greedy::swap(goal, &shortlist, weights, &mut first);
@@ -109,18 +108,34 @@ pub(crate) fn total<'a>(all: impl IntoIterator<Item = &'a WorkerOption<'a>>) -> 
     all.into_iter().map(|it| it.capacity).sum()
 }
 
-/// Keeps only the first `limit` of each set of interchangeable spare servers.
-fn narrow(movable: &[WorkerOption<'_>], limit: usize) -> Vec<usize> {
+/// Drops the spares that the best solution with at most `limit` of them cannot contain.
+///
+/// Of one size, it needs only the first `limit` in each zone, and none after those that cover
+/// `limit` zones without workers.
+fn narrow(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], limit: usize) -> Vec<usize> {
+    let workers = goal
+        .fixed
+        .iter()
+        .chain(movable.iter().filter(|it| it.member));
+    let occupied: BTreeSet<_> = workers.map(|it| it.zone).chain([None]).collect();
     let mut order: Vec<usize> = (0..movable.len()).collect();
     order.sort_by_key(|index| movable[*index].name);
-    let mut taken: BTreeMap<(u32, Bytes, Option<&str>), usize> = BTreeMap::new();
+    let mut sizes = BTreeMap::new();
     order.retain(|index| {
         let it = &movable[*index];
-        let alike = taken
-            .entry((it.capacity.cores, it.capacity.memory, it.zone))
-            .or_default();
-        *alike += usize::from(!it.member);
-        it.member || *alike <= limit
+        if it.member {
+            return true;
+        }
+        let (empty_zones, taken) = sizes
+            .entry((it.capacity.cores, it.capacity.memory))
+            .or_insert((0, BTreeMap::new()));
+        if *empty_zones >= limit && it.zone.is_some() {
+            return false;
+        }
+        let alike = taken.entry(it.zone).or_insert(0);
+        *empty_zones += usize::from(*alike == 0 && !occupied.contains(&it.zone));
+        *alike += 1;
+        *alike <= limit
     });
     order
 }
@@ -131,10 +146,11 @@ pub(crate) fn after<'a>(
     movable: &[WorkerOption<'a>],
     moves: &BTreeSet<usize>,
 ) -> Vec<WorkerOption<'a>> {
+    let mut moves = moves.iter().peekable();
     let stay = movable
         .iter()
         .enumerate()
-        .filter(|(index, it)| it.member != moves.contains(index))
+        .filter(|(index, it)| it.member != moves.next_if(|moved| **moved == *index).is_some())
         .map(|(_, it)| *it);
     goal.fixed.iter().copied().chain(stay).collect()
 }

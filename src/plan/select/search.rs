@@ -35,6 +35,8 @@ pub(super) fn improve(
 struct SearchItem {
     index: usize,
     gain: i128,
+    /// It equals the previous item, so that skipping that one implies skipping this one.
+    is_duplicate: bool,
 }
 
 struct SelectionSearch<'s, 'a> {
@@ -70,9 +72,16 @@ impl<'s, 'a> SelectionSearch<'s, 'a> {
             .map(|(index, it)| SearchItem {
                 index,
                 gain: gain(it, weights),
+                is_duplicate: false,
             })
             .collect();
         items.sort_by(|a, b| b.gain.cmp(&a.gain).then_with(|| prefer(movable, a, b)));
+        let mut previous = None;
+        for item in &mut items {
+            let it = &movable[item.index];
+            let key = (it.member, it.capacity, it.zone, it.disrupted_pods);
+            item.is_duplicate = previous.replace(key) == Some(key);
+        }
         let gained = std::iter::once(0)
             .chain(items.iter().scan(0, |sum, item| {
                 *sum += item.gain;
@@ -118,6 +127,7 @@ impl<'s, 'a> SelectionSearch<'s, 'a> {
         }
         let score = signed(self.weights.score(sum));
         let count = self.items.len();
+        let disrupted = self.disrupted_pods(chosen);
         let least = self.gained[count] - self.gained[(count + 1).saturating_sub(rest)];
         for at in from..(count + 1).saturating_sub(rest) {
             let most = self.gained[at + rest] - self.gained[at];
@@ -125,8 +135,12 @@ impl<'s, 'a> SelectionSearch<'s, 'a> {
                 return;
             }
             let closest = score + self.items[at].gain + least - self.desired;
-            let duplicate = at > from && self.interchangeable(at - 1, at);
-            if duplicate || self.can_prune(chosen.len() + rest, closest) {
+            let disrupted = disrupted + self.movable[self.items[at].index].disrupted_pods;
+            if self.items[at].is_duplicate && at > from
+                || self.can_prune(chosen.len() + rest, disrupted, closest)
+            {
+                // A skipped item is cheap, but there can be thousands for each branch.
+                self.budget -= u32::from(at % 16 == 15);
                 continue;
             }
             self.budget -= 1;
@@ -147,11 +161,11 @@ impl<'s, 'a> SelectionSearch<'s, 'a> {
         }
     }
 
-    /// Returns whether a solution with `moved` moves and a surplus of at least `above` cannot beat
-    /// the best.
-    fn can_prune(&self, moved: usize, above: i128) -> bool {
+    /// Returns whether a solution with `moved` moves, at least `disrupted` pods and a surplus of at
+    /// least `above` cannot beat the best.
+    fn can_prune(&self, moved: usize, disrupted: usize, above: i128) -> bool {
         let best = &self.best.0;
-        moved > best.moved || (moved == best.moved && above > signed(best.distance))
+        (moved, disrupted, above) > (best.moved, best.disrupted_pods, signed(best.distance))
     }
 
     fn leaf(&mut self, chosen: &[usize], sum: Capacity) {
@@ -159,11 +173,12 @@ impl<'s, 'a> SelectionSearch<'s, 'a> {
             return;
         }
         let distance = signed(self.weights.distance(sum, self.goal.desired));
-        if self.can_prune(chosen.len(), distance) {
+        if self.can_prune(chosen.len(), self.disrupted_pods(chosen), distance) {
             return;
         }
         // Evaluating a leaf is linear in the number of servers.
-        let cost = u32::try_from(self.movable.len() / 8).unwrap_or(u32::MAX);
+        let cost =
+            u32::try_from((self.goal.fixed.len() + self.movable.len()) / 2).unwrap_or(u32::MAX);
         self.budget = self.budget.saturating_sub(cost);
         let moves: BTreeSet<usize> = chosen.iter().copied().collect();
         if !allowed(self.goal, self.movable, &moves) {
@@ -175,15 +190,11 @@ impl<'s, 'a> SelectionSearch<'s, 'a> {
         }
     }
 
-    /// Returns whether two items are interchangeable, so that skipping the first implies skipping
-    /// the second.
-    fn interchangeable(&self, first: usize, other: usize) -> bool {
-        let (a, b) = (
-            &self.movable[self.items[first].index],
-            &self.movable[self.items[other].index],
-        );
-        (a.member, a.capacity, a.zone, a.disrupted_pods)
-            == (b.member, b.capacity, b.zone, b.disrupted_pods)
+    fn disrupted_pods(&self, chosen: &[usize]) -> usize {
+        chosen
+            .iter()
+            .map(|it| self.movable[*it].disrupted_pods)
+            .sum()
     }
 }
 

@@ -14,3 +14,4 @@ mod resize;
 mod scripts;
 mod settings;
 mod size;
+mod workloads;

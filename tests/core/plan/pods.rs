@@ -6,7 +6,7 @@ use pooldeck::{
     model::{
         cluster_health::{Pressure, PressureKind},
         pods::{EvictablePods, NamedPod, Resources},
-        scheduling::PendingPods,
+        scheduling::{PendingPods, Selector},
     },
     plan::{Action, Confirmation, Maintain, Plan, Request, compare::regressions, lint::lint},
 };
@@ -60,7 +60,7 @@ fn set_pods(
     }));
 }
 
-fn remove(workers: &[&str]) -> Request {
+pub fn remove(workers: &[&str]) -> Request {
     let mut request = resize("web", "", "");
     request.remove = workers.iter().map(|it| name(it)).collect();
     Request::Resize(request)
@@ -318,7 +318,7 @@ fn local_volume_is_lost_on_removal_but_not_maintenance() {
     );
 }
 
-fn maintain(worker: &str) -> Request {
+pub fn maintain(worker: &str) -> Request {
     Request::Maintain(Maintain {
         pool: pool("web"),
         server: name(worker),
@@ -422,4 +422,34 @@ fn pending_pods_fill_new_node_first() {
         let plan = fixture.plan(&Request::Resize(request.clone())).unwrap();
         assert_eq!(plan.summary.pods.rescheduling.unwrap().pending, pending);
     }
+}
+
+#[test]
+fn shrink_keeps_one_of_the_nodes_that_a_workload_needs() {
+    let mut fixture = web();
+    set_pods(
+        &mut fixture,
+        "s09",
+        Vec::new(),
+        vec![(resources(500, 1), 1)],
+    );
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    Arc::make_mut(&mut cluster.templates)[1].node_selector = Selector::equal([("disk", "ssd")]);
+    for node in ["s08", "s09"] {
+        cluster
+            .nodes
+            .get_mut(node)
+            .unwrap()
+            .labels
+            .insert("disk".to_owned(), "ssd".to_owned());
+    }
+    let request = resize("web", "-16", "-64GiB").into();
+    assert_eq!(
+        web().plan(&request).unwrap().policy.leaving,
+        ["s08", "s09"].map(name).into()
+    );
+    assert_eq!(
+        fixture.plan(&request).unwrap().policy.leaving,
+        ["s07", "s08"].map(name).into()
+    );
 }

@@ -29,3 +29,4 @@ mod store_full;
 mod two_stores;
 mod unreachable;
 mod usage;
+mod workloads;

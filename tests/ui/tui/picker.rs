@@ -1,7 +1,10 @@
 //! Choosing a size or servers to create and resize pools.
 
 use pooldeck::{
-    model::{Bytes, Capacity, Role},
+    model::{
+        Bytes, Capacity, Role,
+        scheduling::{PodTemplate, Selector, Workload},
+    },
     tui::Effect,
 };
 
@@ -170,4 +173,29 @@ fn new_pool_can_be_created_without_a_cni() {
         .press("Space Enter Y")
         .submitted_plan();
     assert!(plan.request.to_string().contains("--cni none"));
+}
+
+#[test]
+fn unschedulable_workload_is_explained_and_avoided() {
+    let status = fixture::changed(|it| {
+        let web = it.observed.pools.get_mut("web").unwrap();
+        web.nodes.get_mut("s04").unwrap().place(web.templates.len());
+        std::sync::Arc::make_mut(&mut web.templates).push(PodTemplate {
+            workload: Workload::new("StatefulSet", "shop/db"),
+            node_selector: Selector::equal([("disk", "ssd")]),
+            ..PodTemplate::default()
+        });
+    });
+    Driver::on(status.clone(), "jj R Down Space")
+        .shows("1 pod becomes unschedulable")
+        .shows("shop/db: no other node")
+        .shows("remove s05 instead")
+        .press("Enter")
+        .shows("Unschedulable: no other node has disk=ssd");
+    for keys in ["jj R -", "jj R Down Space ="] {
+        let plan = Driver::on(status.clone(), keys)
+            .press("Enter web Enter")
+            .submitted_plan();
+        assert_eq!(plan.summary.outgoing[0].server.as_str(), "s05");
+    }
 }

@@ -1,0 +1,142 @@
+//! A minimal Kubernetes API that lists a generated cluster, and a watch on it.
+
+use std::{
+    io::{self, BufRead, BufReader, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    thread,
+    time::Duration,
+};
+
+use pooldeck::{
+    k8s::{ClusterApi, watch::stream_snapshots},
+    model::{ClusterStatus, Pool, Role, Server},
+};
+use secrecy::SecretString;
+use serde_json::{Value, json};
+
+pub const PODS: usize = 30_000;
+const REPLICAS: usize = 15;
+const PAGE: usize = 250;
+const HOST: &str = "kubernetes.io/hostname";
+const ZONE: &str = "topology.kubernetes.io/zone";
+
+pub struct GeneratedApi(SocketAddr);
+
+impl GeneratedApi {
+    pub fn start(pool: Pool) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        thread::spawn(move || {
+            for stream in listener.incoming() {
+                let pool = pool.clone();
+                thread::spawn(move || serve(&pool, &stream?));
+            }
+        });
+        Self(address)
+    }
+}
+
+impl ClusterApi for GeneratedApi {
+    async fn watch(
+        &self,
+        _: &Pool,
+        _: &Server,
+        _: SecretString,
+        on_update: &mut (dyn FnMut(ClusterStatus) + Send),
+    ) -> String {
+        let config = kube::Config::new(format!("http://{}", self.0).parse().unwrap());
+        stream_snapshots(config.try_into().unwrap(), || true, on_update).await
+    }
+}
+
+fn serve(pool: &Pool, mut stream: &TcpStream) -> io::Result<()> {
+    let lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let request: String = lines.take_while(|it| !it.is_empty()).collect();
+    stream.write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")?;
+    let workers: Vec<_> = pool
+        .with_role(Role::Worker)
+        .map(|(name, _)| name.as_str())
+        .collect();
+    if request.contains("watch=true") {
+        // One pod keeps moving, so the status is rebuilt every second.
+        for node in workers.iter().cycle() {
+            thread::sleep(Duration::from_millis(500));
+            if request.contains("/pods?") {
+                writeln!(
+                    stream,
+                    "{}",
+                    json!({"type": "MODIFIED", "object": pod(0, node)})
+                )?;
+            }
+        }
+    }
+    let (mut items, mut next) = (Vec::new(), None);
+    if request.contains("/nodes?") {
+        items = nodes(pool);
+    } else if request.contains("/pods?") {
+        let token = request
+            .split(['?', '&', ' '])
+            .find_map(|it| it.strip_prefix("continue="));
+        let first = token.map_or(0, |it| it.parse().unwrap());
+        items.extend(
+            (first..first + PAGE).map(|number| pod(number, workers[number * 7 % workers.len()])),
+        );
+        next = (first + PAGE < PODS).then(|| (first + PAGE).to_string());
+    }
+    stream.write_all(
+        json!({"metadata": {"resourceVersion": "1", "continue": next}, "items": items})
+            .to_string()
+            .as_bytes(),
+    )
+}
+
+fn nodes(pool: &Pool) -> Vec<Value> {
+    let members = pool.members.iter().enumerate();
+    members.map(|(number, (name, member))| {
+        let disk = ["ssd", "hdd"][number % 2];
+        json!({
+            "metadata": {"name": name, "labels": {HOST: name, ZONE: (number % 3).to_string(), "disk": disk}},
+            "status": {
+                "allocatable": {"cpu": member.capacity.cores.to_string(), "memory": member.capacity.memory.0.to_string(), "pods": "110"},
+                "conditions": [{"type": "Ready", "status": "True"}],
+            },
+        })
+    }).collect()
+}
+
+/// Of 2,000 workloads, a tenth each has anti-affinity, topology spread, a node selector, a host
+/// port or an emptyDir.
+fn pod(number: usize, node: &str) -> Value {
+    let workload = number / REPLICAS;
+    let app = format!("application-{workload}");
+    let selector = json!({"matchLabels": {"app": app}});
+    let mut spec = match workload % 10 {
+        1 => {
+            json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": HOST, "labelSelector": selector}]}}})
+        }
+        2 => {
+            json!({"topologySpreadConstraints": [{"topologyKey": ZONE, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector}]})
+        }
+        3 => json!({"nodeSelector": {"disk": "ssd"}}),
+        4 => json!({"hostNetwork": true}),
+        5 => json!({"volumes": [{"name": "cache", "emptyDir": {}}]}),
+        _ => json!({}),
+    };
+    let env: Vec<_> = (0..20)
+        .map(|it| json!({"name": format!("SETTING_{it}"), "value": "x".repeat(100)}))
+        .collect();
+    let requests = json!({"cpu": format!("{}m", 100 + workload % 7 * 100), "memory": "1Gi"});
+    spec["nodeName"] = node.into();
+    spec["containers"] = json!([{"name": "main", "env": env, "ports": [{"containerPort": 2000 + workload}], "resources": {"requests": requests}}]);
+    json!({
+        "metadata": {
+            "namespace": format!("team-{}", workload / 50),
+            "name": format!("{app}-7d9f8b6c54-{number}"),
+            "resourceVersion": "1",
+            "labels": {"app": app, "app.kubernetes.io/managed-by": "Helm", "pod-template-hash": "7d9f8b6c54"},
+            "ownerReferences": [{"kind": "ReplicaSet", "name": format!("{app}-7d9f8b6c54"), "controller": true}],
+        },
+        "spec": spec,
+        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
+    })
+}

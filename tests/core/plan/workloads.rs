@@ -1,0 +1,260 @@
+//! Previews from API objects. Those in `clusters/` were read from kube-apiserver 1.37.
+
+use pooldeck::{
+    k8s::snapshot::from_objects,
+    plan::{Confirmation, Plan, Request, compare::regressions},
+};
+use serde_json::{Value, json};
+
+use super::{
+    fixtures::{TestFleet, fleet_of, name, now, resize, server},
+    pods::{maintain, remove},
+    preview,
+};
+
+const HOST: &str = "kubernetes.io/hostname";
+
+fn objects(file: &str) -> Vec<Value> {
+    let path = format!(
+        "{}/tests/core/plan/clusters/{file}.json",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
+}
+
+/// The control plane s01 and the workers s02 and s03 have 8 CPUs each. s03 has `disk=ssd`.
+fn web(workloads: &[Value]) -> TestFleet {
+    let mut fixture =
+        fleet_of(["s01", "s02", "s03", "s04"].map(server)).pool("web", "s01", &["s02", "s03"]);
+    let mut status = from_objects(&[&objects("nodes")[..], workloads].concat(), now()).unwrap();
+    status.nodes.values_mut().for_each(|it| it.version.clear());
+    *fixture.observed.pools.get_mut("web").unwrap() = status;
+    fixture
+}
+
+fn pod(app: &str, node: &str, cpu: &str, spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    spec["nodeName"] = node.into();
+    spec["containers"] = json!([{"name": "c", "env": [{"name": "KEY", "value": "hunter2"}], "resources": {"requests": {"cpu": cpu}}}]);
+    let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": app, "uid": "1", "controller": true});
+    let meta = json!({"namespace": "a", "name": format!("{app}-{node}"), "labels": {"app": app, "index": node}, "ownerReferences": [owner]});
+    json!({"kind": "Pod", "metadata": meta, "spec": spec})
+}
+
+fn results(plan: &Plan) -> Vec<String> {
+    preview::review(plan)
+        .workloads
+        .rows
+        .iter()
+        .map(|it| format!("{}: {}", it.name, it.result))
+        .collect()
+}
+
+fn removing_s03(workloads: &[Value]) -> Vec<String> {
+    results(&web(workloads).plan(&remove(&["s03"])).unwrap())
+}
+
+#[test]
+fn constrained_pods_are_unschedulable_with_their_reasons() {
+    for request in [remove(&["s03"]), maintain("s03")] {
+        let plan = web(&objects("scheduling-constraints"))
+            .plan(&request)
+            .unwrap();
+        assert_eq!(
+            results(&plan),
+            [
+                "default/apart: Unschedulable: pod anti-affinity leaves no node",
+                "default/picky: Unschedulable: no other node has disk=ssd",
+                "default/port: Unschedulable: host port 8088 is in use",
+            ]
+        );
+        assert!(
+            matches!(&plan.summary.confirm, Confirmation::TypeName { reason, .. } if reason.contains("default/apart"))
+        );
+    }
+}
+
+#[test]
+fn pod_with_node_name_cannot_move() {
+    assert_eq!(
+        removing_s03(&objects("pinned-by-node-name")),
+        ["default/pinned: Unschedulable: pinned by nodeName, so it cannot move"]
+    );
+}
+
+#[test]
+fn pod_with_two_budgets_is_blocked() {
+    assert_eq!(
+        removing_s03(&objects("two-pdbs")),
+        ["default/twice: Blocked by PDB default/one, default/two"]
+    );
+}
+
+#[test]
+fn coredns_moves_to_the_control_plane() {
+    let term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": "dns"}}});
+    let spec = json!({
+        "priority": 2_000_000_000,
+        "tolerations": [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}],
+        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}},
+    });
+    let mut pods = vec![
+        pod("dns", "s02", "0.1", &spec),
+        pod("dns", "s03", "0.1", &spec),
+        pod("web", "s03", "1", &json!({})),
+    ];
+    assert_eq!(
+        removing_s03(&pods),
+        ["a/dns: Reschedules", "a/web: Reschedules"]
+    );
+    // Preemption cannot help, so both results stay definite.
+    pods.push(pod("dns", "s01", "0.1", &spec));
+    assert_eq!(
+        removing_s03(&pods),
+        [
+            "a/dns: Unschedulable: pod anti-affinity leaves no node",
+            "a/web: Reschedules"
+        ]
+    );
+}
+
+#[test]
+fn cordoned_node_remains_a_spread_domain() {
+    let others =
+        json!({"matchExpressions": [{"key": HOST, "operator": "NotIn", "values": ["s01"]}]});
+    let spec = json!({
+        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [others]}}},
+        "topologySpreadConstraints": [{"topologyKey": HOST, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"app": "web"}}}],
+    });
+    let pods = ["s02", "s03"].map(|node| pod("web", node, "1", &spec));
+    assert_eq!(removing_s03(&pods), ["a/web: Reschedules"]);
+    assert_eq!(
+        results(&web(&pods).plan(&maintain("s03")).unwrap()),
+        [format!("a/web: Unschedulable: topology spread over {HOST}")]
+    );
+}
+
+#[test]
+fn competing_pods_are_uncertain_but_one_must_lose() {
+    let pods = [("x", "s03"), ("y", "s03"), ("z", "s02")]
+        .map(|(app, node)| pod(app, node, "3", &json!({})));
+    let plan = web(&pods).plan(&remove(&["s03"])).unwrap();
+    assert_eq!(
+        results(&plan),
+        ["x", "y"].map(|it| format!("a/{it}: Uncertain: depends on placement order"))
+    );
+    assert_eq!(
+        plan.summary.pods.unschedulable().unwrap(),
+        "at least 1 pod becomes unschedulable"
+    );
+}
+
+#[test]
+fn unmodelled_features_are_uncertain() {
+    for (cpu, spec, reason) in [
+        (
+            "6",
+            json!({"schedulerName": "volcano"}),
+            "a custom scheduler",
+        ),
+        ("6", json!({"priority": 10}), "depends on preemption"),
+        (
+            "1",
+            json!({"resourceClaims": [{"name": "gpu"}]}),
+            "dynamic resource allocation",
+        ),
+        (
+            "1",
+            json!({"volumes": [{"name": "v", "ephemeral": {}}]}),
+            "volume provisioning",
+        ),
+        (
+            "1",
+            json!({"tolerations": [{"operator": "Exists"}]}),
+            "tolerates the cordon",
+        ),
+    ] {
+        let found = removing_s03(&[
+            pod("x", "s03", cpu, &spec),
+            pod("y", "s02", "6", &json!({})),
+        ]);
+        assert!(
+            found[0].starts_with(&format!("a/x: Uncertain: {reason}")),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn new_node_has_its_labels_reservations_and_daemon_sets() {
+    for (disk, overhead, expected) in [
+        ("ssd", "0.5", "Reschedules"),
+        ("ssd", "1", "Unschedulable: insufficient CPU"),
+        ("hdd", "0.5", "Unschedulable: no other node has disk=ssd"),
+    ] {
+        let agent =
+            json!({"containers": [{"name": "c", "resources": {"limits": {"cpu": overhead}}}]});
+        let daemon_set = json!({"kind": "DaemonSet", "metadata": {"name": "logs"}, "spec": {"template": {"spec": agent}}});
+        let mut fixture = web(&[
+            daemon_set,
+            pod("db", "s03", "7", &json!({"nodeSelector": {"disk": "ssd"}})),
+        ]);
+        fixture
+            .fleet
+            .servers
+            .get_mut("s04")
+            .unwrap()
+            .labels
+            .insert("disk".to_owned(), disk.to_owned());
+        let mut request = resize("web", "", "");
+        (request.add, request.remove) = ([name("s04")].into(), [name("s03")].into());
+        assert_eq!(
+            results(&fixture.plan(&request.into()).unwrap()),
+            [format!("a/db: {expected}")]
+        );
+    }
+}
+
+#[test]
+fn confirmation_does_not_cover_another_unschedulable_workload() {
+    let [old, new] = ["x", "y"].map(|app| {
+        web(&[pod(
+            app,
+            "s03",
+            "1",
+            &json!({"nodeSelector": {"disk": "ssd"}}),
+        )])
+        .plan(&remove(&["s03"]))
+        .unwrap()
+    });
+    assert_eq!(regressions(&old, &new), ["would be unschedulable: a/y"]);
+    assert_ne!(old.id, new.id);
+}
+
+#[test]
+fn shrink_prefers_safety_to_the_closest_size() {
+    let mut fixture = web(&objects("pinned-by-node-name"));
+    let pool = fixture.fleet.pools.get_mut("web").unwrap();
+    pool.members.get_mut("s03").unwrap().capacity.cores = 12;
+    let plan = fixture
+        .plan(&Request::Resize(resize("web", "-12", "-32GiB")))
+        .unwrap();
+    assert_eq!(plan.policy.leaving, [name("s02")].into());
+    assert_eq!(
+        fixture
+            .plan(&remove(&["s03"]))
+            .unwrap()
+            .summary
+            .pods
+            .safer_removal,
+        Some(name("s02"))
+    );
+}
+
+#[test]
+fn replicas_share_a_template_without_secrets() {
+    let fixture = web(&["s02", "s03"].map(|node| pod("db", node, "1", &json!({}))));
+    let status = &fixture.observed.pools["web"];
+    assert_eq!(status.templates.len(), 1);
+    assert!(!json!(status).to_string().contains("hunter2"));
+}

@@ -1,0 +1,187 @@
+//! Compares predictions with scenarios that `record` ran on the real kube-scheduler.
+//!
+//! Run it with `tests/long scheduler`.
+
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use pooldeck::{
+    k8s::snapshot::from_objects,
+    scheduler::{Cluster, NodeFate},
+};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// Each constraint, and the kind of object and the field that hold it. A constraint decides a
+/// scenario if a correct, definite prediction becomes a wrong one without that field.
+const CONSTRAINTS: [(&str, &str, &str); 16] = [
+    ("requests", "Pod", "/spec/containers/1/resources"),
+    ("init containers", "Pod", "/spec/initContainers"),
+    ("sidecars", "Pod", "/spec/initContainers/0/restartPolicy"),
+    (
+        "extended resources",
+        "Pod",
+        "/spec/containers/0/resources/*/example.com~1gpu",
+    ),
+    ("pod count", "Node", "/status/allocatable/pods"),
+    ("nodeName", "Pod", "/metadata/managedFields"),
+    ("nodeSelector", "Pod", "/spec/nodeSelector"),
+    ("node affinity", "Pod", "/spec/affinity/nodeAffinity"),
+    ("taints", "Node", "/spec/taints"),
+    ("tolerations", "Pod", "/spec/tolerations"),
+    ("pod affinity", "Pod", "/spec/affinity/podAffinity"),
+    ("pod anti-affinity", "Pod", "/spec/affinity/podAntiAffinity"),
+    ("topology spread", "Pod", "/spec/topologySpreadConstraints"),
+    ("host ports", "Pod", "/spec/containers/0/ports"),
+    (
+        "volume node affinity",
+        "PersistentVolume",
+        "/spec/nodeAffinity",
+    ),
+    ("DaemonSet overhead", "DaemonSet", "/kind"),
+];
+
+#[derive(Clone, Deserialize)]
+struct Scenario {
+    seed: u32,
+    objects: Vec<Value>,
+    joining: Vec<Value>,
+    drained: Vec<String>,
+    deleted: bool,
+    /// Pod counts by workload.
+    evicted: BTreeMap<String, u32>,
+    scheduled: BTreeMap<String, u32>,
+    pending: BTreeMap<String, u32>,
+}
+
+/// Pod counts for one workload.
+#[derive(Debug, Default)]
+struct Comparison {
+    pods: u32,
+    at_least: u32,
+    at_most: u32,
+    actual: u32,
+}
+
+impl Comparison {
+    fn optimistic(&self) -> u32 {
+        self.at_least.saturating_sub(self.actual)
+    }
+
+    fn wrong(&self) -> u32 {
+        self.optimistic() + self.actual.saturating_sub(self.at_most)
+    }
+
+    fn uncertain(&self) -> u32 {
+        self.at_most - self.at_least
+    }
+}
+
+impl Scenario {
+    fn compare(&self) -> BTreeMap<String, Comparison> {
+        let all = [&self.objects[..], &self.joining].concat();
+        let mut status = from_objects(&all, Timestamp::UNIX_EPOCH).unwrap();
+        let names = self
+            .joining
+            .iter()
+            .map(|it| it["metadata"]["name"].as_str().unwrap());
+        let joining: Vec<_> = names
+            .map(|it| status.nodes.remove_entry(it).unwrap())
+            .collect();
+        let drained: Vec<_> = self.drained.iter().map(String::as_str).collect();
+        let fate = if self.deleted {
+            NodeFate::Deleted
+        } else {
+            NodeFate::Cordoned
+        };
+        let mut found: BTreeMap<String, Comparison> = BTreeMap::new();
+        for (id, prediction) in Cluster::new(&status, &joining)
+            .drain(&drained, fate)
+            .predictions
+        {
+            let name = &status.templates[id].workload.name;
+            let sum = found.entry(name.clone()).or_default();
+            sum.pods += prediction.pods;
+            sum.at_least += prediction.rescheduled;
+            sum.at_most += prediction.pods - prediction.unschedulable;
+            sum.actual = self.scheduled.get(name).map_or(0, |it| sum.pods.min(*it));
+        }
+        assert!(
+            found
+                .iter()
+                .map(|(name, it)| (name, &it.pods))
+                .eq(&self.evicted),
+            "seed {}: {found:?}",
+            self.seed
+        );
+        found
+    }
+
+    /// `*` in the JSON pointer stands for `requests` and `limits`.
+    fn without(&self, kind: &str, pointer: &str) -> Self {
+        let mut copy = self.clone();
+        let (parent, key) = pointer.rsplit_once('/').unwrap();
+        for object in copy.objects.iter_mut().filter(|it| it["kind"] == kind) {
+            for list in ["requests", "limits"] {
+                if let Some(Value::Object(fields)) = object.pointer_mut(&parent.replace('*', list))
+                {
+                    fields.remove(&key.replace("~1", "/"));
+                }
+            }
+        }
+        copy
+    }
+}
+
+#[test]
+fn predictions_match_kube_scheduler() {
+    let path = std::env::var("POOLDECK_SCENARIOS").expect("run `tests/long scheduler`");
+    let (mut all, mut scenarios, mut with_pending) = (Vec::new(), 0, 0);
+    let mut decided = CONSTRAINTS.map(|(name, ..)| (name, 0));
+    for line in std::fs::read_to_string(path).unwrap().lines() {
+        let scenario: Scenario = serde_json::from_str(line).unwrap();
+        let found = scenario.compare();
+        for (name, it) in found
+            .iter()
+            .filter(|(_, it)| it.wrong() + it.uncertain() > 0)
+        {
+            let verdict = if it.wrong() > 0 { "WRONG" } else { "uncertain" };
+            println!("{verdict}: seed {}, {name}: {it:?}", scenario.seed);
+        }
+        for ((_, kind, pointer), (_, count)) in CONSTRAINTS.iter().zip(&mut decided) {
+            let ablated = scenario.without(kind, pointer).compare();
+            *count +=
+                u32::from(found.iter().any(|(name, it)| {
+                    it.wrong() + it.uncertain() == 0 && ablated[name].wrong() > 0
+                }));
+        }
+        scenarios += 1;
+        with_pending += u32::from(
+            found
+                .iter()
+                .any(|(name, it)| it.actual < it.pods && scenario.pending.contains_key(name)),
+        );
+        all.extend(found.into_values());
+    }
+    let sum = |count: fn(&Comparison) -> u32| all.iter().map(count).sum::<u32>();
+    let (pods, uncertain) = (sum(|it| it.pods), sum(Comparison::uncertain));
+    let (wrong, optimistic) = (sum(Comparison::wrong), sum(Comparison::optimistic));
+    println!("{scenarios} scenarios, of which {with_pending} leave an evicted pod Pending");
+    println!(
+        "{pods} evicted pods: {uncertain} uncertain, {wrong} wrong, {optimistic} wrongly predicted to reschedule"
+    );
+    println!("scenarios decided by each constraint: {decided:?}");
+    assert_eq!(optimistic, 0);
+    assert!(wrong * 100 <= pods - uncertain, "agreement is below 99%");
+    assert!(uncertain * 10 <= pods, "more than 10% are uncertain");
+    assert!(
+        with_pending * 10 >= scenarios * 3,
+        "fewer than 30% leave a pod Pending"
+    );
+    assert!(
+        decided.iter().all(|(_, count)| *count >= 5),
+        "a constraint decides too few scenarios"
+    );
+}
