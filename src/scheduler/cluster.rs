@@ -7,8 +7,8 @@ use std::{
 
 use super::{Forecast, NodeFate, Obstacle, drain::Drain, lower_bound::Guarantee};
 use crate::model::{
-    ClusterStatus, NodeStatus,
-    scheduling::{PodTemplate, TemplateId},
+    ClusterStatus, NodeStatus, STARTUP_TAINT,
+    scheduling::{PodTemplate, Taint, TemplateId},
 };
 
 /// An index into [`Cluster::nodes`].
@@ -23,7 +23,7 @@ const PER_NODE: &str = "";
 /// Caps amounts at 256 TiB, so that sums over pods and nodes rarely saturate.
 const UNLIMITED: i64 = 1 << 48;
 
-const STANDARD_RESOURCES: [&str; 3] = ["CPU", "memory", "pods"];
+pub(super) const STANDARD_RESOURCES: [&str; 3] = ["CPU", "memory", "pods"];
 
 /// A cluster on which drains and placements can be simulated.
 pub struct Cluster<'a> {
@@ -41,8 +41,10 @@ pub(super) struct Node<'a> {
     pub name: &'a str,
     pub status: &'a NodeStatus,
     pub is_new: bool,
+    /// `DaemonSet` pods that Pending pods may crowd out of a new node.
+    pub contested: Vec<TemplateId>,
     pub free: Vec<i64>,
-    /// `free`, plus what terminating pods hold and what a new node may turn out to have.
+    /// `free`, plus what terminating and contested pods hold and what a new node may turn out to have.
     pub max_free: Vec<i64>,
 }
 
@@ -142,16 +144,15 @@ impl<'a> Cluster<'a> {
                 name,
                 status: node,
                 is_new,
+                contested: Vec::new(),
                 free,
                 max_free,
             });
             for (template, count) in &node.placed {
                 cluster.bind(*template, id, *count);
             }
-            for template in status.daemon_sets.iter().filter(|_| is_new) {
-                if cluster.nodes[id].rejects(&specs[*template]).is_none() {
-                    cluster.bind(*template, id, 1);
-                }
+            if is_new {
+                cluster.add_daemon_sets(id);
             }
         }
         let keys: BTreeSet<&str> = specs.iter().flat_map(PodTemplate::topology_keys).collect();
@@ -166,6 +167,21 @@ impl<'a> Cluster<'a> {
             .topologies
             .insert(PER_NODE, (0..cluster.nodes.len()).map(Some).collect());
         cluster
+    }
+
+    fn add_daemon_sets(&mut self, node: NodeId) {
+        let status = self.status;
+        let admits = |id: &TemplateId| self.nodes[node].rejects(&status.templates[*id]).is_none();
+        let has_rivals = status.pending_pods.keys().any(admits);
+        let daemons: Vec<_> = status.daemon_sets.iter().copied().filter(admits).collect();
+        for id in daemons {
+            self.bind(id, node, 1);
+            // Unless it starts while the node is tainted, it races with the Pending pods.
+            if has_rivals && !status.templates[id].tolerates(&Taint::no_schedule(STARTUP_TAINT)) {
+                self.templates[id].add_to(&mut self.nodes[node].max_free, 1);
+                self.nodes[node].contested.push(id);
+            }
+        }
     }
 
     /// Predicts the result of draining the named nodes. Unknown names are ignored.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Cluster, Obstacle, Reason,
-    cluster::{NodeId, Topology},
+    cluster::{NodeId, STANDARD_RESOURCES, Topology},
     lower_bound::Guarantee,
     upper_bound::Limit,
 };
@@ -139,9 +139,13 @@ impl<'c, 'a> Drain<'c, 'a> {
     pub fn presence(&self, id: TemplateId, node: NodeId, preemptor: Option<i32>) -> Presence {
         let spec = self.cluster.templates[id].spec;
         let is_evicted = self.drained[node] && spec.is_evictable();
+        // A scale-up counts on the DaemonSet pods; a drain must not.
+        let is_contested =
+            self.cluster.nodes[node].contested.contains(&id) && self.drained.contains(&true);
         if self.is_deleted(node) || is_evicted && !spec.pinned && !spec.tolerates_cordon() {
             Presence::Leaves
-        } else if is_evicted || spec.terminating || Some(spec.priority) < preemptor {
+        } else if is_evicted || spec.terminating || is_contested || Some(spec.priority) < preemptor
+        {
             Presence::MayStay
         } else {
             Presence::Stays
@@ -294,7 +298,8 @@ impl<'c, 'a> Drain<'c, 'a> {
         };
         let needs_devices = |node: NodeId| {
             let node = &self.cluster.nodes[node];
-            node.is_new && self.cluster.templates[id].lacks(&node.free).is_some()
+            node.is_new
+                && self.cluster.templates[id].lacks(&node.free) >= Some(STANDARD_RESOURCES.len())
         };
         let reason = match spec.unmodelled {
             _ if unschedulable > 0 => Reason::Unschedulable(obstacle.describe(spec)),

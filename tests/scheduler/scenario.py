@@ -34,8 +34,9 @@ class Scenario:
         self.namespace = f"seed{seed}"
         self.focus = FEATURES[seed % len(FEATURES)]
         self.nodes = [self.new_node(f"n{seed}-{index}") for index in range(self.random.randint(3, 6))]
-        self.joining = [self.new_node(f"n{seed}-new", is_new=True)] if self.focus == "daemon_set" or self.chance(15) else []
-        self.deletes_nodes = bool(self.joining) or self.chance(50)
+        self.joining = [self.new_node(f"n{seed}-new", is_new=True)] if self.focus == "daemon_set" or self.chance(10) else []
+        self.deletes_nodes = bool(self.joining) or self.chance(15 if self.focus == "spread" else 50)
+        self.keeps_pending = self.chance(25)
         self.volumes, self.daemon_sets = [], []
         self.names = [f"w{index}" for index in range(self.random.randint(3, 5))]
         self.workloads = [self.new_workload(name) for name in self.names]
@@ -47,7 +48,7 @@ class Scenario:
         return self.random.choice(options)
 
     def some_nodes(self):
-        return self.random.sample(self.nodes, self.pick(1, 1, 2))
+        return self.random.sample(self.nodes, self.pick(1, 1, 1, 1, 2))
 
     def new_node(self, name, is_new=False):
         labels = {ZONE: self.pick("a", "b", "c")} if self.chance(95) else {}
@@ -65,7 +66,7 @@ class Scenario:
         return controller("ReplicaSet", self.namespace, name, pod, replicas=self.replicas)
 
     def about_one_per_node(self):
-        self.replicas = len(self.nodes) - self.pick(0, 0, 0, 1, 2)
+        self.replicas = len(self.nodes) - (self.pick(1, 2) if self.chance(15) else 0)
 
     def requests(self, pod):
         self.about_one_per_node()
@@ -87,7 +88,7 @@ class Scenario:
 
     def pod_count(self, _):
         for item in self.nodes[1:]:
-            item["status"]["allocatable"]["pods"] = self.pick("1", "2", "3")
+            item["status"]["allocatable"]["pods"] = self.pick("1", "1", "2")
 
     def node_name(self, pod):
         self.replicas = 1
@@ -115,21 +116,23 @@ class Scenario:
     def taint(self, pod):
         key, spared = f"team-{self.name}", self.nodes[: self.pick(1, 1, 2)]
         for item in self.nodes:
-            if item not in spared and all(it["key"] != key for it in item["spec"]["taints"]):
+            if item not in spared:
                 item["spec"]["taints"].append({"key": key, "value": "x", "effect": self.pick("NoSchedule", "NoExecute")})
         pod["tolerations"] = [self.pick({"key": key, "value": "y"}, {"key": key, "operator": "Exists", "effect": "PreferNoSchedule"})]
 
     def toleration(self, pod):
-        self.taint(pod)
-        self.about_one_per_node()
-        pod["tolerations"] = [{"key": f"team-{self.name}", **self.pick({"value": "x"}, {"operator": "Exists"})}]
+        for item in self.random.sample(self.nodes, 2):
+            item["metadata"]["labels"][f"only-{self.name}"] = "true"
+            item["spec"]["taints"].append({"key": f"only-{self.name}", "value": "x", "effect": self.pick("NoSchedule", "NoExecute")})
+        pod["nodeSelector"] = {f"only-{self.name}": "true"}
+        pod["tolerations"] = [{"key": f"only-{self.name}", **self.pick({"value": "x"}, {"operator": "Exists"})}]
 
     def selector(self, *names):
         return {"matchExpressions": [{"key": "app", "operator": "In", "values": list(names)}]}
 
     def pod_affinity(self, pod):
         target = self.pick(*self.names)
-        if self.chance(60):
+        if self.chance(70):
             # An agent that runs on few nodes and does not move.
             target = f"agent-{self.name}"
             for item in self.some_nodes():
@@ -138,21 +141,21 @@ class Scenario:
         pod["affinity"]["podAffinity"] = {REQUIRED: [{"topologyKey": self.pick(HOST, HOST, ZONE), "labelSelector": self.selector(target)}]}
 
     def anti_affinity(self, pod):
-        key, target = self.pick(HOST, HOST, ZONE), self.pick(self.name, self.name, self.pick(*self.names))
-        if (key, target) == (HOST, self.name):
+        key, target = self.pick(HOST, HOST, ZONE), self.pick(*self.names) if self.chance(25) else self.name
+        if target == self.name:
             self.about_one_per_node()
-        scope = self.pick({}, {}, {}, {"namespaceSelector": {}}, {"namespaces": ["default"]})
+        scope = self.pick({"namespaceSelector": {}}, {"namespaces": ["default"]}) if self.chance(25) else {}
         pod["affinity"]["podAntiAffinity"] = {REQUIRED: [{"topologyKey": key, "labelSelector": self.selector(target), **scope}]}
 
     def spread(self, pod):
-        self.replicas = len(self.nodes) + self.pick(-1, 0, 0, 1, 2)
+        self.replicas = len(self.nodes) + self.pick(0, 0, 0, 0, 1, 2)
         pod["topologySpreadConstraints"] = [
             {
                 "topologyKey": key,
-                "maxSkew": self.pick(1, 1, 1, 2),
+                "maxSkew": 2 if self.chance(10) else 1,
                 "whenUnsatisfiable": "DoNotSchedule",
                 "labelSelector": self.selector(self.name, self.pick(*self.names)) if self.chance(20) else self.selector(self.name),
-                **self.pick({}, {}, {"minDomains": 3}, {"nodeTaintsPolicy": "Honor"}, {"nodeAffinityPolicy": "Ignore"}),
+                **self.pick({}, {}, {}, {}, {"minDomains": 3}, {"nodeTaintsPolicy": "Honor"}, {"nodeAffinityPolicy": "Ignore"}),
             }
             for key in self.pick([HOST], [HOST], [ZONE], [ZONE, HOST])
         ]
@@ -184,10 +187,12 @@ class Scenario:
 
     def daemon_set(self, pod):
         self.about_one_per_node()
-        pod["containers"].append(container("cache", 0, 5500))
+        pod["containers"].append(container("cache", 0, 16384))
+        for item in self.nodes:
+            item["status"]["allocatable"]["memory"] = "32Gi"
         for item in self.joining:
-            item["status"]["allocatable"]["memory"] = self.pick("6800Mi", "6800Mi", "6800Mi", "8Gi")
-        agent = {"name": "main", "image": "none", "resources": {self.pick("requests", "limits"): {"memory": "1400Mi"}}}
+            item["status"]["allocatable"]["memory"] = "24Gi" if self.chance(85) else "32Gi"
+        agent = {"name": "main", "image": "none", "resources": {self.pick("requests", "limits"): {"memory": "8Gi"}}}
         self.daemon_sets.append(controller("DaemonSet", self.namespace, f"logs-{self.name}", {"containers": [agent]}))
 
     def priority(self, pod):

@@ -401,11 +401,14 @@ impl InvariantChecker {
                 continue;
             };
             if run.is_some_and(|run| !run.is_open()) {
-                let is_summary =
-                    serde_json::from_str::<Event>(text).is_ok_and(|it| it.survives_pruning());
+                let is_new = !view.snapshot.revisions.contains_key(name);
+                let is_allowed = serde_json::from_str::<Event>(text).is_ok_and(|it| {
+                    it.survives_pruning()
+                        || is_new && matches!(it.kind, EventKind::PodsSettled { .. })
+                });
                 require(
                     Invariant::AppendOnly,
-                    value.is_none() || is_summary,
+                    value.is_none() || is_allowed,
                     &|| format!("`{name}` is written after the end"),
                 );
                 continue;

@@ -119,8 +119,8 @@ fn journal(record: &RunRecord, percent: i32) -> Vec<Event> {
     ));
     if let (Some(end), Some(predicted)) = (end, record.plan.rescheduling()) {
         let workloads = predicted.workloads.iter().map(|it| ActualPods {
-            scheduled: it.rescheduled(),
-            pending: it.unschedulable + it.uncertain,
+            scheduled: it.rescheduled() + it.uncertain,
+            pending: it.unschedulable,
         });
         events.push(event(
             end,

@@ -163,7 +163,12 @@ fn deploy(cluster: &mut SimCluster, pool: &Pool) {
             .add_pod("shop/cache", PodController::Deployment, 500, Bytes::gib(4))
             .local = true;
         // Only one worker can run the database, so removing it is predicted to cause an outage.
-        if let Some(node) = cluster.nodes.values_mut().rfind(|it| !it.control_plane) {
+        if let Some(node) = cluster
+            .nodes
+            .values_mut()
+            .filter(|it| !it.control_plane)
+            .nth(1)
+        {
             node.labels.insert("disk".to_owned(), "ssd".to_owned());
         }
         cluster

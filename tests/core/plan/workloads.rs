@@ -216,6 +216,24 @@ fn new_node_has_its_labels_reservations_and_daemon_sets() {
 }
 
 #[test]
+fn pending_pod_may_reach_a_new_node_before_its_daemon_set() {
+    let agent = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "2"}}}]});
+    let daemon_set = json!({"kind": "DaemonSet", "metadata": {"name": "logs"}, "spec": {"template": {"spec": agent}}});
+    let [full, evicted, mut pending] = [("x", "s02", "8"), ("y", "s03", "1"), ("z", "", "7")]
+        .map(|(app, node, cpu)| pod(app, node, cpu, &json!({})));
+    pending["spec"]["nodeName"] = Value::Null;
+    let mut request = resize("web", "", "");
+    (request.add, request.remove) = ([name("s04")].into(), [name("s03")].into());
+    let plan = web(&[daemon_set, full, evicted, pending])
+        .plan(&request.into())
+        .unwrap();
+    assert_eq!(
+        results(&plan),
+        ["a/y: Uncertain: depends on placement order"]
+    );
+}
+
+#[test]
 fn confirmation_does_not_cover_another_unschedulable_workload() {
     let [old, new] = ["x", "y"].map(|app| {
         web(&[pod(
