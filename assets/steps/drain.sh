@@ -1,18 +1,16 @@
 # shellcheck shell=sh
 # Drains a node through the eviction API, which honours PodDisruptionBudgets (PDBs). Irreversible.
 #
-# DaemonSet and mirror pods stay. So do controlled pods that tolerate the cordon and were created after it, because
-# they would return after every eviction; they move when the Node is deleted. If any pod would lose data without the
-# operator's consent, nothing is evicted.
+# DaemonSet and mirror pods stay. Any other pod that does not leave is reported with its cause; see
+# src/model/blocked_pod.rs. If any pod would lose data without the operator's consent, nothing is evicted.
 #
 # POOLDECK_MAY_LOSE: workloads (NAMESPACE/KIND/NAME, or `*`) that may lose local data or have no controller. Losing a
 # node-local PersistentVolume needs the suffix `/volume`.
-# POOLDECK_OVERRIDE: PDBs (NAMESPACE/NAME) that the operator overrode. A pod blocked only by these is deleted with its
-# normal grace period.
+# POOLDECK_OVERRIDE: the causes that the operator forced, as CAUSE:SUBJECT.
 #
-# Facts: a PDB rejects an eviction with HTTP 429. An attempt exits 75 after 20 s without progress. The deadline counts
-# from the run's first attempt, which is stored on the Node because a retry may use another control plane. Concurrent
-# drains interact only through PDBs.
+# Facts: one PDB rejects an eviction with HTTP 429, and several with 500. Only the message tells these and webhooks from
+# other errors. The kubelet sets a pod's grace period to 0 once its containers have stopped. The deadline counts from the
+# run's first attempt, which is stored on the Node because a retry may use another control plane.
 check() {
     ! pool_is_destroyed || return 0
     found=$(cordon_time 2>&1) || inconclusive "$found"
@@ -34,12 +32,21 @@ cordon_time() {
     esac
 }
 
-# Prints `NAMESPACE NAME UID STATE KIND OWNER` for each pod to evict. STATE is evict, terminating, volume (node-local
-# PersistentVolume), bare (no controller) or local (emptyDir or writable hostPath).
+# Prints `NAMESPACE NAME UID STATE KIND OWNER` for each pod to evict. STATE is evict, volume (node-local
+# PersistentVolume), bare (no controller), local (emptyDir or writable hostPath), recreated (started by its controller
+# after the cordon) or `terminating,GRACE_SECONDS,DEADLINE,FINALIZER...`.
 # Kubernetes does not validate owner references, so they are URL-escaped to prevent line injection.
 pods() {
     list=$(all_pods) || { say "$list"; return 1; }
-    printf '%s\n' "$list" | resolve_workloads
+    printf '%s\n' "$list" | resolve_workloads | without_pods_left_behind
+}
+is_forced() { case " ${POOLDECK_OVERRIDE:-} " in *" $1 "*) ;; *) return 1 ;; esac; }
+without_pods_left_behind() {
+    while read -r namespace name uid state kind owner; do
+        ! is_forced "force-refused:$namespace/$name" || continue
+        if [ "$state" = recreated ] && { [ "${POOLDECK_MAY_LOSE:-}" = '*' ] || is_forced "recreated:$namespace/$kind/$owner"; }; then continue; fi
+        say "$namespace $name $uid $state $kind $owner"
+    done
 }
 # Replaces generated ReplicaSet and Job names with their Deployment or CronJob.
 resolve_workloads() {
@@ -58,10 +65,10 @@ all_pods() {
 {{$name := .name}}{{with .hostPath}}{{if and (or (not .type) (eq .type "Directory" "DirectoryOrCreate")) (not (eq .path "/dev" "/etc/localtime" "/proc" "/run/containerd/containerd.sock" "/run/docker.sock" "/sys" "/var/run/docker.sock"))}}{{range $containers}}{{range .volumeMounts}}{{if and (eq .name $name) (not .readOnly)}}{{$local = true}}{{end}}{{end}}{{end}}{{end}}{{end}}{{end -}}
 {{$namespace := .metadata.namespace}}{{$pod := .metadata.name}}{{$volume := false}}{{range .spec.volumes}}{{$claim := ""}}{{if .persistentVolumeClaim}}{{$claim = .persistentVolumeClaim.claimName}}{{else if .ephemeral}}{{$claim = print $pod "-" .name}}{{end -}}
 {{if eq (print $namespace "/" $claim) ""'"${volumes:-}"'}}{{$volume = true}}{{end}}{{end -}}
-{{$returns := false}}{{if and $owner (gt .metadata.creationTimestamp "'"$cordoned"'")}}{{range .spec.tolerations}}{{if and (or (not .key) (eq .key "node.kubernetes.io/unschedulable")) (not .value) (or (not .effect) (eq .effect "NoSchedule"))}}{{$returns = true}}{{end}}{{end}}{{end -}}
+{{$recreated := and $owner (gt .metadata.creationTimestamp "'"$cordoned"'") -}}
 {{$hash := ""}}{{range $key, $value := .metadata.labels}}{{if eq $key "pod-template-hash"}}{{$hash = $value}}{{end}}{{end -}}
 {{$finished := or (eq .status.phase "Succeeded") (eq .status.phase "Failed") -}}
-{{if and (ne $owner "DaemonSet") (not $mirror) (not $returns)}}{{.metadata.namespace}} {{.metadata.name}} {{.metadata.uid}} {{if .metadata.deletionTimestamp}}terminating{{else if $finished}}evict{{else if $volume}}volume{{else if eq $owner ""}}bare{{else if $local}}local{{else}}evict{{end}} {{if $owner}}{{urlquery $owner}} {{urlquery $ownerName}} {{$hash}}{{else}}Pod {{.metadata.name}}{{end}}
+{{if and (ne $owner "DaemonSet") (not $mirror)}}{{.metadata.namespace}} {{.metadata.name}} {{.metadata.uid}} {{if .metadata.deletionTimestamp}}terminating,{{or .metadata.deletionGracePeriodSeconds 0}},{{.metadata.deletionTimestamp}}{{range .metadata.finalizers}},{{.}}{{end}}{{else if $finished}}evict{{else if $recreated}}recreated{{else if $volume}}volume{{else if eq $owner ""}}bare{{else if $local}}local{{else}}evict{{end}} {{if $owner}}{{urlquery $owner}} {{urlquery $ownerName}} {{$hash}}{{else}}Pod {{.metadata.name}}{{end}}
 {{end}}{{end}}'
 }
 # Prints the quoted PVC names of node-local volumes. Keep the rule in sync with src/k8s/volumes.rs.
@@ -75,7 +82,8 @@ apply() {
     require_same_node
     deadline=$(deadline) || retry_later 'the API server is unreachable'
     volumes=$(local_claims) || retry_later 'failed to list PersistentVolumes'
-    idle_since=$(uptime_seconds)
+    started=$(uptime_seconds)
+    idle_since=$started
     before=
     reported=
     while :; do
@@ -84,34 +92,36 @@ apply() {
         [ -n "$remaining" ] || { wait_for_detach; say "node $POOLDECK_NODE is drained"; return 0; }
         [ "$remaining" = "$before" ] || idle_since=$(uptime_seconds)
         before=$remaining
-        refused=$(printf '%s\n' "$remaining" | unconfirmed_pods)
-        if [ -n "$refused" ]; then
-            say "$refused"
-            fail "draining node \`$POOLDECK_NODE\` would cause unconfirmed data loss" 'move or delete these pods, or keep the server in the pool'
-        fi
-        # Evict pods with data loss last, so that reverting a blocked drain loses nothing.
-        first=$(printf '%s\n' "$remaining" | grep -E '^[^ ]+ [^ ]+ [^ ]+ evict ') || first=$remaining
-        blocked=$(printf '%s\n' "$first" | evict_all)
+        # Timestamps have a resolution of one second, and a replacement must be newer than the cordon to be recognized.
+        [ "$cordoned" != "$(date -u +%FT%TZ)" ] || sleep 1
+        held=$(say "$remaining" | unconfirmed_pods)
+        [ -n "$held" ] || held=$(next_pods | evict_all)
         if [ "$(date +%s)" -ge "$deadline" ]; then
-            say "$blocked"
-            fail "drain timed out after ${POOLDECK_DEADLINE}s" 'check the remaining pods and their PodDisruptionBudgets'
+            report_held
+            fail "drain timed out after ${POOLDECK_DEADLINE}s" 'fix what holds the remaining pods'
         fi
-        idle=$(($(uptime_seconds) - idle_since))
-        if [ "$idle" -ge 20 ]; then
-            say "$blocked"
-            # Waiting for pods to terminate or for a PDB is not an error. Any other refused eviction is.
-            case $blocked in
-                *::blocked::*) ;;
-                *) ! printf '%s\n' "$first" | grep -qvE '^[^ ]+ [^ ]+ [^ ]+ terminating ' ||
-                    retry_later "cannot evict all pods from node \`$POOLDECK_NODE\`" ;;
-            esac
-            report progress "node \`$POOLDECK_NODE\` is not drained yet"
-            exit 75
+        now=$(uptime_seconds)
+        # The captain records the causes when an attempt ends, so pods that keep changing must not prolong it.
+        if [ $((now - idle_since)) -ge 20 ] || [ $((now - started)) -ge 60 ]; then
+            report_held
+            keep_waiting "node \`$POOLDECK_NODE\` is not drained yet"
         fi
-        # Show what blocks the drain without waiting for the attempt to end.
-        [ "$idle" -lt 3 ] || [ "$blocked" = "$reported" ] || { reported=$blocked && say "$blocked"; }
-        sleep 0.2
+        if [ $((now - idle_since)) -lt 3 ]; then sleep 0.2; continue; fi
+        [ "$held" = "$reported" ] || { reported=$held && report_held; }
+        sleep 1
     done
+}
+report_held() {
+    report pod "pods remaining: $(say "$remaining" | grep -c .)"
+    [ -z "$held" ] || say "$held"
+}
+# Pods with data loss are evicted last, so that skipping a drain with refused evictions loses nothing.
+next_pods() {
+    say "$remaining" | awk '
+        $4 ~ /^(volume|bare|local)$/ { last = last $0 "\n"; next }
+        $4 !~ /^terminating/ { waits = 1 }
+        { print }
+        END { if (!waits) printf "%s", last }'
 }
 # If the kubelet stops before its volumes are detached, the attach/detach controller keeps them from other nodes for
 # six minutes. DaemonSet volumes never detach, hence the time limit.
@@ -127,9 +137,7 @@ unconfirmed_pods() {
             ' * ' | *" $workload "*) continue ;;
         esac
         case $state in
-            volume) report pod "$namespace/$name not evicted: it uses a node-local PersistentVolume" ;;
-            bare) report pod "$namespace/$name not evicted: it has no controller and would not be recreated" ;;
-            local) report pod "$namespace/$name not evicted: it has local data (emptyDir or hostPath)" ;;
+            volume | bare | local) is_forced "data-loss:$namespace/$name" || blocked data-loss "$state" ;;
         esac
     done
 }
@@ -147,55 +155,79 @@ deadline() {
     echo $((since + POOLDECK_DEADLINE))
 }
 
-# Evicts the pods listed on stdin. Pods that remain are reported on stdout, evicted ones on stderr.
+# Evicts the pods listed on stdin. Blocked pods are reported on stdout, and actions on stderr. The functions below act on
+# the pod that this loop has read.
 evict_all() {
-    while read -r namespace name uid state owner; do
+    node_ready=
+    while read -r namespace name uid state kind owner; do
         case $state in
-            terminating) report pod "$namespace/$name is terminating" ;;
-            *) evict "$namespace" "$name" "$uid" "$owner" ;;
+            terminating,*) explain_termination ;;
+            recreated) blocked recreated ;;
+            *) evict ;;
         esac
     done
 }
+# blocked CAUSE DETAIL...: details can come from a webhook, so they are cut to one line of printable characters.
+blocked() { report blocked "$(printf %s "$namespace/$name $kind/$owner $*" | tr -c '[:print:]' ' ' | cut -c -1000)"; }
+# held_by FORCE_FUNCTION CAUSE DETAIL...: reports the cause, or calls the function if the operator forced it.
+held_by() {
+    force=$1 subject=$namespace/$name
+    shift
+    [ "$1" != pdb ] || subject=$2
+    if ! is_forced "$1:$subject"; then
+        blocked "$@"
+    elif response=$("$force" 2>&1); then
+        report pod "$namespace/$name forced by the operator ($1)" >&2
+    else
+        is_gone || blocked force-refused "$response"
+    fi
+}
+is_gone() { case $response in *webhook*) return 1 ;; *'(NotFound)'* | *'(Conflict)'*) ;; *) return 1 ;; esac; }
 evict() {
-    response=$(printf '{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"namespace":"%s","name":"%s"},"deleteOptions":{"preconditions":{"uid":"%s"}}}' "$1" "$2" "$3" |
-        k create --raw "/api/v1/namespaces/$1/pods/$2/eviction" -f - 2>&1) && { report pod "$1/$2 evicted" >&2; return 0; }
+    response=$(printf '{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"namespace":"%s","name":"%s"},"deleteOptions":{"preconditions":{"uid":"%s"}}}' "$namespace" "$name" "$uid" |
+        k create --raw "/api/v1/namespaces/$namespace/pods/$name/eviction" -f - 2>&1) && { report pod "$namespace/$name evicted" >&2; return 0; }
     case $response in
-        *TooManyRequests*"disruption budget"*) handle_blocked "$@" ;;
-        *TooManyRequests*) report pod "$1/$2 not evicted: the API server is busy" ;;
-        *NotFound* | *Conflict*) ;;
-        *) report pod "$1/$2 not evicted: $response" ;;
+        *' webhook "'*)
+            webhook=${response#*' webhook "'}
+            held_by delete webhook "${webhook%%\"*}" "${webhook#*: }"
+            return
+            ;;
+        *'disruption budget'* | *PodDisruptionBudget*) budgets=$(matching_pdbs "$namespace" "$name") ;;
+        *) budgets= ;;
+    esac
+    case $(say "$budgets" | grep -c .) in
+        0) is_gone || held_by delete api-error "$response" ;;
+        1) held_by delete pdb "${budgets%% *}" "${budgets#* }" ;;
+        *) held_by delete multiple-pdbs "$(say "$budgets" | cut -d ' ' -f 1)" ;;
     esac
 }
-# Reports the PDBs that block a pod, or deletes the pod if all of them are overridden.
-handle_blocked() {
-    budgets=$(blocking_pdbs "$1" "$2")
-    [ -n "$budgets" ] || { report pod "$1/$2 not evicted: blocked by a PodDisruptionBudget"; return; }
-    enforced=$(printf '%s\n' "$budgets" | while read -r budget ready all; do
-        case " ${POOLDECK_OVERRIDE:-} " in
-            *" $budget "*) ;;
-            *)
-                report pod "$1/$2 not evicted: PDB $budget allows no disruption ($ready of $all ready)"
-                report blocked "pod=$1/$2 budget=$budget ready=$ready all=$all owner=${4%% *}/${4#* }"
-                ;;
-        esac
-    done)
-    [ -n "$enforced" ] || { delete "$@"; return; }
-    say "$enforced"
+# A pod that is within the default grace period is not reported.
+explain_termination() {
+    IFS=, read -r _ grace due finalizers <<END
+$state
+END
+    [ -n "$node_ready" ] || node_ready=$(k get node "$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || :
+    if [ "$grace" = 0 ] && [ -n "$finalizers" ]; then
+        held_by remove_finalizers finalizers "$(say "$finalizers" | tr , ' ')"
+    elif [ "$node_ready" = Unknown ]; then
+        held_by delete_now kubelet-down
+    elif [ "$(date +%s)" -gt $(($(date -d "$due" +%s) + 15)) ]; then
+        held_by delete_now stuck-terminating
+    elif [ "$grace" -gt 30 ]; then
+        held_by delete_now grace-period "$grace"
+    fi
 }
+# delete [OPTIONS]
 delete() {
-    response=$(printf '{"apiVersion":"v1","kind":"DeleteOptions","preconditions":{"uid":"%s"}}' "$3" |
-        k delete --raw "/api/v1/namespaces/$1/pods/$2" -f - 2>&1) && {
-        report pod "$1/$2 deleted: PDB overridden by the operator" >&2
-        return 0
-    }
-    case $response in
-        *NotFound* | *Conflict*) ;;
-        *) report pod "$1/$2 not deleted: $response" ;;
-    esac
+    printf '{"apiVersion":"v1","kind":"DeleteOptions",%s"preconditions":{"uid":"%s"}}' "${1:-}" "$uid" |
+        k delete --raw "/api/v1/namespaces/$namespace/pods/$name" -f -
 }
-# Prints `NAMESPACE/NAME HEALTHY EXPECTED` for each PDB that blocks the pod.
-blocking_pdbs() {
-    k get pdb -n "$1" -o go-template='{{range .items}}{{if eq .status.disruptionsAllowed 0}}{{.metadata.name}} {{.status.currentHealthy}} {{.status.expectedPods}} {{range $k, $v := .spec.selector.matchLabels}}{{$k}}={{$v}},{{end -}}
+delete_now() { delete '"gracePeriodSeconds":0,'; }
+# The UID cannot be changed, so it acts as a precondition.
+remove_finalizers() { k patch pod -n "$namespace" "$name" --type=merge -p "{\"metadata\":{\"uid\":\"$uid\",\"finalizers\":null}}"; }
+# matching_pdbs NAMESPACE POD: prints `NAMESPACE/NAME HEALTHY EXPECTED` for each PDB that selects the pod.
+matching_pdbs() {
+    k get pdb -n "$1" -o go-template='{{range .items}}{{if ne (print .spec.selector) "<nil>"}}{{.metadata.name}} {{.status.currentHealthy}} {{.status.expectedPods}} {{range $k, $v := .spec.selector.matchLabels}}{{$k}}={{$v}},{{end -}}
 {{range .spec.selector.matchExpressions}}{{if eq .operator "Exists"}}{{.key}}{{else if eq .operator "DoesNotExist"}}!{{.key}}{{else}}{{.key}} {{if eq .operator "In"}}in{{else}}notin{{end}} ({{range $i, $v := .values}}{{if $i}},{{end}}{{$v}}{{end}}){{end}},{{end}}
 {{end}}{{end}}' 2>/dev/null | while read -r name ready all selector; do
         # If the selector cannot be evaluated, assume that it matches.

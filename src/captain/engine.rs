@@ -9,7 +9,10 @@ use std::{
 
 use futures::FutureExt;
 use jiff::Timestamp;
-use tokio::{sync::mpsc, task::JoinSet};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
 
 use super::{
     channel::{ControllerInput, StepReporter},
@@ -31,7 +34,8 @@ pub struct Engine<T> {
     transport: Arc<T>,
     sender: mpsc::Sender<ControllerInput>,
     tasks: JoinSet<()>,
-    running: BTreeMap<(RunId, StepId), Job>,
+    /// The running tasks, each with the sender that interrupts it.
+    running: BTreeMap<(RunId, StepId), watch::Sender<bool>>,
     clock: Clock,
     unreachable_timeout: Duration,
     last_scan: Option<CompletedScan>,
@@ -103,7 +107,8 @@ impl<T: Transport> Engine<T> {
                     all_started = false;
                     continue;
                 }
-                self.running.insert((run.id(), job.step), job);
+                self.running
+                    .insert((run.id(), job.step), task.interrupt.clone());
                 let (sender, id) = (self.sender.clone(), run.id());
                 let (reporter, server) = (task.reporter.clone(), task.target.name.clone());
                 let done = AssertUnwindSafe(async move {
@@ -123,6 +128,16 @@ impl<T: Transport> Engine<T> {
                             .await,
                     );
                 });
+            }
+        }
+        for ((run, step), interrupt) in &self.running {
+            if let Some(run) = state.snapshot.runs.get(run)
+                && run
+                    .plan()
+                    .step(*step)
+                    .is_some_and(|step| run.should_interrupt(step))
+            {
+                interrupt.send_replace(true);
             }
         }
         self.last_scan = all_started.then(|| CompletedScan {
@@ -295,6 +310,7 @@ impl<T: Transport> Engine<T> {
             unreachable_timeout: self.unreachable_timeout,
             reconnect_budget,
             disconnected_ms: AtomicU64::new(0),
+            interrupt: watch::Sender::new(false),
             clock: Arc::clone(&self.clock),
             step,
         })

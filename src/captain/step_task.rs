@@ -12,7 +12,10 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::{
     channel::{Aborted, StepReporter},
@@ -91,6 +94,8 @@ pub struct StepTask<T> {
     pub reconnect_budget: Duration,
     /// Time spent reconnecting, which does not count towards the timeout.
     pub disconnected_ms: AtomicU64,
+    /// Set by the engine to stop the unit before it finishes.
+    pub interrupt: watch::Sender<bool>,
     pub clock: Clock,
 }
 
@@ -178,7 +183,7 @@ impl<T: Transport> StepTask<T> {
         Ok(())
     }
 
-    /// Extracts the pods that a `PodDisruptionBudget` blocks from a drain's output.
+    /// Extracts the blocked pods from a drain's output.
     fn blocked_event(&self, output: &str, event: &EventKind) -> Option<EventKind> {
         let verified = matches!(event, EventKind::Verified { .. });
         let pods = if verified {
@@ -260,6 +265,8 @@ impl<T: Transport> StepTask<T> {
         };
         let retryable = match code {
             Some(exit::RETRY) | None => true,
+            // A controller can put a pod back on the node just after the drain.
+            Some(exit::OK) => self.step.evicts(),
             Some(exit::MACHINE_ID_MISMATCH) => !self.mismatch_is_final(),
             _ => false,
         };
@@ -410,11 +417,19 @@ impl<T: Transport> StepTask<T> {
             };
             let called_at = (self.clock)();
             let running = self.start_or_attach(unit, &mut started, from, &mut line);
-            let result = if let Ok(result) = timeout(self.time_left(), running).await {
+            let mut interrupt = self.interrupt.subscribe();
+            let finished = tokio::select! {
+                biased;
+                _ = interrupt.wait_for(|is_set| *is_set) => None,
+                result = timeout(self.time_left(), running) => result.ok(),
+            };
+            let result = if let Some(result) = finished {
                 result
             } else if let Err(error) = self.remove_unit(unit).await {
                 // The connection is dead, so the timeout is not the unit's fault.
                 Err((self.host(), error))
+            } else if *self.interrupt.borrow() {
+                return Ok(Ok((None, RecordTag::Progress.record("interrupted"))));
             } else {
                 let text = format!("timed out after {}s", self.step.timeout_s);
                 return Ok(Ok((None, text)));

@@ -295,7 +295,7 @@ pub struct ResizeArgs {
     #[arg(long)]
     pub accept_less: bool,
     /// What to do when a blocked drain times out
-    #[arg(long, value_enum, value_name = "ACTION", default_value = "revert")]
+    #[arg(long, value_enum, value_name = "ACTION", default_value = "skip")]
     pub if_blocked: IfBlockedArg,
 }
 
@@ -304,8 +304,8 @@ pub enum IfBlockedArg {
     /// Wait for `pooldeck run resolve`
     Wait,
     /// Uncordon the server and keep it in the pool
-    Revert,
-    /// Revert, then suggest another server to remove
+    Skip,
+    /// Skip, then suggest another server to remove
     Suggest,
 }
 
@@ -313,7 +313,7 @@ impl From<IfBlockedArg> for IfBlocked {
     fn from(arg: IfBlockedArg) -> Self {
         match arg {
             IfBlockedArg::Wait => Self::Wait,
-            IfBlockedArg::Revert => Self::Revert,
+            IfBlockedArg::Skip => Self::Revert,
             IfBlockedArg::Suggest => Self::Suggest,
         }
     }
@@ -521,7 +521,7 @@ pub enum RunCommand {
     },
     /// Decide how a run continues when it is blocked on a server
     #[command(args = [flags::yes(), flags::confirm(), flags::output()])]
-    #[command(after_help = example("run resolve 3 s02 force --pdb db/postgres"))]
+    #[command(after_help = example("run resolve 3 s02 force"))]
     Resolve(ResolveArgs),
     /// Cancel a run
     ///
@@ -563,23 +563,23 @@ pub struct ResolveArgs {
     /// How to continue
     #[arg(value_enum)]
     pub action: ResolveAction,
-    /// PodDisruptionBudget that `force` overrides, for this run and server only
-    #[arg(long, value_name = "NAMESPACE/NAME", required_if_eq("action", "force"))]
+    /// Limit `force` to the pods that this PodDisruptionBudget alone blocks
+    #[arg(long, value_name = "NAMESPACE/NAME")]
     pub pdb: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ResolveAction {
-    /// Restart the drain timeout
+    /// Restart the drain timeout, and never give up automatically
     Wait,
-    /// Uncordon the server and keep it in the pool
-    Revert,
-    /// Revert, then suggest another server to remove
-    Suggest,
-    /// Delete the pods that the budget named by --pdb protects
-    Force,
-    /// Continue without adding this server
+    /// Continue without this server; a draining one is uncordoned and stays in its pool
     Skip,
+    /// Skip, then suggest another server to remove
+    Suggest,
+    /// Override what holds the blocked pods, after a preview
+    Force,
+    /// Cancel the whole run
+    Cancel,
 }
 
 fn run_id(text: &str) -> Result<RunId, ParseIntError> {

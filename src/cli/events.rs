@@ -60,17 +60,14 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
         }
         EventKind::WaitEnded { server } => format!("{server}  continuing"),
         EventKind::Blocked { step, pods } => {
-            // An attempt that started before a PDB was overridden still reports that PDB.
+            // An attempt that started before a pod was forced still reports that pod.
             let server = &run.plan().step(*step)?.target;
             let pod = pods.iter().find(|pod| {
-                !run.answers.iter().any(|decision| {
-                    decision.at <= event.at && decision.overrides(server, &pod.budget)
-                })
+                !run.answers
+                    .iter()
+                    .any(|decision| decision.at <= event.at && decision.overrides(server, pod))
             })?;
-            step_line(
-                step,
-                &format!("cannot evict {}: {}", pod.pod, pod.describe()),
-            )
+            step_line(step, &format!("blocked by {pod}"))
         }
         EventKind::Answered { server, by, reply } => {
             format!("{server}  resolved by {by}: {}", reply.describe())
@@ -208,7 +205,7 @@ pub fn blocked_drain_lines(run: &Run) -> Vec<String> {
     for drain in run.blocked_drains() {
         lines.push(format!("{} since {}", drain.describe(), clock(drain.since)));
         for pod in drain.pods {
-            lines.push(format!("  {} ({}): {}", pod.pod, pod.owner, pod.describe()));
+            lines.push(format!("  {} ({}): {}", pod.pod, pod.owner, pod.cause));
         }
         if let Some(until) = drain.until {
             lines.push(format!(

@@ -373,9 +373,7 @@ fn abort(ctx: &mut CliContext<'_>, id: RunId, kind: CommandKind) -> CliResult {
         ))?;
     }
     if run.any_irreversible() {
-        ctx.warn(
-            "servers that have started an irreversible step will be completed, not rolled back",
-        )?;
+        ctx.warn("evictions are not undone, and servers past their drain may be completed")?;
     }
     warn_if_stopped(ctx, &opened.snapshot()?)?;
 
@@ -406,41 +404,28 @@ fn abort(ctx: &mut CliContext<'_>, id: RunId, kind: CommandKind) -> CliResult {
 
 fn resolve(ctx: &mut CliContext<'_>, args: &ResolveArgs) -> CliResult {
     let (id, server) = (args.id, args.server.clone());
-    let reply = match (args.action, &args.pdb) {
-        (ResolveAction::Wait, None) => Reply::Wait,
-        (ResolveAction::Revert, None) => Reply::Revert,
-        (ResolveAction::Suggest, None) => Reply::Suggest,
-        (ResolveAction::Skip, None) => Reply::Skip,
-        (ResolveAction::Force, Some(pdb)) => Reply::Force(pdb.clone()),
-        _ => {
-            return Err(CliError::usage(
-                "`--pdb` applies only to `force`",
-                "remove `--pdb`",
-            ));
-        }
-    };
+    if args.pdb.is_some() && args.action != ResolveAction::Force {
+        return Err(CliError::usage(
+            "`--pdb` applies only to `force`",
+            "remove `--pdb`",
+        ));
+    }
     let (opened, run) = open_run(ctx, id)?;
     session::ensure_captain(ctx, &opened)?;
+    let reply = match args.action {
+        ResolveAction::Wait => Reply::Wait,
+        ResolveAction::Skip => Reply::Skip,
+        ResolveAction::Suggest => Reply::Suggest,
+        ResolveAction::Force => preview_force(ctx, &run, args)?,
+        ResolveAction::Cancel => return abort(ctx, id, CommandKind::Cancel(id)),
+    };
     let decision = format!("{server} ({})", reply.describe());
-    let typed = if let Reply::Force(pdb) = &reply {
-        let drain = run.blocked_drain(&server).ok_or_else(|| {
-            CliError::failed(
-                ErrorKind::FailedPrecondition,
-                format!("run {id} has no blocked drain on {server}"),
-                format!("see `pooldeck run show {id}`"),
-            )
-        })?;
-        for effect in drain.override_effects(pdb) {
-            ctx.warn(effect)?;
-        }
-        let protected = opened.snapshot()?.is_protected(&run);
-        let name = reply
-            .required_confirmation(&run, protected)
-            .unwrap_or_default();
+    let typed = if args.action == ResolveAction::Force {
+        let name = run.force_confirmation(&server, opened.snapshot()?.is_protected(&run));
         Some(confirm::name(
             ctx,
             &name,
-            "this overrides a PodDisruptionBudget",
+            "forcing a drain cannot be undone",
         )?)
     } else {
         confirm::yes(ctx, &format!("resolve run {id} for {decision}"))?;
@@ -454,4 +439,32 @@ fn resolve(ctx: &mut CliContext<'_>, args: &ResolveArgs) -> CliResult {
     };
     session::submit(ctx, &opened, CommandKind::Decide(request))?;
     follow::detach(ctx, &opened, id, None, &format!("resolved for {decision}"))
+}
+
+/// Prints what `force` would do, and returns the reply that does exactly that.
+fn preview_force(ctx: &mut CliContext<'_>, run: &Run, args: &ResolveArgs) -> CliResult<Reply> {
+    let (id, server) = (args.id, &args.server);
+    let reject = |message: String| {
+        CliError::failed(
+            ErrorKind::FailedPrecondition,
+            message,
+            format!("see `pooldeck run show {id}`"),
+        )
+    };
+    let drain = run
+        .blocked_drain(server)
+        .ok_or_else(|| reject(format!("run {id} has no blocked drain on {server}")))?;
+    let mut overrides = drain.overrides();
+    if let Some(pdb) = &args.pdb {
+        overrides.retain(|key| key.strip_prefix("pdb:") == Some(pdb));
+        if overrides.is_empty() {
+            return Err(reject(format!(
+                "no pod on {server} is blocked by PDB {pdb} alone"
+            )));
+        }
+    }
+    for line in drain.force_preview(&overrides) {
+        ctx.note(line)?;
+    }
+    Ok(Reply::Force(overrides))
 }

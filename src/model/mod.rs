@@ -4,6 +4,7 @@
 
 pub mod automation;
 pub mod backup;
+pub mod blocked_pod;
 pub mod capacity;
 pub mod claim;
 pub mod cluster_health;

@@ -3,7 +3,7 @@
 //! A record is a line of the form `::TAG:: TEXT`, printed by `report` in `assets/steps/lib.sh`.
 //! Every other line is free-form log output. The exit code says whether a failure is temporary.
 
-use super::{Diagnostic, ErrorKind, PreflightFinding};
+use super::{Diagnostic, ErrorKind, PreflightFinding, blocked_pod::BlockedPod};
 
 /// How many log lines are quoted as the cause of a failure.
 const CAUSE_LINES: usize = 3;
@@ -20,7 +20,7 @@ pub enum RecordTag {
     Progress,
     /// What a drain did with one pod.
     Pod,
-    /// A pod and the `PodDisruptionBudget` that blocks it, as `key=value` pairs. Not displayed.
+    /// A [`BlockedPod`].
     Blocked,
     /// A [`PreflightFinding`].
     Finding,
@@ -51,7 +51,7 @@ pub fn display(line: &str) -> Option<String> {
     match parse(line) {
         None => Some(line.to_owned()),
         Some((RecordTag::Pod | RecordTag::Progress, text)) => Some(text.to_owned()),
-        Some((RecordTag::Blocked, _)) => None,
+        Some((RecordTag::Blocked, text)) => BlockedPod::parse(text).map(|it| it.to_string()),
         Some((RecordTag::Finding, text)) => PreflightFinding::parse(text).map(|it| it.to_string()),
         Some((tag, text)) => Some(format!("{tag}: {text}")),
     }
@@ -67,17 +67,16 @@ pub fn diagnose(output: &str) -> Diagnostic {
     for line in output.lines().filter(|line| !line.trim().is_empty()) {
         let record = parse(line);
         match record {
-            Some((RecordTag::Error, text)) if in_error => error.push(text),
-            Some((RecordTag::Error, text)) => (error, hint) = (vec![text], None),
+            Some((RecordTag::Error, text)) if in_error => error.push(text.to_owned()),
+            Some((RecordTag::Error, text)) => (error, hint) = (vec![text.to_owned()], None),
             Some((RecordTag::Hint, text)) => hint = Some(text.to_owned()),
-            Some((RecordTag::Blocked | RecordTag::Finding, _)) => (),
-            Some((RecordTag::Pod | RecordTag::Progress, text)) => log.push(text),
-            None => log.push(line),
+            Some((RecordTag::Finding, _)) => (),
+            _ => log.extend(display(line)),
         }
         in_error = matches!(record, Some((RecordTag::Error, _)));
     }
     log.dedup();
-    let message = error.first().copied().or_else(|| log.pop());
+    let message = error.first().cloned().or_else(|| log.pop());
     let cause = match &error[..] {
         [_, details @ ..] if !details.is_empty() => details,
         _ => &log[log.len().saturating_sub(CAUSE_LINES)..],
@@ -87,9 +86,7 @@ pub fn diagnose(output: &str) -> Diagnostic {
             Some((RecordTag::Progress, _)) if error.is_empty() => ErrorKind::InProgress,
             _ => ErrorKind::StepFailed,
         },
-        message: message
-            .unwrap_or("the script produced no output")
-            .to_owned(),
+        message: message.unwrap_or_else(|| "the script produced no output".to_owned()),
         cause: (!cause.is_empty()).then(|| cause.join("\n")),
         hint,
     }

@@ -75,6 +75,7 @@ pub enum IfBlocked {
     /// Wait for the operator.
     Wait,
     /// Uncordon the server and keep it in the pool.
+    #[serde(rename = "skip")]
     #[default]
     Revert,
     /// Keep the server and suggest another one to remove.

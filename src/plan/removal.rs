@@ -26,8 +26,8 @@ pub(crate) fn summarize(
     let outgoing = draft.summary.outgoing.iter();
     let removed: Vec<ServerName> = outgoing.map(|it| it.server.clone()).collect();
     draft.note_rollback(match (lost.len(), draft.summary.incoming.len()) {
-        (0, 0) => "a removal can be cancelled until its drain starts",
-        (0, _) => "once a drain starts, the removal continues and new servers stay",
+        (0, 0) => "a removal can be cancelled until its drain ends",
+        (0, _) => "once a drain starts, new servers stay even if the run is cancelled",
         _ => "force removal and evictions cannot be undone",
     });
     let summary = &mut draft.summary;

@@ -28,7 +28,7 @@ pub struct RunEnv {
     pub skipped: BTreeSet<ServerName>,
     /// Servers whose removal was reverted.
     pub reverted: BTreeSet<ServerName>,
-    /// PodDisruptionBudgets that the operator has overridden, by drained server.
+    /// What the operator has forced, by drained server.
     pub overridden: BTreeMap<ServerName, BTreeSet<String>>,
 }
 
@@ -93,8 +93,8 @@ pub fn script(step: &Step, verb: ScriptVerb, env: &RunEnv, plan: &Plan) -> Scrip
     script.env.extend(step.env.clone());
     add_pool_env(&mut script.env, step, plan, env);
     let overridden = env.overridden.get(&step.target);
-    if let (Action::Drain, Some(budgets)) = (step.action, overridden) {
-        let names: Vec<&str> = budgets.iter().map(String::as_str).collect();
+    if let (Action::Drain, Some(keys)) = (step.action, overridden) {
+        let names: Vec<&str> = keys.iter().map(String::as_str).collect();
         let names = names.join(" ");
         script.env.insert("POOLDECK_OVERRIDE".to_owned(), names);
     }

@@ -1,35 +1,21 @@
-//! Tracks drains that are blocked by a PodDisruptionBudget (PDB), as reported by the drain script.
+//! Tracks blocked drains, as reported by the drain script.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use serde::{Deserialize, Serialize};
 
-use super::{EventKind, Reply, Run, StepState};
+use super::{Direction, EventKind, Reply, Run, StepState};
 use crate::{
-    model::{ClusterStatus, ServerName, script_output, script_output::RecordTag},
-    plan::{IfBlocked, OnFailure, Step, StepId},
+    model::{ClusterStatus, ServerName, blocked_pod::BlockedPod},
+    plan::{IfBlocked, OnFailure, Step, StepId, format},
 };
-
-/// A pod whose eviction a PDB refuses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BlockedPod {
-    /// `namespace/name`.
-    pub pod: String,
-    /// The pod's controller, for example `StatefulSet pg`.
-    pub owner: String,
-    /// The PDB, as `namespace/name`.
-    pub budget: String,
-    /// Ready pods covered by the PDB.
-    pub ready: u32,
-    /// All pods covered by the PDB.
-    pub all: u32,
-}
 
 /// The latest report from a blocked drain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrainReport {
     /// Start of the current uninterrupted block.
     pub since: Timestamp,
-    /// One entry per pod and PDB, in the order reported.
+    /// In the order reported.
     pub pods: Vec<BlockedPod>,
 }
 
@@ -46,97 +32,40 @@ pub struct BlockedDrain<'a> {
     pub on_timeout: IfBlocked,
 }
 
-impl BlockedPod {
-    /// Parses the output of `assets/steps/drain.sh`, keeping the latest entry for each pod and PDB.
-    pub fn parse_all(output: &str) -> Vec<Self> {
-        let mut found: Vec<Self> = Vec::new();
-        for blocked in
-            script_output::records(output, RecordTag::Blocked).filter_map(Self::parse_record)
-        {
-            match found
-                .iter_mut()
-                .find(|it| (&it.pod, &it.budget) == (&blocked.pod, &blocked.budget))
-            {
-                Some(same) => *same = blocked,
-                None => found.push(blocked),
-            }
-        }
-        found
-    }
-
-    /// `PDB db/pg allows no disruption (1 of 2 ready)`.
-    pub fn describe(&self) -> String {
-        let Self {
-            budget, ready, all, ..
-        } = self;
-        format!("PDB {budget} allows no disruption ({ready} of {all} ready)")
-    }
-
-    /// Parses `pod=db/pg-1 budget=db/pg ready=1 all=2 owner=StatefulSet/pg`.
-    fn parse_record(record: &str) -> Option<Self> {
-        let mut fields = record.split_whitespace();
-        let mut value = |key: &str| fields.next()?.strip_prefix(key)?.strip_prefix('=');
-        Some(Self {
-            pod: value("pod")?.to_owned(),
-            budget: value("budget")?.to_owned(),
-            ready: value("ready")?.parse().ok()?,
-            all: value("all")?.parse().ok()?,
-            owner: value("owner")?.replacen('/', " ", 1),
-        })
-    }
-
-    /// Formats the pod as the drain script prints it.
-    pub fn to_line(&self) -> String {
-        let Self {
-            pod,
-            owner,
-            budget,
-            ready,
-            all,
-        } = self;
-        let owner = owner.replacen(' ', "/", 1);
-        RecordTag::Blocked.record(&format!(
-            "pod={pod} budget={budget} ready={ready} all={all} owner={owner}"
-        ))
-    }
-
-    /// Returns whether `object` (for example `pod db/pg-0`) is another pod of the same controller.
-    fn has_same_owner(&self, object: &str) -> bool {
-        let suffix = || {
-            let (namespace, _) = self.pod.split_once('/')?;
-            let (_, owner) = self.owner.split_once(' ')?;
-            object.strip_prefix(&format!("pod {namespace}/{owner}-"))
-        };
-        suffix().is_some() && object.strip_prefix("pod ") != Some(&self.pod)
-    }
-}
-
-/// Returns the distinct PDB names, sorted.
-pub fn budgets(pods: &[BlockedPod]) -> Vec<&str> {
-    let mut names: Vec<&str> = pods.iter().map(|it| it.budget.as_str()).collect();
-    names.sort_unstable();
-    names.dedup();
-    names
-}
-
 impl BlockedDrain<'_> {
-    /// `s11 drain blocked by db/pg`.
+    /// `s11 drain blocked by PDB db/pg`.
     pub fn describe(&self) -> String {
-        let budgets = budgets(self.pods).join(", ");
-        format!("{} drain blocked by {budgets}", self.server)
+        format!("{} drain blocked by {}", self.server, self.causes())
     }
 
-    /// Describes each pod that overriding `budget` would delete.
-    pub fn override_effects(&self, budget: &str) -> Vec<String> {
-        let covered = self.pods.iter().filter(|it| it.budget == budget);
-        let line = |it: &BlockedPod| {
-            let (pod, owner) = (&it.pod, &it.owner);
-            format!(
-                "{pod} of {owner} will be deleted although {}",
-                it.describe()
-            )
+    /// Names a few distinct causes.
+    pub fn causes(&self) -> String {
+        let labels: BTreeSet<_> = self.pods.iter().map(|it| it.cause.label()).collect();
+        format::list(&labels, 3)
+    }
+
+    /// Returns the overrides that force every reported pod.
+    pub fn overrides(&self) -> BTreeSet<String> {
+        self.pods.iter().map(BlockedPod::override_key).collect()
+    }
+
+    /// Previews `overrides`: each effect with its pod count, and then each pod.
+    pub fn force_preview(&self, overrides: &BTreeSet<String>) -> Vec<String> {
+        let pods = || {
+            self.pods
+                .iter()
+                .filter(|it| overrides.contains(&it.override_key()))
         };
-        covered.map(line).collect()
+        let mut counts = BTreeMap::<_, usize>::new();
+        for pod in pods() {
+            *counts
+                .entry((pod.cause.force_effect(), pod.cause.label()))
+                .or_default() += 1;
+        }
+        let effects = counts.into_iter().map(|((effect, cause), count)| {
+            format!("{} ({cause}): {effect}", format::count(count, "pod"))
+        });
+        effects.chain(pods().map(|it| format!("- {it}"))).collect()
     }
 
     /// Describes what happens if the timeout expires without an answer.
@@ -220,18 +149,18 @@ impl Run {
         known.map_or(&[][..], |it| &it.pods) == pods
     }
 
-    fn is_overridden(&self, server: &ServerName, budget: &str) -> bool {
+    fn is_overridden(&self, server: &ServerName, pod: &BlockedPod) -> bool {
         let mut answers = self.answers.iter();
-        answers.any(|it| it.overrides(server, budget))
+        answers.any(|it| it.overrides(server, pod))
     }
 
-    /// Records a report. Overridden PDBs are dropped, since an attempt that predates the override
+    /// Records a report. Forced pods are dropped, since an attempt that predates the override
     /// still reports them.
     fn record_blocked(&mut self, step: StepId, pods: &[BlockedPod], at: Timestamp) {
         let server = self.plan().step(step).map(|it| it.target.clone());
         let still_blocks = |it: &&BlockedPod| {
             let server = server.as_ref();
-            !server.is_some_and(|server| self.is_overridden(server, &it.budget))
+            !server.is_some_and(|server| self.is_overridden(server, it))
         };
         let pods: Vec<BlockedPod> = pods.iter().filter(still_blocks).cloned().collect();
         if pods.is_empty() {
@@ -271,6 +200,26 @@ impl Run {
         }
     }
 
+    /// Returns whether the running attempt of a drain should be stopped instead of awaited, because the
+    /// drain was skipped, cancelled or given new instructions.
+    pub fn should_interrupt(&self, step: &Step) -> bool {
+        step.evicts() && (self.step_direction(step) != Direction::Forward || self.is_outdated(step))
+    }
+
+    /// Returns the servers whose drain has started and is still being attempted.
+    pub(super) fn draining(&self) -> impl Iterator<Item = &ServerName> {
+        self.progress()
+            .filter(|(step, progress)| {
+                step.evicts()
+                    && matches!(
+                        progress.state,
+                        StepState::Running | StepState::Retrying { .. }
+                    )
+                    && !self.is_excluded(&step.target)
+            })
+            .map(|(step, _)| &step.target)
+    }
+
     /// Returns whether the running attempt predates an answer that restarted the timeout. Its
     /// failure is then not final.
     pub(super) fn is_outdated(&self, step: &Step) -> bool {
@@ -308,13 +257,7 @@ mod tests {
 
     #[test]
     fn reports_unschedulable_replacement_pod() {
-        let blocked = [BlockedPod {
-            pod: "db/pg-1".to_owned(),
-            owner: "StatefulSet pg".to_owned(),
-            budget: "db/pg".to_owned(),
-            ready: 1,
-            all: 2,
-        }];
+        let blocked = [BlockedPod::parse("db/pg-1 StatefulSet/pg pdb db/pg 1 2").unwrap()];
         let server = "s11".parse().unwrap();
         let drain = BlockedDrain {
             step: StepId(0),
@@ -356,22 +299,10 @@ mod tests {
     }
 
     #[test]
-    fn parses_only_blocked_pod_lines() {
-        let output = "web/shop-1 evicted\n\
-        ::blocked:: pod=db/pg-1 budget=db/pg ready=1 all=2 owner=StatefulSet/pg\n\
-        ::blocked:: pod=db/pg-1 budget=db/pg ready=2 all=2 owner=StatefulSet/pg\n\
-        ::pod:: db/old-1 not evicted: blocked by a PodDisruptionBudget\n\
-        pod=db/pg-2 budget=db/pg ready=2 all=2 owner=StatefulSet/pg";
-        let pod = BlockedPod {
-            pod: "db/pg-1".to_owned(),
-            owner: "StatefulSet pg".to_owned(),
-            budget: "db/pg".to_owned(),
-            ready: 2,
-            all: 2,
-        };
-        let line = pod.to_line();
-        let expected = [pod];
-        assert_eq!(BlockedPod::parse_all(output), expected);
-        assert_eq!(BlockedPod::parse_all(&line), expected);
+    fn only_the_latest_report_counts() {
+        let pod = BlockedPod::parse("db/pg-1 StatefulSet/pg pdb db/pg 1 2").unwrap();
+        let earlier = "::blocked:: db/old-1 Pod/old-1 kubelet-down\n::pod:: 1 pod remains";
+        let output = format!("{earlier}\n{}\ndb/log-1 Pod/log-1 recreated", pod.to_line());
+        assert_eq!(BlockedPod::parse_all(&output), [pod]);
     }
 }

@@ -103,7 +103,7 @@ pub enum EventKind {
         server: ServerName,
         reason: Diagnostic,
     },
-    /// PodDisruptionBudgets block a drain. An empty list clears the block.
+    /// These pods block a drain. An empty list clears the block.
     Blocked {
         step: StepId,
         pods: Vec<BlockedPod>,

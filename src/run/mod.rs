@@ -20,13 +20,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    drain::{BlockedDrain, BlockedPod, DrainReport},
+    drain::{BlockedDrain, DrainReport},
     estimate::{Estimate, MAX_KUBECTL_STEPS, StepTimings},
     event::{Event, EventKind, Outcome, RollbackCause},
     operator::{AnswerRequest, RecordedAnswer, Reply, ResumePreview},
     policy::{Departure, Direction},
     schedule::{Job, MAX_RETRY_DELAY},
 };
+pub use crate::model::blocked_pod::{BlockCause, BlockedPod};
 use crate::{
     model::{Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName},
     plan::{
@@ -63,7 +64,7 @@ pub struct Run {
     pub waiting: BTreeMap<ServerName, Diagnostic>,
     /// The subset of `waiting` that only an operator can resume.
     pub awaiting_operator: BTreeSet<ServerName>,
-    /// The latest report of each drain blocked by a PodDisruptionBudget (PDB).
+    /// The latest report of each blocked drain.
     pub blocked: BTreeMap<StepId, DrainReport>,
     /// Operator answers, oldest first.
     pub answers: Vec<RecordedAnswer>,
@@ -201,7 +202,7 @@ impl Run {
         RunEnv {
             skipped: self.failed_to_join().cloned().collect(),
             reverted: self.reverted.keys().cloned().collect(),
-            overridden: self.overridden_budgets(),
+            overridden: self.overrides(),
             ..RunEnv::new(fleet.clone(), self.id(), pool)
         }
     }
@@ -480,7 +481,9 @@ impl Run {
                 self.end_wait(server);
             }
             EventKind::RemovalReverted { server, reason } => {
-                self.reverted.insert(server.clone(), reason.clone());
+                self.reverted
+                    .entry(server.clone())
+                    .or_insert_with(|| reason.clone());
                 self.end_wait(server);
             }
             EventKind::Paused { by, reason } => {

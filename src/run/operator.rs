@@ -7,11 +7,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BlockedDrain, Direction, EventKind, RollbackCause, Run, StepState, drain::budgets,
-    policy::revert,
+    BlockedDrain, BlockedPod, Direction, EventKind, RollbackCause, Run, StepState, policy::revert,
 };
-use crate::model::{
-    Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName, ServerState, server_state,
+use crate::{
+    model::{Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName, ServerState, server_state},
+    plan::format,
 };
 
 /// The choices an operator has.
@@ -20,14 +20,12 @@ use crate::model::{
 pub enum Reply {
     /// Restart the drain's timeout, and wait for an operator when it expires.
     Wait,
-    /// Uncordon the server and keep it in the pool.
-    Revert,
-    /// Like `Revert`, and suggest another server to remove.
-    Suggest,
-    /// Delete the pods blocked by this PDB (`namespace/name`). Applies to one server in one run.
-    Force(String),
-    /// Continue without this new server.
+    /// Continue without the server. A draining one is uncordoned and stays in its pool.
     Skip,
+    /// Like `Skip`, and suggest another server to remove.
+    Suggest,
+    /// Override these causes, such as `pdb:db/pg` or `finalizers:db/pg-1`, for one server in one run.
+    Force(BTreeSet<String>),
 }
 
 /// An answer submitted by an operator.
@@ -53,9 +51,10 @@ pub struct RecordedAnswer {
 }
 
 impl RecordedAnswer {
-    /// Returns whether this answer overrides the given PDB on the given server.
-    pub fn overrides(&self, server: &ServerName, budget: &str) -> bool {
-        self.server == *server && matches!(&self.reply, Reply::Force(it) if it == budget)
+    /// Returns whether this answer forces the given pod on the given server.
+    pub fn overrides(&self, server: &ServerName, pod: &BlockedPod) -> bool {
+        self.server == *server
+            && matches!(&self.reply, Reply::Force(it) if it.contains(&pod.override_key()))
     }
 }
 
@@ -69,27 +68,20 @@ impl Reply {
     pub fn describe(&self) -> String {
         match self {
             Self::Wait => "keep waiting".to_owned(),
-            Self::Revert => "revert the removal".to_owned(),
-            Self::Suggest => "revert the removal and suggest another server".to_owned(),
-            Self::Force(budget) => {
-                format!("force-delete the pods blocked by PDB {budget}")
-            }
+            Self::Suggest => "skip the server and suggest another".to_owned(),
+            Self::Force(keys) => format!("force {}", format::list(keys, 3)),
             Self::Skip => "skip the server".to_owned(),
         }
-    }
-
-    /// Returns the text to type as confirmation: the PDB's name, preceded by the pool's if it is
-    /// protected.
-    pub fn required_confirmation(&self, run: &Run, protected: bool) -> Option<String> {
-        let Self::Force(budget) = self else {
-            return None;
-        };
-        let pool = run.plan().request.pool().filter(|_| protected);
-        Some(pool.map_or_else(|| budget.clone(), |pool| format!("{pool} {budget}")))
     }
 }
 
 impl Run {
+    /// Returns the text to type to force a drain: the server's name, preceded by the pool's if it is protected.
+    pub fn force_confirmation(&self, server: &ServerName, protected: bool) -> String {
+        let pool = self.plan().request.pool().filter(|_| protected);
+        pool.map_or_else(|| server.to_string(), |pool| format!("{pool} {server}"))
+    }
+
     /// Validates an answer and returns the events to record. `protected` is the pool's current
     /// setting.
     ///
@@ -111,7 +103,7 @@ impl Run {
         }
         let consequences = match reply {
             Reply::Wait => self.require_blocked(server).map(|_| Vec::new())?,
-            Reply::Revert => self.revert_removal(server, by)?,
+
             Reply::Suggest => {
                 self.require_blocked(server)?;
                 if !self.can_suggest_another() {
@@ -121,12 +113,13 @@ impl Run {
                 }
                 self.revert_removal(server, by)?
             }
-            Reply::Force(budget) => {
-                self.check_override(server, budget)?;
-                check_confirmation(answer, reply.required_confirmation(self, protected))?;
+            Reply::Force(keys) => {
+                self.check_overrides(server, keys)?;
+                check_confirmation(answer, &self.force_confirmation(server, protected))?;
                 Vec::new()
             }
-            Reply::Skip => self.skip_joining(server, by)?,
+            Reply::Skip if self.is_joining(server) => self.skip_joining(server, by)?,
+            Reply::Skip => self.revert_removal(server, by)?,
         };
         let answered = EventKind::Answered {
             server: server.clone(),
@@ -144,13 +137,14 @@ impl Run {
             .collect())
     }
 
-    /// Returns the PDBs that operators have overridden, by server.
-    pub fn overridden_budgets(&self) -> BTreeMap<ServerName, BTreeSet<String>> {
+    /// Returns what operators have forced, by server.
+    pub fn overrides(&self) -> BTreeMap<ServerName, BTreeSet<String>> {
         let mut all: BTreeMap<ServerName, BTreeSet<String>> = BTreeMap::new();
         for it in &self.answers {
-            if let Reply::Force(budget) = &it.reply {
-                let budgets = all.entry(it.server.clone()).or_default();
-                budgets.insert(budget.clone());
+            if let Reply::Force(keys) = &it.reply {
+                all.entry(it.server.clone())
+                    .or_default()
+                    .extend(keys.clone());
             }
         }
         all
@@ -169,20 +163,16 @@ impl Run {
     /// Lists the `run resolve` commands available for a blocked drain.
     pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> String {
         let can_revert = self.can_revert(drain.server);
-        let plain = [
-            ("revert", can_revert),
-            ("wait", true),
-            ("suggest", can_revert && self.can_suggest_another()),
+        let others = [
+            ("skip, ", can_revert),
+            ("suggest, ", can_revert && self.can_suggest_another()),
         ];
-        let plain = plain.into_iter().filter(|(_, allowed)| *allowed);
-        let plain = plain.map(|(answer, _)| answer.to_owned());
-        let evict = budgets(drain.pods).into_iter();
-        let evict = evict.map(|budget| format!("force --pdb {budget}"));
-        let mut all = plain.chain(evict);
-        let first = all.next().unwrap_or_default();
-        let others = all.collect::<Vec<_>>().join(", ");
+        let others: String = others
+            .into_iter()
+            .filter_map(|(answer, allowed)| allowed.then_some(answer))
+            .collect();
         let (id, server) = (self.id(), drain.server);
-        format!("`pooldeck run resolve {id} {server} {first}`, or {others}")
+        format!("`pooldeck run resolve {id} {server} wait`, or {others}force, cancel")
     }
 
     /// Returns whether the server's removal can still be reverted.
@@ -204,27 +194,34 @@ impl Run {
         })
     }
 
-    fn check_override(&self, server: &ServerName, budget: &str) -> Result<(), Diagnostic> {
-        let blocking = budgets(self.require_blocked(server)?.pods);
-        if blocking.contains(&budget) {
-            return Ok(());
+    fn check_overrides(
+        &self,
+        server: &ServerName,
+        keys: &BTreeSet<String>,
+    ) -> Result<(), Diagnostic> {
+        let drain = self.require_blocked(server)?;
+        match keys.difference(&drain.overrides()).next() {
+            None => Ok(()),
+            Some(key) => Err(self
+                .rejection(format!("{key} blocks no pod on {server}"))
+                .with_cause(drain.describe())),
         }
-        Err(self
-            .rejection(format!("PDB {budget} blocks no pod on {server}"))
-            .with_hint(format!("the drain is blocked by {}", blocking.join(", "))))
     }
 
     fn revert_removal(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, Diagnostic> {
         let id = self.id();
-        if !self.is_leaving(server) || self.reverted.contains_key(server) {
-            return Err(self.rejection(format!("run {id} is not removing {server}")));
-        }
-        if self.has_left(server) || self.is_force_removed(server) || self.must_leave(server) {
+        let is_draining = self.draining().any(|it| it == server);
+        if !(is_draining || self.is_leaving(server)) || self.reverted.contains_key(server) {
             return Err(self.rejection(format!(
-                "cannot revert {server}: its removal is past the point of no return"
+                "run {id} is not adding, draining or removing {server}"
             )));
         }
-        let mut events = vec![revert(server, &format!("reverted by {by}"))];
+        if self.is_committed(server) || self.is_force_removed(server) || self.must_leave(server) {
+            return Err(self.rejection(format!(
+                "cannot skip {server}: it is past the point of no return"
+            )));
+        }
+        let mut events = vec![revert(server, &format!("skipped by {by}"))];
         if self.is_required(server) {
             events.push(EventKind::RollingBack {
                 by: by.to_owned(),
@@ -390,15 +387,15 @@ impl Run {
     }
 }
 
-fn check_confirmation(answer: &AnswerRequest, required: Option<String>) -> Result<(), Diagnostic> {
-    match required {
-        Some(required) if answer.typed.as_ref() != Some(&required) => Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            format!("overriding a PDB requires typing `{required}`"),
-        )
-        .with_hint(format!("pass `--confirm \"{required}\"`"))),
-        _ => Ok(()),
+fn check_confirmation(answer: &AnswerRequest, required: &str) -> Result<(), Diagnostic> {
+    if answer.typed.as_deref() == Some(required) {
+        return Ok(());
     }
+    Err(Diagnostic::new(
+        ErrorKind::FailedPrecondition,
+        format!("forcing a drain requires typing `{required}`"),
+    )
+    .with_hint(format!("pass `--confirm \"{required}\"`")))
 }
 
 /// `MemTotal` varies slightly between boots and kernels. A missing DIMM exceeds this tolerance.

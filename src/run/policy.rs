@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::{
     model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, Quarantine, ServerName},
-    plan::{IfBlocked, OnFailure, StateChange, Step, StepId, StepScope, Undo, UndoRule},
+    plan::{IfBlocked, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
     steps::NodeEffect,
 };
 
@@ -42,9 +42,7 @@ impl Run {
             EventKind::Blocked { step, pods } if self.is_reported(*step, pods) => {
                 return Vec::new();
             }
-            EventKind::Blocked { step, pods } if !pods.is_empty() => {
-                events.extend(self.after_drain_blocked(*step));
-            }
+
             _ => (),
         }
         if events
@@ -75,7 +73,7 @@ impl Run {
         if self.is_outdated(step) {
             return Some(vec![EventKind::retrying(step.id, reason.clone(), now)]);
         }
-        // Only a drain that a PDB blocks can be resolved. Other failures still pause the run.
+        // Only a drain with blocked pods can be resolved. Other failures still pause the run.
         let pauses =
             step.policy.on_failure == OnFailure::Pause && self.blocked_drain(server).is_none();
         if pauses || self.on_timeout(step) != IfBlocked::Wait {
@@ -356,7 +354,7 @@ impl Run {
 
     /// Returns the events that accompany [`EventKind::RollingBack`], which must not be applied yet.
     ///
-    /// All waits end. Removals that wait for an operator or a PDB are reverted if possible, and so
+    /// All waits end. Removals that wait for an operator or a drain are reverted if possible, and so
     /// are members that were only drained temporarily.
     pub fn after_rollback_started(&self) -> Vec<EventKind> {
         let end_wait = |server: &ServerName| EventKind::WaitEnded {
@@ -369,8 +367,9 @@ impl Run {
                 self.try_revert_removal(server, "the run was cancelled while awaiting an operator");
             events.push(reverted.unwrap_or_else(|| end_wait(server)));
         }
-        for server in self.blocked_drains().map(|it| it.server).filter(unattended) {
-            events.extend(self.try_revert_removal(server, CANCELLED_WHILE_BLOCKED));
+        for server in self.draining().filter(unattended) {
+            events
+                .extend(self.try_revert_removal(server, "the run was cancelled during the drain"));
         }
         events.extend(self.waiting.keys().filter(unattended).map(end_wait));
 
@@ -395,16 +394,6 @@ impl Run {
             }
         }
         events
-    }
-
-    /// Reverts a removal whose drain becomes blocked during a rollback, instead of waiting for its
-    /// timeout.
-    pub(super) fn after_drain_blocked(&self, drain: StepId) -> Option<EventKind> {
-        let server = &self.plan().step(drain)?.target;
-        if self.rollback.is_none() || self.is_excluded(server) {
-            return None;
-        }
-        self.try_revert_removal(server, CANCELLED_WHILE_BLOCKED)
     }
 
     fn try_revert_removal(&self, server: &ServerName, message: &str) -> Option<EventKind> {
@@ -683,8 +672,6 @@ impl Run {
             .eq(pool.members.keys())
     }
 }
-
-const CANCELLED_WHILE_BLOCKED: &str = "the run was cancelled while a PDB blocked the drain";
 
 /// Whether a server's steps are applied or undone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::host::SimHost;
 use crate::model::{
     Bytes, Capacity, ServerName,
+    blocked_pod::BlockCause,
     pods::{BudgetStatus, EvictablePods, NamedPod},
     scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
 };
@@ -98,6 +99,8 @@ pub struct SimCluster {
     pub pods: Vec<SimPod>,
     /// PDBs, as `minAvailable` by workload.
     pub budgets: BTreeMap<String, usize>,
+    /// Fault injection: what holds the pods of a workload until an operator forces them.
+    pub holds: BTreeMap<String, BlockCause>,
     /// Join tokens and their expiry.
     pub tokens: BTreeMap<String, Timestamp>,
     /// Fault injection: this many of the next tokens are created already expired.
@@ -121,6 +124,7 @@ impl SimCluster {
             nodes: BTreeMap::new(),
             pods: Vec::new(),
             budgets: BTreeMap::new(),
+            holds: BTreeMap::new(),
             tokens: BTreeMap::new(),
             stale_tokens: 0,
             deleted: BTreeMap::new(),

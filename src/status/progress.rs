@@ -8,7 +8,7 @@ use super::Health;
 use crate::{
     model::{Diagnostic, ErrorKind, ServerName},
     plan::{Phase, Step, StepId, StepScope},
-    run::{BlockedDrain, Direction, Outcome, Run, StepProgress, StepState, drain::budgets},
+    run::{BlockedDrain, Direction, Outcome, Run, StepProgress, StepState},
 };
 
 /// The state of one server in one phase.
@@ -305,14 +305,8 @@ impl<'a> StepView<'a> {
 }
 
 fn blocked_error(run: &Run, drain: &BlockedDrain<'_>) -> Diagnostic {
-    let pods = drain
-        .pods
-        .iter()
-        .map(|it| format!("{}: {}", it.pod, it.describe()));
-    let message = format!(
-        "blocked by PodDisruptionBudget {}",
-        budgets(drain.pods).join(", ")
-    );
+    let pods = drain.pods.iter().map(ToString::to_string);
+    let message = format!("blocked by {}", drain.causes());
     Diagnostic::new(ErrorKind::FailedPrecondition, message)
         .with_cause(pods.collect::<Vec<_>>().join("\n"))
         .with_hint(run.answer_hint(drain))

@@ -77,7 +77,7 @@ pub(super) const CORDON: StepSpec = StepSpec {
 pub(super) const DRAIN: StepSpec = StepSpec {
     description: "Evict the node's pods, respecting PodDisruptionBudgets",
     label: "draining",
-    hint: "check the step's log for a pod that has a PodDisruptionBudget or would lose data",
+    hint: "check the step's log for what holds the remaining pods",
     // The script gives up first, so that it can report the blocked pods.
     timeout_s: DRAIN_SECONDS + 60,
     after: &[Action::Cordon],

@@ -27,9 +27,9 @@ use crate::{
         power::PowerAction,
     },
     ops::{Clean, Destroy, Maintain, Move, Prewarm, Reboot, Return, SetSources},
-    run::{AnswerRequest, BlockedDrain, Reply, Run, drain::budgets},
+    run::{AnswerRequest, BlockedDrain, Reply, Run},
     status::{
-        Alert, AlertTarget, FleetStatus, Readiness, ServerRow, format,
+        Alert, AlertTarget, FleetStatus, Readiness, ServerRow,
         onboarding::onboarding_row,
         power::{PowerPreview, describe_bmc},
     },
@@ -727,7 +727,7 @@ fn cancel(run: &Run) -> Action {
 }
 
 fn describe_cancel(run: &Run) -> String {
-    let text = "Each server is rolled back, or completed if it has started an irreversible step.";
+    let text = "Each server is rolled back, or completed if it is past its point of no return.";
     match run.nodes_lost_on_rollback()[..] {
         [] => text.to_owned(),
         ref nodes => format!(
@@ -760,36 +760,35 @@ fn for_blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>) -> Vec<
     ];
     if run.can_revert(server) {
         let text = "The node is uncordoned and stays in its pool.";
-        actions.push(reply(format!("Keep {server}"), text, Reply::Revert).key(Command::Revert));
+        actions.push(reply(format!("Skip {server}"), text, Reply::Skip).key(Command::Skip));
         if run.can_suggest_another() {
             actions.push(reply(
-                format!("Keep {server} and suggest another server"),
+                format!("Skip {server} and suggest another server"),
                 text,
                 Reply::Suggest,
             ));
         }
     }
-    for (index, budget) in budgets(drain.pods).into_iter().enumerate() {
-        let force = Reply::Force(budget.to_owned());
-        let required = force.required_confirmation(run, ctx.status.snapshot.is_protected(run));
-        let effects = drain.override_effects(budget);
-        let text = format!(
-            "Deletes {} on {server}, in this run only.\n{}",
-            format::count(effects.len(), "pod"),
-            effects.join("\n")
+    let required = run.force_confirmation(server, ctx.status.snapshot.is_protected(run));
+    let force = |label, overrides| {
+        let preview = drain.force_preview(&overrides).join("\n");
+        let command = answer(
+            run.id(),
+            server,
+            Reply::Force(overrides),
+            Some(required.clone()),
         );
-        let dialog = Dialog::command(
-            format!("Override PDB {budget}"),
-            &text,
-            answer(run.id(), server, force, required.clone()),
-        );
-        let action = Action::dialog(
-            dialog.typed_confirmation(required.unwrap_or_else(|| budget.to_owned())),
-        );
-        actions.push(Action {
-            shortcut: (index == 0).then_some(Command::Force),
-            ..action
-        });
+        Action::dialog(
+            Dialog::command(label, &preview, command).typed_confirmation(required.clone()),
+        )
+    };
+    let all = drain.overrides();
+    actions.push(force(format!("Force {server}"), all.clone()).key(Command::Force));
+    if all.len() > 1 {
+        actions.extend(all.iter().filter_map(|key| {
+            let label = format!("Force only PDB {}", key.strip_prefix("pdb:")?);
+            Some(force(label, [key.clone()].into()))
+        }));
     }
     actions
 }

@@ -1,4 +1,4 @@
-//! Tests `drain.sh` against a fake kubectl: PDB reporting, PDB overrides and consent to data loss.
+//! Tests `drain.sh` against a fake kubectl: the causes of a blocked drain, forcing them, and consent to data loss.
 
 use std::{
     io::Write,
@@ -6,10 +6,7 @@ use std::{
 };
 
 use pooldeck::{
-    model::{
-        ErrorKind,
-        script_output::{RecordTag, diagnose, records},
-    },
+    model::{ErrorKind, script_output::diagnose},
     run::BlockedPod,
 };
 
@@ -20,10 +17,15 @@ k() {
         "create --raw "*) body=$(cat)
             case $body in
                 *shop-1*) return 0 ;;
+                *pg-1*) echo "Error from server: This pod has more than one PodDisruptionBudget"; return 1 ;;
+                *vm-*) printf 'Error from server: admission webhook "vm.example" denied the request: not\n::error:: now'; return 1 ;;
                 *busy-1*) echo "Error from server (TooManyRequests): the server has received too many requests"; return 1 ;;
             esac
             echo "Error from server (TooManyRequests): Cannot evict pod as it would violate the pod's disruption budget."
             return 1 ;;
+        "delete --raw "*vm-2*) echo Forbidden; return 1 ;;
+        "get node dead "*) echo Unknown ;;
+        "patch pod "*) echo "$*" >>"$LOG" ;;
         "delete --raw "*) echo "$* $(cat)" >>"$LOG" ;;
         "get pdb "*) printf 'pg 1 2 app=pg,\nall 1 2 tier in (db),\n' ;;
         "get pod "*"app=pg "*pg-[12]*) echo pod/x ;;
@@ -32,11 +34,13 @@ k() {
 }
 "#;
 
-/// Evicts four pods with the given PDBs overridden.
-fn drain(overridden: &str) -> (String, String) {
-    let pods = "printf '%s\\n' 'db pg-1 u1 evict StatefulSet pg' 'db pg-2 u2 evict StatefulSet pg' \
-         'web shop-1 u3 evict ReplicaSet shop-5d9f' 'web busy-1 u4 evict ReplicaSet busy' | evict_all";
-    run(pods, ("POOLDECK_OVERRIDE", overridden))
+/// Runs one round of a drain on `pod`, which is `NODE NAME STATE`. Returns its report and its changes.
+fn drain(pod: &str, overridden: &str) -> (Vec<BlockedPod>, String) {
+    let command = format!(
+        "set -e -- {pod}; POOLDECK_NODE=$1; say db $2 u1 $3 StatefulSet pg | without_pods_left_behind | evict_all"
+    );
+    let (text, changes) = run(&command, ("POOLDECK_OVERRIDE", overridden));
+    (BlockedPod::parse_all(&text), changes)
 }
 
 /// Runs `command` with the script's functions loaded. Returns its output and the logged kubectl
@@ -69,48 +73,64 @@ fn run(command: &str, (key, value): (&str, &str)) -> (String, String) {
 }
 
 #[test]
-fn blocked_pods_are_reported_and_not_deleted() {
-    let (text, deleted) = drain("");
-    assert_eq!(deleted, "");
-    let blocked = BlockedPod::parse_all(&text);
-    let all: Vec<(&str, &str, &str)> = blocked
-        .iter()
-        .map(|it| (it.pod.as_str(), it.budget.as_str(), it.owner.as_str()))
-        .collect();
-    let owner = "StatefulSet pg";
-    assert_eq!(
-        all,
-        [
-            ("db/pg-1", "db/pg", owner),
-            ("db/pg-1", "db/all", owner),
-            ("db/pg-2", "db/pg", owner)
-        ],
-        "{text}"
-    );
-    assert_eq!((blocked[0].ready, blocked[0].all), (1, 2));
-    assert!(text.contains("web/shop-1 evicted"), "{text}");
-    assert!(
-        text.contains("web/busy-1 not evicted: the API server is busy"),
-        "{text}"
-    );
+fn each_cause_is_named_and_forced_only_by_its_own_override() {
+    let delete = r#""DeleteOptions","preconditions":{"uid":"u1"}"#;
+    let delete_now = r#""gracePeriodSeconds":0,"preconditions":{"uid":"u1"}"#;
+    for (pod, cause, change) in [
+        ("s1 pg-2 evict", "pdb db/pg 1 2", delete),
+        ("s1 pg-1 evict", "multiple-pdbs db/pg db/all", delete),
+        (
+            "s1 vm-1 evict",
+            "webhook vm.example not ::error:: now",
+            delete,
+        ),
+        (
+            "s1 busy-1 evict",
+            "api-error Error from server (TooManyRequests)",
+            delete,
+        ),
+        (
+            "s1 a terminating,0,2020-01-01,x/a,x/b",
+            "finalizers x/a x/b",
+            r#""uid":"u1","finalizers":null"#,
+        ),
+        (
+            "s1 a terminating,600,2100-01-01,x/a",
+            "grace-period 600",
+            delete_now,
+        ),
+        (
+            "s1 a terminating,600,2020-01-01",
+            "stuck-terminating",
+            delete_now,
+        ),
+        (
+            "dead a terminating,30,2100-01-01",
+            "kubelet-down",
+            delete_now,
+        ),
+        ("s1 shop-1 recreated", "recreated", ""),
+    ] {
+        let (blocked, changes) = drain(pod, "* pdb:db/p pdb:db/all finalizers:db/b data-loss:db/a");
+        assert_eq!((blocked.len(), changes.as_str()), (1, ""), "{pod}");
+        assert!(blocked[0].to_line().contains(cause), "{blocked:?}");
+        let (blocked, changes) = drain(pod, &blocked[0].override_key());
+        assert_eq!(blocked, [], "{pod}");
+        assert!(
+            changes.contains(change) && changes.is_empty() == change.is_empty(),
+            "{pod}: {changes}"
+        );
+    }
+    for pod in ["s1 shop-1 evict", "s1 a terminating,30,2100-01-01"] {
+        assert_eq!(drain(pod, ""), (Vec::new(), String::new()));
+    }
 }
 
 #[test]
-fn pod_is_deleted_only_if_all_its_pdbs_are_overridden() {
-    let (text, deleted) = drain("db/pg");
-    assert_eq!(
-        deleted,
-        "delete --raw /api/v1/namespaces/db/pods/pg-2 -f - \
-         {\"apiVersion\":\"v1\",\"kind\":\"DeleteOptions\",\"preconditions\":{\"uid\":\"u2\"}}\n"
-    );
-    assert!(text.contains("db/pg-2 deleted: PDB overridden"), "{text}");
-    assert!(text.contains("db/pg-1 not evicted: PDB db/all"), "{text}");
-    let (_, both) = drain("db/all db/pg");
-    assert_eq!(both.lines().count(), 2, "{both}");
-    // Similar names, wildcards and API throttling do not override a PDB.
-    for other in ["db/pg2 db/p", "web/busy *"] {
-        assert_eq!(drain(other).1, "", "{other}");
-    }
+fn refused_force_can_leave_the_pod_behind() {
+    let (blocked, _) = drain("s1 vm-2 evict", "webhook:db/vm-2");
+    assert_eq!(blocked[0].to_string(), "db/vm-2: force failed: Forbidden");
+    assert_eq!(drain("s1 vm-2 evict", &blocked[0].override_key()).0, []);
 }
 
 #[test]
@@ -120,8 +140,10 @@ fn data_loss_requires_consent_per_workload() {
          | resolve_workloads | unconfirmed_pods";
     let refused = |may_lose| {
         let (text, _) = run(pods, ("POOLDECK_MAY_LOSE", may_lose));
-        let name = |line: &str| line.split(" not evicted: ").next().unwrap().to_owned();
-        records(&text, RecordTag::Pod).map(name).collect::<Vec<_>>()
+        BlockedPod::parse_all(&text)
+            .into_iter()
+            .map(|it| it.pod)
+            .collect::<Vec<_>>()
     };
     let all = ["cache/redis-0", "web/shop-1", "ops/backup-1", "debug/shell"];
     assert_eq!(refused(""), all);
@@ -144,14 +166,18 @@ fn data_loss_requires_consent_per_workload() {
 fn empty_dir_consent_does_not_cover_local_volumes() {
     let pods = "printf '%s\\n' 'db pg-0 u1 volume StatefulSet pg' 'db pg-1 u2 local StatefulSet pg' | resolve_workloads | unconfirmed_pods";
     let refused = |may_lose| run(pods, ("POOLDECK_MAY_LOSE", may_lose)).0;
-    let volume = "::pod:: db/pg-0 not evicted: it uses a node-local PersistentVolume\n";
+    let volume = "::blocked:: db/pg-0 StatefulSet/pg data-loss volume\n";
     assert_eq!(refused("db/StatefulSet/pg"), volume);
     assert_eq!(
         refused("db/StatefulSet/pg/volume"),
-        "::pod:: db/pg-1 not evicted: it has local data (emptyDir or hostPath)\n"
+        "::blocked:: db/pg-1 StatefulSet/pg data-loss local\n"
     );
     assert_eq!(refused("db/StatefulSet/pg db/StatefulSet/pg/volume"), "");
     assert_eq!(refused("*"), "");
+    assert_eq!(
+        run(pods, ("POOLDECK_OVERRIDE", "data-loss:db/pg-1")).0,
+        volume
+    );
 }
 
 #[test]
@@ -170,20 +196,19 @@ fn nothing_is_evicted_if_volumes_cannot_be_listed() {
 }
 
 #[test]
-fn waiting_for_termination_or_a_pdb_is_not_an_error() {
+fn stalled_attempt_ends_with_a_report_instead_of_an_error() {
     // Each reading of the clock advances it by 20 seconds.
     let script = r#"require_same_node() { :; }; local_claims() { :; }; cordon_time() { say never; }
         deadline() { say 9999999999; }; uptime_seconds() { seq 20 >>"$LOG"; wc -l <"$LOG"; }
         pods() { say "$POD"; }; POOLDECK_NODE=s09; apply"#;
-    for (pod, kind) in [
-        (
-            "web shop-1 u terminating Deployment shop",
-            ErrorKind::InProgress,
-        ),
-        ("db pg-1 u evict StatefulSet pg", ErrorKind::InProgress),
-        ("web busy-1 u evict Deployment busy", ErrorKind::StepFailed),
+    for (pod, blocked) in [
+        ("web shop-1 u terminating,30,2100-01-01 Deployment shop", 0),
+        ("db pg-1 u evict StatefulSet pg", 1),
+        ("web busy-1 u evict Deployment busy", 1),
+        ("web shop-1 u local Deployment shop", 1),
     ] {
         let (text, _) = run(script, ("POD", pod));
-        assert_eq!(diagnose(&text).kind, kind, "{text}");
+        assert_eq!(diagnose(&text).kind, ErrorKind::InProgress, "{text}");
+        assert_eq!(BlockedPod::parse_all(&text).len(), blocked, "{text}");
     }
 }

@@ -5,7 +5,7 @@ use pooldeck::{
     model::cluster_health::{Certificate, PressureKind},
     model::quantity::parse_milli,
     recovery::{ClusterDescription, HostHistory},
-    run::{BlockedPod, drain::budgets},
+    run::BlockedPod,
 };
 
 use super::{now, text};
@@ -20,7 +20,7 @@ pub fn cluster_output(data: &[u8]) {
         blocked,
         "drain output must round-trip"
     );
-    assert!(budgets(&blocked).len() <= blocked.len());
+
     for line in text.lines() {
         if let Some(certificate) = Certificate::parse(line) {
             let expires = certificate.expires.strftime("%Y%m%d%H%M%S");

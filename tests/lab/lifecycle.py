@@ -225,11 +225,11 @@ class Lifecycle(Scenario):
         )
         eventually("the preview lists data loss and the PDB", lambda: all(part in preview() for part in expected))
         run = str(self.lab.json("pool", "resize", "web", *out, "--confirm", "web", "--yes", "--no-wait")["run"]["id"])
-        blocked = lambda: [pod["pdb"] for item in self.lab.json("run", "show", run)["blocked"] for pod in item["pods"]]
+        blocked = lambda: [pod["cause"]["name"] for item in self.lab.json("run", "show", run)["blocked"] for pod in item["pods"]]
         self.assertEqual(eventually("the PDB blocks the drain", blocked), [budget])
         evict = ("run", "resolve", run, blocked_server, "force", "--pdb", budget)
         self.assertIn("does not match", self.lab.pooldeck(*evict, "--confirm", "default/other", code=1))
-        self.lab.pooldeck(*evict, "--confirm", f"web {budget}")
+        self.lab.pooldeck(*evict, "--confirm", f"web {blocked_server}")
         self.lab.pooldeck("run", "show", run, "--wait")
         # The override applies to one run; the PDB would also block the destroy.
         self.lab.kubectl(plane, "delete", "deployment/kept", "pdb/kept", "--timeout=60s")

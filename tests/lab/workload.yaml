@@ -9,7 +9,7 @@ spec:
     metadata: {labels: {app: page}}
     spec:
       terminationGracePeriodSeconds: 1
-      tolerations: [{operator: Exists}]
+      tolerations: [{key: node-role.kubernetes.io/control-plane}]
       containers:
         - {name: page, image: "IMAGES/busybox:1", command: [httpd, -f, -h, /www], ports: [{containerPort: 80}]}
 ---

@@ -341,7 +341,7 @@ impl InvariantChecker {
                 "the step started before it was journaled",
             );
             if step.action == Action::Drain {
-                let overridden = run.overridden_budgets();
+                let overridden = run.overrides();
                 let allowed = overridden.get(&step.target);
                 let mut budgets = execution.overrides.split_whitespace();
                 let approved = budgets.all(|name| allowed.is_some_and(|all| all.contains(name)));
@@ -636,7 +636,7 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
         // Lost servers and pools destroyed without a drain have no drain step.
         let needs_drain = matches!(
             run.plan().request,
-            Request::Resize(_) | Request::Replace(_) | Request::Reboot(_)
+            Request::Resize(_) | Request::Reboot(_) | Request::Move(_) | Request::Replace(_)
         );
         return !needs_drain || run.is_force_removed(&step.target);
     }

@@ -177,10 +177,11 @@ drains() {
 J
     expect 0 s07 cordon apply
     expect 1 s07 drain check
-    deadline=40 expect 75 s07 drain apply; assert_output ' budget=default/allows-none '
+    deadline=40 expect 75 s07 drain apply; assert_output ' pdb default/allows-none '
     deadline=40 expect 1 s07 drain apply; assert_output 'drain timed out after 40s'
-    run=5 override=default/other deadline=40 expect 75 s07 drain apply; assert_output ' budget=default/allows-none '
-    run=5 override=default/allows-none deadline=40 expect 0 s07 drain apply; assert_output 'deleted: PDB overridden by the operator'
+    run=5 override=pdb:default/other deadline=40 expect 75 s07 drain apply; assert_output ' pdb default/allows-none '
+    run=5 override=pdb:default/allows-none deadline=40 expect 0 s07 drain apply; assert_output 'forced by the operator'
+    expect 0 s07 cordon undo
     cluster apply -f - >/dev/null <<J
 {"apiVersion":"v1","kind":"List","items":[
 {"apiVersion":"v1","kind":"Pod","metadata":{"name":"bare"},"spec":{"nodeName":"s07","terminationGracePeriodSeconds":1,"containers":[{"name":"a","image":"$LAB_NET.1:5000/busybox:1","command":["/bin/busybox","sleep","9999"]}]}},
@@ -190,9 +191,10 @@ J
     cluster wait --for=condition=Available deployment/local --timeout=30s >/dev/null
     cluster delete pdb allows-none >/dev/null
     before=$(cluster get pods -o name)
-    expect 1 s07 drain apply; assert_output 'default/bare not evicted: it has no controller'; assert_output 'it has local data (emptyDir'
-    may_lose=default/Pod/bare expect 1 s07 drain apply; assert_output 'it has local data (emptyDir'
-    may_lose=default/Deployment/local expect 1 s07 drain apply; assert_output 'default/bare not evicted: it has no controller'
+    expect 0 s07 cordon apply
+    deadline=0 expect 1 s07 drain apply; assert_output 'Pod/bare data-loss bare'; assert_output 'data-loss local'
+    may_lose=default/Pod/bare deadline=0 expect 1 s07 drain apply; assert_output 'data-loss local'
+    may_lose=default/Deployment/local deadline=0 expect 1 s07 drain apply; assert_output 'Pod/bare data-loss bare'
     [ "$before" = "$(cluster get pods -o name)" ] || die 'a refused drain evicted something'
     expect 0 s07 cordon undo
     expect 1 s07 cordon check

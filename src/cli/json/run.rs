@@ -11,7 +11,7 @@ use crate::{
     cli::events,
     model::{Diagnostic, ServerName},
     plan::{IfBlocked, pods::ActualPods},
-    run::{BlockedDrain, BlockedPod, Outcome, Reply, Run, StepStatus},
+    run::{BlockCause, BlockedDrain, BlockedPod, Outcome, Reply, Run, StepStatus},
     status::{FleetStatus, HistoryEntry},
     store::{record::EmergencyStop, snapshot::Snapshot},
 };
@@ -176,7 +176,7 @@ struct StepJson {
     ended: Option<Timestamp>,
 }
 
-/// A drain that a PodDisruptionBudget is blocking.
+/// A drain that is not making progress.
 #[derive(Serialize, JsonSchema)]
 struct BlockedDrainJson {
     server: String,
@@ -205,11 +205,11 @@ impl From<BlockedDrain<'_>> for BlockedDrainJson {
 struct BlockedPodJson {
     pod: String,
     owner: String,
-    /// The PodDisruptionBudget, as `NAMESPACE/NAME`.
-    pdb: String,
-    /// Ready pods covered by the budget.
-    ready: u32,
-    total: u32,
+    cause: BlockCause,
+    /// The cause as a sentence.
+    message: String,
+    /// What `run resolve ... force` does with the pod.
+    force_effect: &'static str,
 }
 
 impl From<&BlockedPod> for BlockedPodJson {
@@ -217,9 +217,9 @@ impl From<&BlockedPod> for BlockedPodJson {
         Self {
             pod: pod.pod.clone(),
             owner: pod.owner.clone(),
-            pdb: pod.budget.clone(),
-            ready: pod.ready,
-            total: pod.all,
+            cause: pod.cause.clone(),
+            message: pod.cause.to_string(),
+            force_effect: pod.cause.force_effect(),
         }
     }
 }

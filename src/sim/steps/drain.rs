@@ -8,8 +8,8 @@ use super::{
     node::{cluster, require_same_node, retryable},
 };
 use crate::{
-    model::{pods::NamedPod, script_output::RecordTag},
-    run::BlockedPod,
+    model::{blocked_pod::PodLoss, script_output::RecordTag},
+    run::{BlockCause, BlockedPod},
     sim::{
         cluster::{PodController, SimCluster, SimPod},
         simulator::SimState,
@@ -67,15 +67,12 @@ pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
         if round.left != before {
             (before, idle_since) = (round.left, now);
         }
-        let print_blocked = || round.blocked.iter().for_each(|line| shell.print(line));
-        if round.permanent {
-            print_blocked();
-            let message = format!("pods on node `{name}` would lose data; nothing was evicted");
-            return Err(ScriptExit::fail(
-                &message,
-                "move or delete these pods, or keep the server",
-            ));
-        }
+        let print_blocked = || {
+            shell.print(&RecordTag::Pod.record(&format!("pods remaining: {}", round.left)));
+            for pod in &round.blocked {
+                shell.print(&pod.to_line());
+            }
+        };
         if round.timed_out {
             print_blocked();
             let message = format!(
@@ -84,7 +81,7 @@ pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
             );
             return Err(ScriptExit::fail(
                 &message,
-                "check the PodDisruptionBudgets of the remaining pods",
+                "fix what holds the remaining pods",
             ));
         }
         let idle = now.duration_since(idle_since).unsigned_abs();
@@ -104,8 +101,7 @@ pub async fn drain(shell: &Shell) -> Result<(), ScriptExit> {
 struct EvictionRound {
     left: usize,
     evicted: Vec<String>,
-    blocked: Vec<String>,
-    permanent: bool,
+    blocked: Vec<BlockedPod>,
     timed_out: bool,
 }
 
@@ -128,41 +124,37 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
     let pods = evictable(cluster, name);
     let (mut evicted, mut blocked) = (Vec::new(), unconfirmed_losses(cluster, &pods, call));
     let mut losses = Vec::new();
-    let permanent = !blocked.is_empty();
+    let unconfirmed = !blocked.is_empty();
     // Pods that lose data are evicted last.
     let loses_nothing = |pod: &SimPod| pod.terminates_at.is_none() && !pod.named().loses_data();
     let any = pods.iter().any(|it| loses_nothing(&cluster.pods[*it]));
-    let evict_now = |it: &&usize| !permanent && (!any || loses_nothing(&cluster.pods[**it]));
+    let evict_now = |it: &&usize| !unconfirmed && (!any || loses_nothing(&cluster.pods[**it]));
     let first: Vec<usize> = pods.iter().filter(evict_now).copied().collect();
     for number in &first {
         let pod = cluster.pods[*number].clone();
-        if pod.terminates_at.is_none() {
-            let Err(budget) = cluster.evict(*number, TERMINATION_TIME, now) else {
-                losses.extend(Some(pod.named()).filter(NamedPod::loses_data));
+        if pod.terminates_at.is_some() {
+            continue;
+        }
+        let cause = cluster.holds.get(&pod.workload).cloned().or_else(|| {
+            let name = cluster.evict(*number, TERMINATION_TIME, now).err()?;
+            let (ready, total) = cluster.ready_count(&name, now);
+            let [ready, total] = [ready, total].map(|n| u32::try_from(n).unwrap_or(u32::MAX));
+            Some(BlockCause::Pdb { name, ready, total })
+        });
+        match cause.map(|cause| held(&pod, cause)) {
+            None => {
+                if pod.named().loses_data() && !is_forced(call, &data_loss(&pod)) {
+                    losses.push(pod.named());
+                }
                 evicted.push(RecordTag::Pod.record(&format!("{} evicted", pod.name)));
-                continue;
-            };
-            let mut overridden = call.env("POOLDECK_OVERRIDE").split_whitespace();
-            if overridden.any(|name| name == budget) {
+            }
+            Some(held) if is_forced(call, &held) => {
                 cluster.pods[*number].terminates_at =
                     Some(now.checked_add(TERMINATION_TIME).unwrap_or(now));
-                let text = "deleted: an operator overrode its PodDisruptionBudget";
-                evicted.push(RecordTag::Pod.record(&format!("{} {text}", pod.name)));
-            } else {
-                let (ready, all) = cluster.ready_count(&budget, now);
-                let (_, owner) = budget.rsplit_once('/').unwrap_or(("", &budget));
-                let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-                let blocked_pod = BlockedPod {
-                    pod: pod.name.clone(),
-                    owner: format!("Deployment {owner}"),
-                    ready: count(ready),
-                    all: count(all),
-                    budget: budget.clone(),
-                };
-                let text = format!("{} not evicted: {}", pod.name, blocked_pod.describe());
-                blocked.push(RecordTag::Pod.record(&text));
-                blocked.push(blocked_pod.to_line());
+                evicted
+                    .push(RecordTag::Pod.record(&format!("{} forced by the operator", pod.name)));
             }
+            Some(held) => blocked.push(held),
         }
     }
     let left = pods.len();
@@ -174,32 +166,42 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
         left,
         evicted,
         blocked,
-        permanent,
         timed_out: now.duration_since(since).as_secs() >= limit,
     })
 }
 
-/// Describes the pods whose data loss the operator has not confirmed.
-fn unconfirmed_losses(cluster: &SimCluster, pods: &[usize], call: &ScriptCall) -> Vec<String> {
+/// Returns the pods whose data loss the operator has not confirmed.
+fn unconfirmed_losses(cluster: &SimCluster, pods: &[usize], call: &ScriptCall) -> Vec<BlockedPod> {
     let may_lose = call.env("POOLDECK_MAY_LOSE");
     let confirmed = |owner: &str| may_lose == "*" || may_lose.split(' ').any(|word| word == owner);
     let pods = pods.iter().map(|number| &cluster.pods[*number]);
-    let stays = pods
-        .filter(|pod| pod.terminates_at.is_none())
-        .map(SimPod::named);
-    let stays = stays.filter(|pod| pod.loses_data() && !confirmed(&pod.workload_key()));
-    let reason = |pod: NamedPod| match pod.owner {
-        None => format!(
-            "{} not evicted: it has no controller and would not be recreated",
-            pod.name
-        ),
-        Some(_) => format!(
-            "{} not evicted: it has local data (emptyDir or hostPath)",
-            pod.name
-        ),
+    pods.filter(|pod| {
+        let named = pod.named();
+        pod.terminates_at.is_none() && named.loses_data() && !confirmed(&named.workload_key())
+    })
+    .map(data_loss)
+    .filter(|pod| !is_forced(call, pod))
+    .collect()
+}
+
+fn data_loss(pod: &SimPod) -> BlockedPod {
+    let loss = if pod.owner == PodController::None {
+        PodLoss::Bare
+    } else {
+        PodLoss::Local
     };
-    stays
-        .map(reason)
-        .map(|text| RecordTag::Pod.record(&text))
-        .collect()
+    held(pod, BlockCause::DataLoss { loss })
+}
+
+fn held(pod: &SimPod, cause: BlockCause) -> BlockedPod {
+    BlockedPod {
+        pod: pod.name.clone(),
+        owner: pod.named().owner.unwrap_or_else(|| "Pod".to_owned()),
+        cause,
+    }
+}
+
+fn is_forced(call: &ScriptCall, pod: &BlockedPod) -> bool {
+    let key = pod.override_key();
+    call.env("POOLDECK_OVERRIDE").split(' ').any(|it| it == key)
 }

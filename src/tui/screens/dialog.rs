@@ -55,6 +55,9 @@ pub struct Dialog {
     describe: Option<Box<Describe>>,
     fields: Vec<Field>,
     focus: usize,
+    /// The first visible line of the text, and how many lines fit if not all do.
+    scroll: usize,
+    page: Option<usize>,
     complete: Box<Complete>,
     error: Option<Diagnostic>,
 }
@@ -71,6 +74,8 @@ impl Dialog {
             describe: None,
             fields: Vec::new(),
             focus: 0,
+            scroll: 0,
+            page: None,
             complete: Box::new(complete),
             error: None,
         }
@@ -150,14 +155,16 @@ impl Screen for Dialog {
     }
 
     fn hints(&self, _: &Context) -> Vec<Hint> {
-        match self.fields.len() {
+        let mut hints = match self.fields.len() {
             0 => vec![(Command::Confirm, "confirm")],
             1 => vec![(Command::Open, "submit")],
             count if self.focus + 1 == count => {
                 vec![(Command::Open, "submit"), (Command::Next, "next field")]
             }
             _ => vec![(Command::Open, ""), (Command::Next, "next field")],
-        }
+        };
+        hints.extend(self.page.map(|_| (Command::PageDown, "scroll")));
+        hints
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
@@ -186,6 +193,12 @@ impl Screen for Dialog {
             }
             (Command::Open, count) if self.focus + 1 < count => self.focus += 1,
             (Command::Open | Command::Confirm, _) => self.error = self.submit(ctx).err(),
+            (Command::PageDown, _) => self.scroll += self.page.unwrap_or(0),
+            (Command::PageUp, _) => {
+                self.scroll = self.scroll.saturating_sub(self.page.unwrap_or(0))
+            }
+            (Command::Down, 0 | 1) => self.scroll += 1,
+            (Command::Up, 0 | 1) => self.scroll = self.scroll.saturating_sub(1),
             (Command::Next | Command::Down, count @ 1..) => self.focus = (self.focus + 1) % count,
             (Command::Previous | Command::Up, count @ 1..) => {
                 self.focus = (self.focus + count - 1) % count;
@@ -235,7 +248,11 @@ impl Screen for Dialog {
         }
         let mut text = Paragraphs::new(theme, form.width);
         text.plain(&ctx.hint(&self.text));
-        let mut lines = text.limit(usize::from(area.height).saturating_sub(form.lines.len() + 2));
+        let rows = usize::from(area.height).saturating_sub(form.lines.len() + 2);
+        self.page = (text.lines.len() > rows).then_some(rows.saturating_sub(1));
+        self.scroll = self.scroll.min(text.lines.len().saturating_sub(rows));
+        text.lines.drain(..self.scroll);
+        let mut lines = text.limit(rows);
         lines.extend(form.lines);
         let area = popup(area, width, cells(lines.len()) + 2, buf);
         render_lines(

@@ -428,10 +428,7 @@ fn blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>, text: &mut 
         ctx.age(drain.since)
     );
     text.line(ctx.theme().badge(Health::Degraded, &title));
-    let pods = drain
-        .pods
-        .iter()
-        .map(|pod| format!("{}: {}", pod.pod, pod.describe()));
+    let pods = drain.pods.iter().map(ToString::to_string);
     let cluster = run
         .plan()
         .request

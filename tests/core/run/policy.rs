@@ -51,17 +51,34 @@ fn fail_at(driver: &mut RunDriver, server: &str, action: Action) -> StepId {
 
 #[test]
 fn cancel_after_first_eviction_keeps_the_replacement() {
-    for cause in [RollbackCause::Cancel, RollbackCause::Rollback] {
+    let causes = [RollbackCause::Cancel, RollbackCause::Rollback];
+    for (cause, drained) in causes.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let mut swap = resize("web", "", "");
         (swap.add, swap.remove) = ([name("s06")].into(), [name("s02")].into());
         let mut driver = RunDriver::new(web().plan(&Request::Resize(swap)).unwrap());
-        advance_to(&mut driver, "s02", Action::Drain);
+        advance_to(
+            &mut driver,
+            "s02",
+            if drained {
+                Action::StopKubelet
+            } else {
+                Action::Drain
+            },
+        );
         let by = "ops1".to_owned();
         driver.record(vec![EventKind::RollingBack { by, cause }]);
         driver.run_to_end(&[]);
         assert_eq!(driver.run.outcome, Some(Outcome::Cancelled));
-        assert_eq!(driver.run.outcome_label(), Some("cancelled too late"));
-        assert!(driver.run.has_left(&name("s02")));
+        assert_eq!(
+            driver.run.outcome_label(),
+            Some(if drained {
+                "cancelled too late"
+            } else {
+                "cancelled"
+            })
+        );
+        assert_eq!(driver.run.has_left(&name("s02")), drained);
+        assert!(driver.run.has_joined(&name("s06")));
         driver.check_membership();
         driver.check_replay();
     }

@@ -92,12 +92,8 @@ fn overridden_pdb_is_ignored_in_late_reports() {
     let mut driver = RunDriver::new(plan.unwrap());
     let drain = driver.run.plan().steps.iter().find(drains).unwrap();
     let (step, server) = (drain.id, drain.target.clone());
-    let blocked_pod = |budget: &str| BlockedPod {
-        pod: format!("{budget}-1"),
-        owner: "StatefulSet pg".to_owned(),
-        budget: budget.to_owned(),
-        ready: 2,
-        all: 2,
+    let blocked_pod = |budget: &str| {
+        BlockedPod::parse(&format!("{budget}-1 StatefulSet/pg pdb {budget} 2 2")).unwrap()
     };
     let report = EventKind::Blocked {
         step,
@@ -113,7 +109,7 @@ fn overridden_pdb_is_ignored_in_late_reports() {
         driver.apply(EventKind::Answered {
             server: server.clone(),
             by: "me".to_owned(),
-            reply: Reply::Force(budget.to_owned()),
+            reply: Reply::Force([format!("pdb:{budget}")].into()),
         });
         assert_eq!(blocked_count(&driver), left);
         driver.apply(report.clone());

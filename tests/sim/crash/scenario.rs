@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pooldeck::{
     model::{Bytes, Claim, ErrorKind, PendingCleanup, Role, RunId, ServerName},
+    ops::{Move, Prewarm},
     plan::{Action, Request, Return},
     run::{AnswerRequest, Outcome, Reply, Run, StepState},
     sim::{Clock, fleet, host::Prepared},
@@ -31,6 +32,9 @@ pub enum Scenario {
     Maintain,
     Return,
     Reboot,
+    Prewarm,
+    /// Moves a worker from `web` to `fast`.
+    Move,
     /// The controller cleans a server pending cleanup automatically.
     Clean,
     /// Creates a pool with three control planes.
@@ -54,7 +58,7 @@ pub enum Scenario {
 }
 
 /// Scenarios without operator intervention.
-pub const REQUESTS: [Scenario; 13] = [
+pub const REQUESTS: [Scenario; 15] = [
     Scenario::Create,
     Scenario::Grow,
     Scenario::Shrink,
@@ -62,6 +66,8 @@ pub const REQUESTS: [Scenario; 13] = [
     Scenario::Maintain,
     Scenario::Return,
     Scenario::Reboot,
+    Scenario::Prewarm,
+    Scenario::Move,
     Scenario::Clean,
     Scenario::HaCreate,
     Scenario::HaGrow,
@@ -155,7 +161,8 @@ impl Scenario {
         let site = match self {
             Self::Create | Self::Cancelled | Self::Paused => build_site(12, 1, 2, true),
             Self::Grow | Self::RolledBack => build_site(12, 0, 2, true),
-            Self::Clean => build_site(12, 0, 1, true),
+            Self::Move => build_site(12, 1, 1, true),
+            Self::Prewarm | Self::Clean => build_site(12, 0, 1, true),
             Self::HaCreate | Self::HaCancelled | Self::HaDestroy => build_site(12, 3, 1, false),
             Self::HaGrow | Self::HaShrink | Self::HaReboot => build_site(12, 3, 2, false),
             Self::Large => build_site(120, 10, 90, false),
@@ -172,6 +179,12 @@ impl Scenario {
                     4
                 };
                 let run = start_with_retry(&site, &create_ha("fast", cores, 4)).await;
+                assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+                captain.abort();
+            }
+            Self::Move => {
+                let captain = site.captain();
+                let run = start_with_retry(&site, &create("fast", 4, 4)).await;
                 assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
                 captain.abort();
             }
@@ -203,12 +216,35 @@ impl Scenario {
         site
     }
 
-    fn request(self, site: &TestSite) -> Request {
+    pub fn request(self, site: &TestSite) -> Request {
         match self {
             Self::Create | Self::Cancelled | Self::Paused => create("fast", 4, 4),
             Self::Grow | Self::RolledBack => resize("web", "+4"),
             Self::Shrink | Self::ForcedDrain => remove_worker(site, "web"),
             Self::Destroy => destroy("web"),
+            Self::Prewarm => {
+                let web = site.pool("web").unwrap();
+                let spares = site
+                    .fleet
+                    .inventory
+                    .keys()
+                    .filter(|it| !web.members.contains_key(*it));
+                Prewarm {
+                    servers: spares.cloned().collect(),
+                    pool: Some(web.name.clone()),
+                }
+                .into()
+            }
+            Self::Move => {
+                let web = site.pool("web").unwrap();
+                let server = web.with_role(Role::Worker).next().unwrap().0.clone();
+                Move {
+                    server,
+                    from: web.name,
+                    to: "fast".parse().unwrap(),
+                }
+                .into()
+            }
             Self::Maintain => maintenance_request(site).1,
             Self::Return => {
                 let (server, _) = maintenance_request(site);
@@ -244,6 +280,10 @@ impl Scenario {
             _ => Outcome::Succeeded,
         };
         assert_eq!(outcome, expected, "{}", describe_run(&site.run(run)));
+        if self == Self::Move {
+            let next = site.run(run).next.unwrap();
+            assert_eq!(site.wait_for_outcome(next).await, Outcome::Succeeded);
+        }
         run
     }
 
@@ -281,9 +321,9 @@ impl Scenario {
                 .await;
                 let answer = AnswerRequest {
                     run,
-                    server: leaving,
-                    reply: Reply::Force("db/hold".to_owned()),
-                    typed: Some("web db/hold".to_owned()),
+                    server: leaving.clone(),
+                    reply: Reply::Force(["pdb:db/hold".to_owned()].into()),
+                    typed: Some(format!("web {leaving}")),
                 };
                 site.submit(CommandKind::Decide(answer)).await;
             }

@@ -1,11 +1,11 @@
-//! Drains blocked by a `PodDisruptionBudget`, and operator answers to waiting runs.
+//! Blocked drains, and operator answers to waiting runs.
 
 use std::time::Duration;
 
 use pooldeck::{
     model::{Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName},
     plan::{Action, IfBlocked, Request},
-    run::{AnswerRequest, Outcome, Reply, Run, StepState},
+    run::{AnswerRequest, BlockedPod, Outcome, Reply, Run, StepState},
     sim::{
         cluster::{PodController, SimCluster, SimPod},
         fault::ScriptFault,
@@ -14,9 +14,9 @@ use pooldeck::{
 };
 
 use crate::{
-    crash::remove_worker,
+    crash::{remove_worker, scenario::Scenario},
     seeds::faults::{clear_stop, set_stop},
-    support::site::{TestSite, describe_run, joining_server, resize},
+    support::site::{TestSite, describe_run, joining_server, reboot, resize},
 };
 
 #[tokio::test(start_paused = true)]
@@ -210,10 +210,10 @@ async fn cancel_during_drain(known: bool) {
     site.submit(CommandKind::Cancel(run)).await;
     let cancelled_at = site.sim.clock.now();
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
-    // The current attempt ends 20 seconds after its last progress.
+
     let elapsed = site.sim.clock.now().duration_since(cancelled_at);
     assert!(
-        elapsed.as_secs() < 40,
+        elapsed.as_secs() < 3,
         "{elapsed}: {}",
         describe_run(&site.run(run))
     );
@@ -320,7 +320,12 @@ fn answer_command(
 }
 
 fn force(run: RunId, server: &ServerName, typed: Option<&str>) -> CommandKind {
-    answer_command(run, server, Reply::Force("db/hold".to_owned()), typed)
+    answer_command(
+        run,
+        server,
+        Reply::Force(["pdb:db/hold".to_owned()].into()),
+        typed,
+    )
 }
 
 async fn expect_rejection(site: &TestSite, command: CommandKind) -> String {
@@ -349,11 +354,11 @@ async fn blocked_drain_reports_pod_pdb_and_deadline() {
     assert_eq!(blocked.on_timeout, IfBlocked::Revert);
     let pod = &blocked.pods[0];
     assert!(pod.pod.starts_with("db/hold-"), "{pod:?}");
+    assert_eq!(pod.owner, "Deployment hold");
     assert_eq!(
-        (pod.budget.as_str(), pod.owner.as_str()),
-        ("db/hold", "Deployment hold")
+        pod.cause.to_string(),
+        "PDB db/hold allows no disruption (12 of 12 ready)"
     );
-    assert_eq!((pod.ready, pod.all), (12, 12));
     let started = run.progress_of(blocked.step).unwrap().started_at.unwrap();
     let timeout = blocked.until.unwrap().duration_since(started);
     assert_eq!(timeout.as_secs(), 900);
@@ -388,11 +393,11 @@ async fn wait_answer_restarts_timeout_then_awaits_operator() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn revert_answer_uncordons_and_keeps_server() {
+async fn skip_answer_uncordons_and_keeps_server() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
-    site.submit(answer_command(run, &server, Reply::Revert, None))
+    site.submit(answer_command(run, &server, Reply::Skip, None))
         .await;
     captain.abort();
     let captain = site.captain();
@@ -433,13 +438,13 @@ async fn another_answer_proposes_alternative_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn force_requires_typed_pdb_name_and_survives_restart() {
+async fn force_requires_typed_names_and_survives_restart() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, server) = drain_until_blocked(&site, &["db/hold"]).await;
-    let protected = site.pool("web").unwrap().protected;
-    let wanted = if protected { "web db/hold" } else { "db/hold" };
-    for typed in [None, Some("db"), Some("db/hold ")] {
+
+    let wanted = &format!("web {server}");
+    for typed in [None, Some("web"), Some(server.as_str())] {
         let reason = expect_rejection(&site, force(run, &server, typed)).await;
         assert!(
             reason.contains(&format!("requires typing `{wanted}`")),
@@ -473,18 +478,18 @@ async fn force_overrides_only_the_named_pdb() {
     let reason = answer_command(
         run,
         &server,
-        Reply::Force("db/none".to_owned()),
+        Reply::Force(["pdb:db/none".to_owned()].into()),
         Some("db/none"),
     );
     let reason = expect_rejection(&site, reason).await;
     assert!(reason.contains("blocks no pod on"), "{reason}");
-    let protected = site.pool("web").unwrap().protected;
-    let wanted = if protected { "web db/hold" } else { "db/hold" };
+
+    let wanted = &format!("web {server}");
     let firm = pods_on(&site, &server, "db/firm");
     site.submit(force(run, &server, Some(wanted))).await;
     site.wait_until("blocked only by the other PDB", |snapshot| {
         let blocked = snapshot.runs[&run].blocked_drain(&server)?;
-        let only = blocked.describe() == format!("{server} drain blocked by db/firm");
+        let only = blocked.describe() == format!("{server} drain blocked by PDB db/firm");
         (only && pods_on(&site, &server, "db/hold") == 0).then_some(())
     })
     .await;
@@ -503,11 +508,7 @@ async fn answer_just_before_deadline_takes_effect() {
     let left = until.duration_since(site.sim.clock.now());
     let left = Duration::try_from(left).unwrap();
     tokio::time::sleep(left.saturating_sub(Duration::from_secs(3))).await;
-    let wanted = if site.pool("web").unwrap().protected {
-        "web db/hold"
-    } else {
-        "db/hold"
-    };
+    let wanted = &format!("web {server}");
     site.submit(force(run, &server, Some(wanted))).await;
     assert_eq!(
         site.wait_for_outcome(run).await,
@@ -531,10 +532,11 @@ async fn inapplicable_answers_are_rejected() {
         reason.contains(&format!("{remaining} has no blocked drain")),
         "{reason}"
     );
-    let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Revert, None)).await;
-    assert!(reason.contains("is not removing"), "{reason}");
-    let reason = expect_rejection(&site, answer_command(run, &server, Reply::Skip, None)).await;
-    assert!(reason.contains("is not waiting to join"), "{reason}");
+    let reason = expect_rejection(&site, answer_command(run, remaining, Reply::Skip, None)).await;
+    assert!(
+        reason.contains("is not adding, draining or removing"),
+        "{reason}"
+    );
     site.submit(CommandKind::Cancel(run)).await;
     let reason = expect_rejection(&site, force(run, &server, Some("db/hold"))).await;
     assert!(
@@ -599,4 +601,103 @@ async fn skip_answer_drops_powered_off_joining_server() {
     );
     assert!(!snapshot.fleet.pools["batch"].members.contains_key(&server));
     captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_answer_works_for_every_cause() {
+    for cause in [
+        "multiple-pdbs a/b a/c",
+        "finalizers a/b",
+        "grace-period 600",
+        "stuck-terminating",
+        "kubelet-down",
+        "webhook a no",
+        "data-loss bare",
+        "recreated",
+        "api-error no",
+        "force-refused no",
+    ] {
+        let site = Scenario::Shrink.setup().await;
+        let captain = site.captain();
+        let cause = BlockedPod::parse(&format!("a/b Pod/b {cause}"))
+            .unwrap()
+            .cause;
+        site.sim
+            .deploy("web", "db/held", 12, None, (10, Bytes(1 << 20)));
+        let first = site
+            .pool("web")
+            .unwrap()
+            .with_role(Role::Worker)
+            .next()
+            .unwrap()
+            .0
+            .to_string();
+        site.sim.cluster("web", |it| {
+            it.holds.insert("db/held".to_owned(), cause.clone());
+            it.pods.last_mut().unwrap().node = Some(first);
+        });
+        for answer in ["skip", "cancel", "force"] {
+            let (run, server) = drain_until_blocked(&site, &[]).await;
+            let state = site.run(run);
+            let drain = state.blocked_drain(&server).unwrap();
+            assert_eq!(drain.pods[0].cause, cause);
+            let reply = |reply| answer_command(run, &server, reply, Some(&format!("web {server}")));
+            assert_eq!(
+                site.submit(reply(Reply::Wait)).await,
+                CommandResult::Run(run)
+            );
+            let (command, outcome) = match answer {
+                "skip" => (
+                    reply(Reply::Skip),
+                    Outcome::SucceededWithout(vec![server.clone()]),
+                ),
+                "cancel" => (CommandKind::Cancel(run), Outcome::Cancelled),
+                _ => (reply(Reply::Force(drain.overrides())), Outcome::Succeeded),
+            };
+            site.submit(command).await;
+            assert_eq!(site.wait_for_outcome(run).await, outcome, "{cause}");
+            assert_eq!(site.sim.cluster("web", has_cordon), Some(false));
+        }
+        site.assert_consistent();
+        captain.abort();
+    }
+}
+
+fn has_cordon(cluster: &mut SimCluster) -> bool {
+    cluster.nodes.values().any(|node| node.cordoned.is_some())
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_drain_of_a_reboot_can_be_skipped_or_cancelled() {
+    for skip in [true, false] {
+        let site = Scenario::Reboot.setup().await;
+        let captain = site.captain();
+        let run = site.start(reboot("web", 1, false)).await;
+        let pool = site.pool("web").unwrap();
+        let [plane, worker] =
+            [Role::ControlPlane, Role::Worker].map(|role| pool.with_role(role).next().unwrap().0);
+        site.wait_for_step(run, Action::Drain, plane, &StepState::Verified)
+            .await;
+        site.sim
+            .inject_fault(plane, "drain", ScriptVerb::Apply, ScriptFault::Hangs, 1);
+        site.wait_for_step(run, Action::Drain, worker, &StepState::Running)
+            .await;
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        let (command, outcome) = if skip {
+            (
+                answer_command(run, worker, Reply::Skip, None),
+                Outcome::SucceededWithout(vec![worker.clone()]),
+            )
+        } else {
+            (CommandKind::Cancel(run), Outcome::Cancelled)
+        };
+        let asked = site.sim.clock.now();
+        site.submit(command).await;
+        site.wait_for_step(run, Action::Cordon, worker, &StepState::Undone)
+            .await;
+        assert!(site.sim.clock.now().duration_since(asked).as_secs() < 3);
+        assert_eq!(site.wait_for_outcome(run).await, outcome);
+        assert_eq!(site.sim.cluster("web", has_cordon), Some(false));
+        captain.abort();
+    }
 }

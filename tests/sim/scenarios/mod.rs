@@ -23,6 +23,7 @@ mod reboot;
 mod recovery;
 mod simulator;
 mod sources;
+mod spares;
 mod ssh_agent;
 mod state_backup;
 mod store_full;

@@ -242,13 +242,11 @@ async fn timed_out_drain_can_be_resolved_or_cancelled() {
                 snapshot.runs[&run].awaiting_operator.first().cloned()
             })
             .await;
-        let budget = site.run(run).blocked_drain(worker).unwrap().pods[0]
-            .budget
-            .clone();
+        let overrides = site.run(run).blocked_drain(worker).unwrap().overrides();
         if force {
-            let reply = Reply::Force(budget);
+            let reply = Reply::Force(overrides);
             let protected = site.pool("web").unwrap().protected;
-            let typed = reply.required_confirmation(&site.run(run), protected);
+            let typed = Some(site.run(run).force_confirmation(worker, protected));
             site.submit(CommandKind::Decide(AnswerRequest {
                 run,
                 server: worker.clone(),

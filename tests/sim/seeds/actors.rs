@@ -6,7 +6,10 @@ use std::{
 };
 
 use pooldeck::{
-    model::{Bytes, Capacity, Cni, PoolName, Role, RunId, ServerName, SizeChange},
+    model::{
+        Bytes, Capacity, Cni, FleetSettingsUpdate, PoolName, Role, RunId, ServerName, SizeChange,
+    },
+    ops::{Move, Prewarm},
     plan::{
         Action, Clean, Confirmation, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize,
         Return, Site as Place, plan,
@@ -121,7 +124,7 @@ fn random_action(
     let until = simulation.site.sim.clock.now() + Duration::from_hours(2);
     let reason = "a new fan".to_owned();
     let run = |request| RandomAction::Run(Box::new(request));
-    Some(match prng.below(24) {
+    Some(match prng.below(29) {
         0..=3 => ("create", run(random_create(prng))),
         4..=6 => (
             "resize up",
@@ -199,7 +202,53 @@ fn random_action(
                 prng.chance(30),
             )),
         ),
+        24.. => return random_spare_action(it, prng, pool, spare),
         _ => return random_command(simulation, it, prng, pool, spare),
+    })
+}
+
+/// Picks a move, a prewarm or a change of the number of warm spares.
+fn random_spare_action(
+    it: &Snapshot,
+    prng: &mut Prng,
+    pool: Option<PoolName>,
+    spare: Option<ServerName>,
+) -> Option<(&'static str, RandomAction)> {
+    let run = |request: Request| RandomAction::Run(Box::new(request));
+    Some(match prng.below(5) {
+        0 => {
+            let update = FleetSettingsUpdate {
+                warm_spares: Some(prng.chance(80).into()),
+                ..FleetSettingsUpdate::default()
+            };
+            (
+                "warm spares",
+                RandomAction::Command(Box::new(CommandKind::SetFleet(update))),
+            )
+        }
+        1 | 2 => (
+            "prewarm",
+            run(Prewarm {
+                servers: vec![spare?],
+                pool: pool.filter(|_| prng.chance(50)),
+            }
+            .into()),
+        ),
+        _ => {
+            let to = pool?;
+            let others = it.fleet.pools.values().filter(|it| it.name != to);
+            let from = others.max_by_key(|it| it.members.len())?;
+            let server = from.with_role(Role::Worker).last()?.0.clone();
+            (
+                "move",
+                run(Move {
+                    server,
+                    from: from.name.clone(),
+                    to,
+                }
+                .into()),
+            )
+        }
     })
 }
 
@@ -310,16 +359,17 @@ pub async fn interrupt_runs(simulation: &Simulation, mut prng: Prng) {
 }
 
 fn random_answer(run: &Run, server: &ServerName, prng: &mut Prng) -> CommandKind {
-    let budget = ["shop/api", "db/pg"][random_index(prng, 2)].to_owned();
+    let overrides = run
+        .blocked_drain(server)
+        .map_or_else(|| ["pdb:db/pg".to_owned()].into(), |it| it.overrides());
     let replies = [
         Reply::Wait,
-        Reply::Revert,
         Reply::Suggest,
         Reply::Skip,
-        Reply::Force(budget),
+        Reply::Force(overrides),
     ];
     let reply = replies[random_index(prng, replies.len())].clone();
-    let typed = reply.required_confirmation(run, prng.chance(50));
+    let typed = Some(run.force_confirmation(server, prng.chance(50)));
     CommandKind::Decide(AnswerRequest {
         run: run.id(),
         server: server.clone(),

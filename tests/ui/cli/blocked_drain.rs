@@ -43,28 +43,30 @@ fn resolving_a_blocked_drain_requires_confirmation() {
     assert_eq!(run["state"], "blocked");
     let blocked = &run["blocked"][0];
     assert_eq!(blocked["server"], "s02");
-    assert_eq!(blocked["on_timeout"], "revert");
-    assert_eq!(blocked["pods"][0]["pdb"], "db/pg");
+    assert_eq!(blocked["on_timeout"], "skip");
+    assert_eq!(blocked["pods"][0]["cause"]["name"], "db/pg");
     super::json::assert_matches_schema(&run, "RunDetailJson");
 
     let shown = fleet.run(&format!("run show {id}"));
     for part in [
-        "s02 drain blocked by db/pg since",
+        "s02 drain blocked by PDB db/pg since",
         "PDB db/pg allows no disruption (4 of 4 ready)",
         "s02 is uncordoned and stays in its pool",
         // The printed command must refer to the same store.
         "hint: `pooldeck --store sqlite:",
-        &format!(" run resolve {id} s02 revert`, or wait, suggest, force --pdb db/pg"),
+        &format!(" run resolve {id} s02 wait`, or skip, suggest, force, cancel"),
     ] {
         assert!(shown.stdout.contains(part), "{part}: {}", shown.stdout);
     }
 
     for (line, code, expected) in [
-        ("force", 2, "--pdb"),
-        ("revert --pdb db/pg", 2, "applies only to `force`"),
+        ("force", 1, "(PDB db/pg): deleted without eviction"),
+        ("force --pdb db/x", 1, "no pod on s02"),
+        ("cancel", 1, "to cancel run"),
+        ("skip --pdb db/pg", 2, "applies only to `force`"),
         ("wait", 1, "add `--yes`"),
         ("wait --read-only", 1, "--read-only"),
-        ("force --pdb db/pg --yes", 1, "--confirm 'web db/pg'"),
+        ("force --pdb db/pg --yes", 1, "--confirm 'web s02'"),
         ("force --pdb db/pg --confirm db/pg", 1, "does not match"),
     ] {
         let output = fleet.run(&format!("run resolve {id} s02 {line}"));
@@ -74,7 +76,7 @@ fn resolving_a_blocked_drain_requires_confirmation() {
 
     let waits = fleet.run(&format!("run resolve {id} s02 wait --yes"));
     assert_eq!(waits.code, 0, "{waits:?}");
-    let reverted = fleet.run(&format!("run resolve {id} s02 revert --yes"));
+    let reverted = fleet.run(&format!("run resolve {id} s02 skip --yes"));
     assert_eq!(reverted.code, 0, "{reverted:?}");
     let end = fleet.run(&format!("run show {id} --wait"));
     assert!(end.stdout.contains("s02 stays in its pool"), "{end:?}");
@@ -86,7 +88,7 @@ fn resolving_a_blocked_drain_requires_confirmation() {
         .iter()
         .filter_map(|it| it["action"].as_str())
         .collect();
-    assert_eq!(decisions, ["wait", "revert"]);
+    assert_eq!(decisions, ["wait", "skip"]);
     let logs = fleet.run(&format!("run logs {id}")).stdout;
     assert!(logs.contains("s02  resolved by"), "{logs}");
 }

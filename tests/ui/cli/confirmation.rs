@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 37] = [
+const COMMANDS: [(&str, Requires); 41] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -25,6 +25,10 @@ const COMMANDS: [(&str, Requires); 37] = [
     ("server return s04", Requires::Nothing),
     ("server trust s02", Requires::TestedElsewhere),
     ("server forget s04", Requires::Yes),
+    ("server prewarm s04", Requires::Yes),
+    ("server move s02 --to batch", Requires::TestedElsewhere),
+    ("fleet show", Requires::Nothing),
+    ("fleet set --reserve-spares 2", Requires::Nothing),
     ("pool list", Requires::Nothing),
     ("pool show web", Requires::Nothing),
     ("pool kubeconfig web", Requires::TestedElsewhere),
@@ -48,7 +52,7 @@ const COMMANDS: [(&str, Requires); 37] = [
     ("recover --from-servers", Requires::TestedElsewhere),
     ("run pause RUN", Requires::Nothing),
     ("run resume RUN", Requires::Yes),
-    ("run resolve RUN s02 revert", Requires::Yes),
+    ("run resolve RUN s02 skip", Requires::Yes),
     ("run cancel RUN", Requires::Yes),
     ("run rollback RUN", Requires::Yes),
     ("stop", Requires::Nothing),

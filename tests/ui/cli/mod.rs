@@ -16,6 +16,7 @@ mod power;
 mod progress;
 mod recover;
 mod runs;
+mod spares;
 mod support;
 
 use pooldeck::model::ServerName;

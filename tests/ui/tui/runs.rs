@@ -60,12 +60,12 @@ fn pause_resume_and_cancel_need_confirmation() {
 fn blocked_drain_choices_need_confirmation() {
     for (keys, confirm, reply, typed) in [
         ("w", "Y", Reply::Wait, None),
-        ("u", "Y", Reply::Revert, None),
+        ("x", "Y", Reply::Skip, None),
         (
             "f",
-            "web Space db/pg Enter",
-            Reply::Force("db/pg".to_owned()),
-            Some("web db/pg".to_owned()),
+            "web Space s11 Enter",
+            Reply::Force(["pdb:db/pg".to_owned()].into()),
+            Some("web s11".to_owned()),
         ),
     ] {
         let mut ui = Driver::on(Story::blocked().status(), "3 Enter");
@@ -159,4 +159,15 @@ fn unreachable_server_is_named_with_its_choices() {
     Driver::on(status, "3 Enter")
         .shows("The run needs s16")
         .shows("x Skip s16");
+}
+
+#[test]
+fn force_dialog_scrolls_through_a_full_node() {
+    let mut ui = Driver::on(Story::blocked_by(110).status(), "3 Enter f");
+    ui.shows("110 pods (PDB db/pg)")
+        .shows("to confirm")
+        .lacks("db/pg-110");
+    ui.press(&["pgdn"; 10].join(" "))
+        .shows("db/pg-110")
+        .shows("to confirm");
 }
