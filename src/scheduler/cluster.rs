@@ -43,6 +43,8 @@ pub(super) struct Node<'a> {
     pub is_new: bool,
     /// `DaemonSet` pods that Pending pods may crowd out of a new node.
     pub contested: Vec<TemplateId>,
+    /// The other `DaemonSet` pods of a new node, with their count.
+    daemons: Vec<(TemplateId, u32)>,
     pub free: Vec<i64>,
     /// `free`, plus what terminating and contested pods hold and what a new node may turn out to have.
     pub max_free: Vec<i64>,
@@ -145,6 +147,7 @@ impl<'a> Cluster<'a> {
                 status: node,
                 is_new,
                 contested: Vec::new(),
+                daemons: Vec::new(),
                 free,
                 max_free,
             });
@@ -180,6 +183,8 @@ impl<'a> Cluster<'a> {
             if has_rivals && !status.templates[id].tolerates(&Taint::no_schedule(STARTUP_TAINT)) {
                 self.templates[id].add_to(&mut self.nodes[node].max_free, 1);
                 self.nodes[node].contested.push(id);
+            } else {
+                self.nodes[node].daemons.push((id, 1));
             }
         }
     }
@@ -257,7 +262,7 @@ impl<'a> Cluster<'a> {
         is_gone: impl Fn(&PodTemplate) -> bool,
     ) -> Vec<i64> {
         let mut free = node.max_free.clone();
-        for (id, count) in &node.status.placed {
+        for (id, count) in node.status.placed.iter().chain(&node.daemons) {
             let template = &self.templates[*id];
             if !template.spec.terminating && is_gone(template.spec) {
                 template.add_to(&mut free, (*count).into());

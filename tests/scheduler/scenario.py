@@ -145,6 +145,9 @@ class Scenario:
         if target == self.name:
             self.about_one_per_node()
         scope = self.pick({"namespaceSelector": {}}, {"namespaces": ["default"]}) if self.chance(25) else {}
+        if self.name == "w0" and self.chance(60):
+            # The usual form: one replica on every node.
+            key, target, scope, self.replicas = HOST, self.name, {}, len(self.nodes)
         pod["affinity"]["podAntiAffinity"] = {REQUIRED: [{"topologyKey": key, "labelSelector": self.selector(target), **scope}]}
 
     def spread(self, pod):
