@@ -67,6 +67,9 @@ pub async fn send(request: RequestBuilder) -> Result<Response, Diagnostic> {
     let kind = match response.status() {
         status if status.is_success() => return Ok(response),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => ErrorKind::PermissionDenied,
+        status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
+            ErrorKind::InvalidInput
+        }
         _ => ErrorKind::Unavailable,
     };
     Err(Diagnostic::new(kind, format!("HTTP {}", response.status())))

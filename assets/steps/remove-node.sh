@@ -11,6 +11,8 @@ check() {
 
 apply() {
     require_same_node
+    [ -z "${POOLDECK_MAY_BE_RUNNING:-}" ] ||
+        fail "the BMC no longer confirms that $POOLDECK_NODE is powered off" "power it off, then run \`pooldeck server replace $POOLDECK_NODE\`"
     # A node that has recovered must be drained instead of force-removed.
     if [ -n "${POOLDECK_LOST:-}" ]; then
         ready=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || retry_later 'the API server is unreachable' 'the step is retried automatically'

@@ -18,7 +18,7 @@ use crate::{
     ops::{Repair, Replace, Request, replace},
     plan::{format, pods},
     run::{Outcome, Run},
-    store::decision::{AutomaticAction, DecisionState, Verdict},
+    store::decision::{AutomaticChange, DecisionState, Verdict},
 };
 
 /// After this many failures the cause is unlikely to be in the spares.
@@ -91,7 +91,7 @@ fn select_spares<'a>(
         .next()
         .is_some_and(|run| run.is_open() && run.plan().policy.replaces.as_ref() == Some(name));
     if is_being_replaced
-        || replace::missing_capacity(&scan.snapshot.fleet, pool, name) == Capacity::default()
+        || replace::missing_capacity(&scan.context, pool, name) == Capacity::default()
     {
         return Some(BTreeSet::new());
     }
@@ -181,7 +181,7 @@ impl<'a> Failure<'_, 'a> {
         }
         let Some(with) = spares else {
             let missing = format::size(replace::missing_capacity(
-                &self.scan.snapshot.fleet,
+                &self.scan.context,
                 self.pool,
                 name,
             ));
@@ -330,7 +330,7 @@ impl<'a> Failure<'_, 'a> {
             (_, Fencing::On) => {
                 return Verdict::acting(
                     format!("{name} was replaced: power it off"),
-                    AutomaticAction::PowerOff(name.clone()),
+                    AutomaticChange::PowerOff(name.clone()),
                 );
             }
             (_, Fencing::Off) => {

@@ -142,6 +142,16 @@ impl<'a> Scaler<'_, 'a> {
         }
     }
 
+    /// Returns the workers' hardware, without dead ones that have already been replaced.
+    fn capacity(&self) -> Capacity {
+        let quarantined = &self.scan.snapshot.fleet.quarantined;
+        self.pool
+            .with_role(Role::Worker)
+            .filter(|(name, _)| self.workers.contains_key(name) || !quarantined.contains_key(*name))
+            .map(|(_, member)| member.capacity)
+            .sum()
+    }
+
     /// Returns the total requested and allocatable resources of the schedulable workers.
     fn load(&self) -> (Resources, Resources) {
         let sum = |of: fn(&NodeStatus) -> Resources| {
@@ -168,7 +178,7 @@ impl<'a> Scaler<'_, 'a> {
         let room = pool
             .automation
             .upper_limit()
-            .saturating_sub(pool.capacity());
+            .saturating_sub(self.capacity());
         let Some(Demand {
             reason, servers, ..
         }) = self.demand(&spares, spares.len().saturating_sub(reserve), room)
@@ -251,7 +261,7 @@ impl<'a> Scaler<'_, 'a> {
                 });
             }
         };
-        let capacity = pool.capacity();
+        let capacity = self.capacity();
         require(
             format!(
                 "the pool is below its minimum of {}",
@@ -385,6 +395,14 @@ impl<'a> Scaler<'_, 'a> {
             headroom,
         ) {
             format!("less than {headroom}% of the pool would be unrequested")
+        } else if let Some(other) = snapshot
+            .fleet
+            .quarantined
+            .keys()
+            .find(|it| self.workers.contains_key(it))
+            && !snapshot.fleet.quarantined.contains_key(name)
+        {
+            format!("the pool would depend on {other}, which is quarantined")
         } else if !snapshot.allows_background_work(name, self.scan.now) {
             "it is disabled, unreachable or in maintenance".to_owned()
         } else {

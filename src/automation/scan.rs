@@ -145,7 +145,12 @@ impl<'a> Scan<'a> {
                 .not_ready_since
                 .unwrap_or(self.now)
         };
-        let first_failure = failed.iter().map(failed_at).min()?;
+        let first_failure = failed
+            .iter()
+            .filter(|it| counts(it))
+            .map(failed_at)
+            .min()
+            .or(failed.first().map(|_| self.now))?;
 
         let down = failed.iter().copied().filter(counts).count();
         let total = pool

@@ -14,7 +14,7 @@ use crate::{
         Commit, StoreError,
         audit::AuditEntry,
         command::{Command, CommandKind},
-        decision::{AutomaticAction, Decision, DecisionState},
+        decision::{AutomaticChange, Decision, DecisionState},
         json,
         record::key,
     },
@@ -88,7 +88,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.scanner.scan(&self.state.snapshot, &site, halted, now);
     }
 
-    fn due_actions(&self) -> impl Iterator<Item = (&Decision, &AutomaticAction)> {
+    fn due_actions(&self) -> impl Iterator<Item = (&Decision, &AutomaticChange)> {
         self.scanner
             .decisions()
             .iter()
@@ -97,15 +97,15 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// The pool's `auto` mode stands in for the operator's typed confirmation.
-    fn command_for(&self, action: &AutomaticAction, now: Timestamp) -> Option<CommandKind> {
+    fn command_for(&self, action: &AutomaticChange, now: Timestamp) -> Option<CommandKind> {
         let snapshot = &self.state.snapshot;
         Some(match action {
-            AutomaticAction::PowerOff(server) => CommandKind::Power {
+            AutomaticChange::PowerOff(server) => CommandKind::Power {
                 server: server.clone(),
                 action: PowerAction::Off,
                 typed: Some(server.to_string()),
             },
-            AutomaticAction::Run(request) => {
+            AutomaticChange::Run(request) => {
                 let plan = plan(
                     &snapshot.fleet,
                     &snapshot.observed,

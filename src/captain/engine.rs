@@ -21,7 +21,10 @@ use super::{
     step_task::StepTask,
 };
 use crate::{
-    model::{RunId, Script, ScriptVerb, Server, ServerName},
+    model::{
+        RunId, Script, ScriptVerb, Server, ServerName,
+        power::{Fencing, fencing},
+    },
     plan::{Action, RunsOn, Step, StepId, script},
     run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepState},
     ssh::Transport,
@@ -230,6 +233,21 @@ impl<T: Transport> Engine<T> {
         let mut step = run.plan().step(job.step)?.clone();
         let fleet = &state.snapshot.fleet;
         let target = fleet.servers.get(&step.target)?.clone();
+        if step.policy.requires_power_off {
+            match fencing(fleet, &state.snapshot.observed, &step.target, now) {
+                Fencing::Off => (),
+                // A new captain has yet to read the BMC.
+                Fencing::Unavailable(_)
+                    if now.duration_since(state.started_at).abs().as_mins() < 1 =>
+                {
+                    return None;
+                }
+                _ => drop(
+                    step.env
+                        .insert("POOLDECK_MAY_BE_RUNNING".to_owned(), "1".to_owned()),
+                ),
+            }
+        }
         let env = state.run_env(run, holder, now);
         let secret_script = StepTask::<T>::secret_script_for(&step, job.verb, &env);
         let needs_control_plane =

@@ -92,11 +92,14 @@ impl PowerControl {
                 continue;
             };
             let is_routine = !not_ready.contains(name);
+            let failures = snapshot.observed.bmcs.get(name).map_or(0, |it| it.failures);
+            let backoff = 1_i32 << failures.saturating_sub(2).min(4);
             let interval = match snapshot.observed.bmcs.get(name).map(|it| &it.reading) {
                 // BMCs lock an account after repeated login failures.
                 Some(Err(error)) if error.kind == ErrorKind::PermissionDenied => ROUTINE_INTERVAL,
-                _ if !is_routine => NOT_READY_INTERVAL,
-                Some(Err(_)) => RETRY_INTERVAL,
+                // ipmitool does not tell a rejected login from an unreachable BMC, so both back off.
+                _ if !is_routine => RETRY_INTERVAL.min(NOT_READY_INTERVAL * backoff),
+                Some(Err(_)) => ROUTINE_INTERVAL.min(RETRY_INTERVAL * backoff),
                 _ => ROUTINE_INTERVAL,
             };
             let last = self

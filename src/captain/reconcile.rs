@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{commands, state::ControllerState};
 use crate::{
-    model::{PendingCleanup, Role, ServerName},
+    model::{PendingCleanup, Role, ServerName, automation::WARM_SPARES},
     ops::Prewarm,
     plan::{
         Clean, Confirmation, Plan, PlanContext, Request, Site, candidates::Survey, placement, plan,
@@ -21,9 +21,6 @@ use crate::{
 
 /// After this many unsuccessful runs the problem is left to the operator.
 const MAX_ATTEMPTS: usize = 2;
-
-/// Recorded as the author of automatic prewarm runs.
-const WARM_SPARES: &str = "captain (warm spares)";
 
 /// How long no spare is prewarmed after a failure, whose cause is usually a shared source.
 const PREWARM_BACKOFF: SignedDuration = SignedDuration::from_mins(10);

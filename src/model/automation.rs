@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bytes, Capacity, Diagnostic};
 
+/// Recorded as the author of automatic prewarm runs.
+pub const WARM_SPARES: &str = "captain (warm spares)";
+
 /// A controller that starts runs by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "kebab-case")]

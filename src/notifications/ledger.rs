@@ -174,7 +174,7 @@ impl Ledger {
             fired.push(notice.clone());
             self.firing.insert(key, notice);
         }
-        self.track_clear(evaluation);
+        self.track_clear(evaluation, min_severity);
         for (key, _) in self.clear_since.extract_if(.., |_, since| is_held(*since)) {
             resolved.extend(self.firing.remove(&key));
         }
@@ -215,6 +215,21 @@ impl Ledger {
             });
         let active: Vec<_> = active.cloned().collect();
         (!active.is_empty()).then(|| evaluation.message(MessageStatus::Firing, active))
+    }
+
+    /// Moves a rejected message to the end of the outbox, so that it does not block the others.
+    /// Later messages about the same targets stay behind it.
+    pub fn postpone(&mut self, rejected: &Message) {
+        let mut targets: BTreeSet<_> = rejected.alerts.iter().map(|it| it.target.clone()).collect();
+        let (related, others): (VecDeque<_>, _) = self.outbox.drain(..).partition(|message| {
+            let is_related = message.alerts.iter().any(|it| targets.contains(&it.target));
+            if is_related {
+                targets.extend(message.alerts.iter().map(|it| it.target.clone()));
+            }
+            is_related
+        });
+        self.outbox = others;
+        self.outbox.extend(related);
     }
 
     fn tracks_incidents(&self) -> bool {
@@ -262,10 +277,13 @@ impl Ledger {
             .retain(|key, notice| eligible.contains(key) || incidents && continues(notice));
     }
 
-    fn track_clear(&mut self, evaluation: &Evaluation<'_>) {
+    fn track_clear(&mut self, evaluation: &Evaluation<'_>, min_severity: Severity) {
         for (key, notice) in &self.firing {
             let is_absent = if self.tracks_incidents() {
-                evaluation.alerts_of(&notice.target).is_empty()
+                // A lasting, unrelated warning must not swallow the ticket for the next outage.
+                evaluation.alerts_of(&notice.target).iter().all(|it| {
+                    it.severity() < min_severity && !matches!(it.kind, AlertKind::Server(_))
+                })
             } else {
                 evaluation.current(notice).is_none()
             };

@@ -262,6 +262,9 @@ impl Delivery {
                 self.failures += 1;
                 if FAILURES_BEFORE_ALERT <= self.failures {
                     ledger.error = Some(error.summary());
+                    if error.kind == ErrorKind::InvalidInput {
+                        ledger.postpone(message);
+                    }
                 }
             }
         }

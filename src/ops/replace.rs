@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::{
     model::{
-        Bytes, Capacity, Fleet, Pool, PoolName, Role, ServerName,
+        Bytes, Capacity, Pool, PoolName, Role, ServerName,
         power::{Fencing, fencing},
     },
     plan::{
@@ -26,6 +27,9 @@ use crate::{
         workers::{self, WorkerQuery},
     },
 };
+
+/// A worker that fails again this soon after its replacement is not replaced a second time.
+const SAME_FAILURE: SignedDuration = SignedDuration::from_mins(10);
 
 /// Replaces a worker. Repeating the request after `keep_node` only removes the worker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -160,7 +164,7 @@ impl Replace {
             }
             context.require_spare(survey, spare)?;
         }
-        let missing = missing_capacity(context.fleet, pool, name);
+        let missing = missing_capacity(context, pool, name);
         let names = if !self.with.is_empty() || missing == Capacity::default() {
             self.with.clone()
         } else {
@@ -220,6 +224,9 @@ impl Replace {
         if let Some(doubt) = &doubt {
             summary.warn(WarningKind::Disruption, name, format!("{doubt}, so its pods could run twice and corrupt shared storage; power it off first, or pass `--keep-node`"));
         }
+        for step in draft.steps.iter_mut().filter(|it| it.target == *name) {
+            step.policy.requires_power_off = doubt.is_none();
+        }
         draft.note_rollback("the Node is deleted last, which cannot be undone");
         draft.require_name(
             &pool.name,
@@ -229,12 +236,23 @@ impl Replace {
 }
 
 /// Returns the part of a worker's capacity that no earlier run has replaced.
-pub(crate) fn missing_capacity(fleet: &Fleet, pool: &Pool, worker: &ServerName) -> Capacity {
+///
+/// If the worker recovered and failed again much later, its replacement may have left the pool.
+pub(crate) fn missing_capacity(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    worker: &ServerName,
+) -> Capacity {
+    let cluster = context.observed.pools.get(&pool.name);
+    let failed_at = cluster.and_then(|it| it.nodes.get(worker.as_str())?.not_ready_since);
     let has_others = pool.with_role(Role::Worker).count() > 1;
-    fleet
+    context
+        .fleet
         .quarantined
         .get(worker)
-        .filter(|_| has_others)
+        .filter(|it| {
+            has_others && failed_at.is_none_or(|at| at.duration_since(it.since) < SAME_FAILURE)
+        })
         .map_or(pool.members[worker].capacity, |it| it.missing)
 }
 
@@ -280,7 +298,7 @@ pub(crate) fn select(
             .all(|(key, value)| it.server.labels.get(key) == Some(value))
     };
     let in_zone = |it: &Candidate<'_>| has_labels(it) && it.server.zone == server.zone;
-    let missing = missing_capacity(context.fleet, pool, worker);
+    let missing = missing_capacity(context, pool, worker);
     let working = pool
         .with_role(Role::Worker)
         .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));

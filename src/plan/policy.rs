@@ -82,6 +82,9 @@ pub struct StepPolicy {
     /// If set, the server is probed first, and any foreign workload not listed here fails the step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_workloads: Option<BTreeSet<String>>,
+    /// The step fails unless the target's BMC still reports it off.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub requires_power_off: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub scope: StepScope,
     #[serde(skip_serializing_if = "is_default")]

@@ -525,11 +525,8 @@ impl Run {
         let plan = self.plan();
         let (server, pool) = (plan.policy.replaces.as_ref()?, plan.pool.as_ref()?);
         let stays = |name| self.has_joined(name) && self.direction(name) != Direction::Back;
-        let (joined, failed): (Vec<_>, Vec<_>) = plan
-            .summary
-            .incoming
-            .iter()
-            .partition(|it| stays(&it.server));
+        let (joined, failed): (Vec<_>, Vec<_>) =
+            plan.policy.joining.iter().partition(|it| stays(*it));
         let is_replaced = self.has_left(server) || !self.is_open() && !joined.is_empty();
         is_replaced.then(|| {
             (
@@ -538,7 +535,7 @@ impl Run {
                     pool: pool.name.clone(),
                     run: self.id(),
                     since: self.record.accepted,
-                    missing: failed.iter().map(|it| it.capacity).sum(),
+                    missing: failed.iter().map(|it| pool.members[*it].capacity).sum(),
                 },
             )
         })

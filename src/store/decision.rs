@@ -31,7 +31,7 @@ pub struct Verdict {
     /// The operator's next action.
     pub hint: Option<String>,
     /// Executed if the state is `Acting`, and otherwise offered to the operator.
-    pub action: Option<AutomaticAction>,
+    pub action: Option<AutomaticChange>,
 }
 
 /// `proposed` and `blocked` need an operator and raise an alert.
@@ -47,12 +47,12 @@ pub enum DecisionState {
 
 /// A change that automation can make.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AutomaticAction {
+pub enum AutomaticChange {
     Run(Box<Request>),
     PowerOff(ServerName),
 }
 
-impl AutomaticAction {
+impl AutomaticChange {
     /// Returns whether a command that automation submitted performs this action.
     pub fn matches(&self, command: &CommandKind) -> bool {
         match (self, command) {
@@ -90,7 +90,7 @@ impl Verdict {
         }
     }
 
-    pub(crate) fn acting(reason: String, action: AutomaticAction) -> Self {
+    pub(crate) fn acting(reason: String, action: AutomaticChange) -> Self {
         Self {
             state: DecisionState::Acting,
             action: Some(action),
@@ -102,7 +102,7 @@ impl Verdict {
     pub(crate) fn run(is_auto: bool, reason: String, request: impl Into<Request>) -> Self {
         let request = request.into();
         let hint = format!("review the plan with `{request}`");
-        let acting = Self::acting(reason, AutomaticAction::Run(Box::new(request)));
+        let acting = Self::acting(reason, AutomaticChange::Run(Box::new(request)));
         if is_auto {
             acting
         } else {
@@ -117,8 +117,8 @@ impl Verdict {
     /// Returns the request of an action that starts a run.
     pub fn request(&self) -> Option<&Request> {
         match self.action.as_ref()? {
-            AutomaticAction::Run(request) => Some(request),
-            AutomaticAction::PowerOff(_) => None,
+            AutomaticChange::Run(request) => Some(request),
+            AutomaticChange::PowerOff(_) => None,
         }
     }
 }

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     model::{
         Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName,
+        automation::WARM_SPARES,
         power::{Bmc, PowerAction},
     },
     run::{Event, Run, RunRecord},
@@ -342,9 +343,10 @@ impl Snapshot {
     /// Returns the emergency stop if it halts this run. Even a plain stop halts automatic runs,
     /// except for their rollback.
     pub fn stop_of(&self, run: &Run) -> Option<&EmergencyStop> {
+        let is_automatic = run.automation().is_some() || run.record.by == WARM_SPARES;
         self.stop
             .as_ref()
-            .filter(|stop| stop.all || run.automation().is_some() && run.rollback.is_none())
+            .filter(|stop| stop.all || is_automatic && run.rollback.is_none())
     }
 
     /// Returns whether the controller may start background work on the server: it is enabled,

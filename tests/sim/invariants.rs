@@ -549,8 +549,16 @@ impl InvariantChecker {
         }
         limit(settings.autoscale == AutomationMode::Auto, "wrong mode");
         if plan.policy.leaving.is_empty() {
+            let workers = plan
+                .pool
+                .as_ref()
+                .unwrap()
+                .with_role(Role::Worker)
+                .filter(|(name, _)| !fleet.quarantined.contains_key(*name));
             limit(
-                settings.upper_limit().covers(plan.summary.after),
+                settings
+                    .upper_limit()
+                    .covers(workers.map(|(_, it)| it.capacity).sum()),
                 "above the maximum",
             );
             let free = fleet

@@ -8,7 +8,7 @@ use super::new_node::new_node;
 use crate::{
     model::{
         Capacity, ClusterStatus, NodeStatus, Pool, ServerName,
-        scheduling::{HOSTNAME_LABEL, PodTemplate, TemplateId},
+        scheduling::{HOSTNAME_LABEL, PodTemplate, TemplateId, Unmodelled},
     },
     plan::{PlanContext, select::CapacityWeights},
     scheduler::{Cluster, NodeFate, Reason},
@@ -187,8 +187,12 @@ fn place(
     let mut progressed = true;
     while std::mem::take(&mut progressed) {
         left.retain_mut(|(id, count)| {
-            while *count > 0 && status.templates[*id].unmodelled.is_none() && cluster.schedule(*id)
-            {
+            // With `WaitForFirstConsumer`, a claim is bound only once its pod fits a node.
+            let may_fit = matches!(
+                status.templates[*id].unmodelled,
+                None | Some(Unmodelled::UnboundVolume)
+            );
+            while *count > 0 && may_fit && cluster.schedule(*id) {
                 *count -= 1;
                 progressed = true;
             }
@@ -261,7 +265,15 @@ pub(crate) fn scale_down_blocker(
     let cluster = Cluster::new(status, &[]);
     for id in status.pending_pods.keys() {
         let pod = &status.templates[*id];
-        if deserves_capacity(pod) && cluster.could_use(*id, name) {
+        // A pod that also fits elsewhere is waiting for something other than capacity.
+        let fits_elsewhere = || {
+            cluster.fits(*id)
+                && status
+                    .nodes
+                    .keys()
+                    .any(|other| other != name && cluster.obstacle(*id, other).is_none())
+        };
+        if deserves_capacity(pod) && cluster.could_use(*id, name) && !fits_elsewhere() {
             return Some(format!("{} is Pending and could use it", pod.workload));
         }
     }

@@ -257,6 +257,12 @@ pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
         let cluster = cluster(world, &shell.call).map_err(retryable)?;
         require_same_node(cluster, &shell.call)?;
         let ready = node(cluster, &shell.call).is_some_and(|node| node.ready);
+        if !shell.env("POOLDECK_MAY_BE_RUNNING").is_empty() {
+            return Err(ScriptExit::fail(
+                "the BMC no longer confirms that the server is powered off",
+                "power it off, then replace it again",
+            ));
+        }
         if ready && !shell.env("POOLDECK_LOST").is_empty() {
             let message = format!("node `{}` is Ready again", shell.env("POOLDECK_NODE"));
             return Err(ScriptExit::fail(

@@ -124,6 +124,37 @@ async fn worker_that_recovers_after_its_replacement_is_left_running() {
     site.expect_runs(&REPLACEMENT[..1]).await;
     assert!(has_node(&site, &workers[0]) && site.sim.powered_off().is_empty());
     assert!(site.has_alert(&format!("{}/quarantined", workers[0])));
+
+    // A later failure needs a replacement of its own, and no spare is left.
+    sleep_minutes(10).await;
+    site.sim
+        .machine(&workers[0], |it| it.faults.partitioned = true);
+    site.expect_decision(AutoHeal, Blocked, "no available spare")
+        .await;
+    assert!(site.sim.powered_off().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_is_kept_if_the_power_returns_during_a_replacement() {
+    let (site, workers) = start(&[("web", 2)], 1).await;
+    site.configure("web", |it| it.auto_heal = AutomationMode::Propose);
+    site.sim.power_off(&workers[0]);
+    let proposal = site
+        .expect_decision(AutoHeal, Proposed, "is powered off")
+        .await;
+    let run = site.start(proposal.request().unwrap().clone()).await;
+    site.submit(CommandKind::Pause(run)).await;
+    site.sim.machine(&workers[0], |it| {
+        (it.power, it.faults.partitioned) = (true, true)
+    });
+    sleep_minutes(1).await;
+    site.submit(CommandKind::Resume(run)).await;
+    assert!(matches!(
+        site.wait_for_outcome(run).await,
+        Outcome::SucceededWithout(_)
+    ));
+    assert!(has_node(&site, &workers[0]));
+    site.assert_consistent();
 }
 
 #[tokio::test(start_paused = true)]

@@ -364,8 +364,14 @@ async fn returning_server_is_cleaned_before_its_removal_run_ends() {
         spare.filter(|_| observed.is_lost(&pool.name, dead))
     });
     let spare = spare.await;
-    site.sim
-        .inject_fault(&spare, "prepare", ScriptVerb::Apply, ScriptFault::Hangs, 9);
+    let (control_plane, _) = pool.with_role(Role::ControlPlane).next().unwrap();
+    site.sim.inject_fault(
+        control_plane,
+        "verify-pool",
+        ScriptVerb::Check,
+        ScriptFault::Hangs,
+        9,
+    );
     let run = site.start(resize_by_name("web", &[dead], &[&spare])).await;
     site.wait_until("pending cleanup", |snapshot| {
         snapshot.fleet.pending_cleanups.get(dead).map(drop)

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 41] = [
+const COMMANDS: [(&str, Requires); 44] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -27,6 +27,9 @@ const COMMANDS: [(&str, Requires); 41] = [
     ("server forget s04", Requires::Yes),
     ("server prewarm s04", Requires::Yes),
     ("server move s02 --to batch", Requires::TestedElsewhere),
+    ("server power s02 off", Requires::TestedElsewhere),
+    ("server repair s02", Requires::TestedElsewhere),
+    ("server replace s02 --with s04", Requires::Name),
     ("fleet show", Requires::Nothing),
     ("fleet set --reserve-spares 2", Requires::Nothing),
     ("pool list", Requires::Nothing),
@@ -63,7 +66,8 @@ const COMMANDS: [(&str, Requires); 41] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 10] = [
+const OTHERS: [&str; 11] = [
+    "notify test",
     "init",
     "captain",
     "schema",

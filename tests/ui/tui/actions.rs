@@ -6,7 +6,7 @@ use pooldeck::{
     plan::{Request, Resize},
     store::{
         command::{CommandKind, CommandResult},
-        decision::{AutomaticAction, Decision, DecisionState, Verdict},
+        decision::{AutomaticChange, Decision, DecisionState, Verdict},
         metadata::{Acknowledged, AlertId, MetadataUpdate, Severity},
     },
     tui::{Effect, Msg},
@@ -247,7 +247,7 @@ fn proposal_is_reviewed_from_its_alert() {
                 reason: "add s24".to_owned(),
                 due: None,
                 hint: Some("review it".to_owned()),
-                action: Some(AutomaticAction::Run(Box::new(request.clone()))),
+                action: Some(AutomaticChange::Run(Box::new(request.clone()))),
             },
         });
     });
