@@ -125,3 +125,35 @@ async fn last_spare_goes_to_the_higher_priority() {
         [1, 2]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn pool_grows_only_with_a_spare_that_the_pod_selects_and_keeps_it() {
+    let mut site = TestSite::uniform(&[("web", 1)], 3);
+    let workers = site.workers("web");
+    let spare = site
+        .fleet
+        .large
+        .iter()
+        .filter(|it| !workers.contains(it))
+        .max()
+        .unwrap()
+        .clone();
+    site.fleet
+        .inventory
+        .get_mut(&spare)
+        .unwrap()
+        .labels
+        .insert("gpu".to_owned(), "yes".to_owned());
+    site.configure("web", |it| {
+        it.autoscale = AutomationMode::Auto;
+        [it.scale_down_unneeded_time, it.scale_down_delay_after_add] =
+            [SignedDuration::from_secs(10); 2];
+    });
+    site.sim.cluster("web", |it| {
+        it.add_pod("ml/train", PodController::Deployment, 10, Bytes(0))
+            .node_selector = Some(("gpu", "yes"));
+    });
+    site.captain();
+    site.expect_runs(&["scale up", "scale down"]).await;
+    assert_eq!(site.workers("web"), [spare]);
+}

@@ -124,6 +124,14 @@ async fn dead_worker_gets_one_ticket_until_it_is_cleaned() {
 #[tokio::test(start_paused = true)]
 async fn second_outage_is_a_new_incident() {
     let mut it = Watcher::new();
+    // This causes a lasting warning.
+    it.site
+        .fleet
+        .inventory
+        .get_mut(&it.worker)
+        .unwrap()
+        .expected
+        .cores = Some(1);
     it.site.captain();
     for _ in 0..2 {
         it.site.sim.power_off(&it.worker);
@@ -185,4 +193,28 @@ async fn flapping_and_acknowledged_alerts_are_silent() {
         it.set_ssh(works);
         assert_eq!(it.watch(30).await, ["", expected]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_ticket_does_not_block_that_of_another_server() {
+    let site = TestSite::uniform(&[("web", 2)], 0);
+    let started = site.sim.clock.now();
+    site.configure("web", |it| {
+        it.auto_heal = pooldeck::model::AutomationMode::Off
+    });
+    site.captain();
+    for worker in site.workers("web") {
+        site.sim.power_off(&worker);
+    }
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    let (now, mut ledger) = (site.sim.clock.now(), Ledger::new(ReceiverKind::Ticket));
+    let status = FleetStatus::new(site.snapshot(), now);
+    ledger.update(
+        &Evaluation::new(&status, started, now),
+        Severity::Critical,
+        SignedDuration::ZERO,
+    );
+    let [first, second] = [0, 1].map(|index| ledger.outbox[index].clone());
+    ledger.postpone(&first);
+    assert_eq!(ledger.outbox, [second, first]);
 }
