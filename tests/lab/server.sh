@@ -130,6 +130,8 @@ power_on() {
   [ -z "$(cgroup_pids "$1")" ] || return 0
   provision "$1"
   mount_root "$1"
+  # After a power cut, unclosed TCP connections keep the old network namespace and its link alive.
+  inside ip link delete "vb-$1" 2>/dev/null || true
   setsid "$here/supervise" "$1" >>"$(server_dir "$1")/console" 2>&1 </dev/null 9>&- &
 }
 
