@@ -373,22 +373,7 @@ impl Snapshot {
 
     /// Like [`Snapshot::read`], but decodes records and cache on two threads to shorten startup.
     pub fn read_parallel(store: &dyn Store) -> Result<Self, StoreError> {
-        thread::scope(|scope| {
-            let cache = scope.spawn(|| Self::read_cached(store));
-            let durable = Self::read_durable(store)?;
-            let cache = cache.join().unwrap_or_else(|panic| resume_unwind(panic))?;
-            Ok(Self {
-                observed: cache.observed,
-                captain: cache.captain,
-                ..durable
-            })
-        })
-    }
-
-    fn read_cached(store: &dyn Store) -> Result<Self, StoreError> {
-        let mut snapshot = Self::empty(store);
-        snapshot.load_cache(store)?;
-        Ok(snapshot)
+        Ok(SnapshotReader::new(store)?.snapshot)
     }
 
     pub(super) fn empty(store: &dyn Store) -> Self {
@@ -497,10 +482,19 @@ pub struct SnapshotReader {
 impl SnapshotReader {
     pub fn new(store: &dyn Store) -> Result<Self, StoreError> {
         let mut reader = Self {
-            snapshot: Snapshot::read_durable(store)?,
+            snapshot: Snapshot::empty(store),
             cache: BTreeMap::new(),
         };
-        reader.refresh_cache(store)?;
+        let durable = thread::scope(|scope| {
+            let durable = scope.spawn(|| Snapshot::read_durable(store));
+            reader.refresh_cache(store)?;
+            durable.join().unwrap_or_else(|panic| resume_unwind(panic))
+        })?;
+        reader.snapshot = Snapshot {
+            observed: reader.snapshot.observed,
+            captain: reader.snapshot.captain,
+            ..durable
+        };
         Ok(reader)
     }
 

@@ -176,7 +176,7 @@ async fn force_removal_can_be_paused_and_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_worker_is_removed_even_if_replacement_fails() {
+async fn lost_worker_stays_if_its_replacement_fails() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;
@@ -199,11 +199,11 @@ async fn lost_worker_is_removed_even_if_replacement_fails() {
         .inject_fault(&spare, "join", ScriptVerb::Apply, ScriptFault::Fails(1), 9);
     let run = site.start(Request::Resize(params)).await;
     let outcome = site.wait_for_outcome(run).await;
-    let without = Outcome::SucceededWithout(vec![spare.clone()]);
+    let without = Outcome::SucceededWithout(vec![spare.clone(), dead.clone()]);
     assert_eq!(outcome, without, "{}", describe_run(&site.run(run)));
     let members = site.pool("web").unwrap().members;
-    assert!(!members.contains_key(&dead) && !members.contains_key(&spare));
-    assert!(site.snapshot().fleet.pending_cleanups.contains_key(&dead));
+    assert!(members.contains_key(&dead) && !members.contains_key(&spare));
+    site.assert_consistent();
     captain.abort();
 }
 

@@ -46,9 +46,12 @@ async fn two_members_get_a_backup_after_each_run() {
         wait_for_upload().await;
         let stored = backups(&site);
         assert_eq!(stored.len(), 2, "{stored:?}");
-        let newest = STANDARD.encode(site.store.revision().unwrap().to_string());
+        // Where the evicted pods went may be recorded after the run and its backup.
+        let latest = site.store.revision().unwrap();
+        let ended = latest - u64::from(site.run(run).actual_pods.is_some());
+        let current = [ended, latest].map(|it| STANDARD.encode(it.to_string()));
         for (server, copy) in &stored {
-            assert_eq!(*copy, newest, "{server}");
+            assert!(current.contains(copy), "{server}");
             assert!(site.snapshot().fleet.pool_of(server).is_some());
         }
     }
