@@ -56,7 +56,9 @@ fn dead_worker_is_replaced_in_two_steps() {
             "{refused:?}"
         );
     }
-    fleet.rack.power_off(&"s02".parse().unwrap());
+    fleet
+        .rack
+        .machine(&"s02".parse().unwrap(), |it| it.faults.partitioned = true);
     eventually("s02 is down", || {
         (fleet.json("server show s02")["state"] == "down").then_some(())
     });
@@ -66,7 +68,7 @@ fn dead_worker_is_replaced_in_two_steps() {
 
     let refused = fleet.run("server replace s02 --yes");
     assert!(
-        refused.code == 1 && refused.stderr.contains("may still be running"),
+        refused.code == 1 && refused.stderr.contains("could run twice"),
         "{refused:?}"
     );
     let removed = fleet.run("server replace s02 --confirm web --wait");

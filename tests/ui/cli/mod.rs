@@ -243,7 +243,11 @@ fn stop_blocks_new_runs_until_cleared() {
     let accepted = fleet.run("pool create web --cores 8 --memory 16GiB --yes --wait");
     assert_eq!(accepted.code, 0, "{accepted:?}");
     let set = fleet.run("pool set web --env PROD");
-    assert_eq!(set.stdout.trim(), "web: PROD, protected", "{set:?}");
+    assert_eq!(
+        set.stdout.trim(),
+        "web: PROD, protected; auto-heal propose, after 5m; autoscale off; priority 0",
+        "{set:?}"
+    );
     let invalid = fleet.run("pool set web --env \u{1b}[31mred");
     assert_eq!(invalid.code, 2, "{invalid:?}");
     assert!(invalid.stderr.contains("at most 16 letters"), "{invalid:?}");
