@@ -216,10 +216,14 @@ impl<'a> Scan<'a> {
         };
         let id = run.id();
         if run.is_open() {
-            return Err(Verdict::waiting(
-                format!("run {id} is in progress: {}", run.plan().summary.title),
-                None,
-            ));
+            let state = if self.snapshot.stop_of(run).is_some() {
+                "is halted until `pooldeck stop --clear`"
+            } else if run.needs_operator() {
+                "needs operator action"
+            } else {
+                "is in progress"
+            };
+            return Err(Verdict::waiting(format!("run {id} {state}"), None));
         }
         if self.is_within(run.last_event_at, MAX_CLUSTER_AGE * 2)
             && cluster.last_seen < Some(run.last_event_at + WATCH_DELAY)

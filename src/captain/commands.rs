@@ -11,7 +11,7 @@ use super::{controller::Controller, metadata, state::ControllerState};
 use crate::{
     k8s::ClusterApi,
     model::{
-        Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName, RunId, ServerName,
+        Automation, Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName, RunId, ServerName,
         power::PowerAction,
     },
     plan::{Confirmation, Plan, Site, compare, lint, plan},
@@ -573,9 +573,12 @@ fn accept_plan(
     state: &mut ControllerState,
     key: &str,
     command: &Command,
-    plan: Plan,
+    mut plan: Plan,
     now: Timestamp,
 ) -> Result<(), StoreError> {
+    if let Some(automation) = Automation::from_actor(&command.by) {
+        plan.summary.title = format!("{automation}: {}", plan.summary.title);
+    }
     let mut commit = Commit::default();
     let id = create_run(state, &mut commit, plan, &command.by, now)?;
     put_result(state, &mut commit, key, command, CommandResult::Run(id))?;

@@ -402,6 +402,17 @@ fn end_maintenance(ctx: &mut CliContext<'_>, server: ServerName) -> CliResult {
     let status = opened.status()?;
     let fleet = &status.snapshot.fleet;
     if fleet.quarantined.contains_key(&server) {
+        if status
+            .snapshot
+            .observed
+            .servers
+            .get(&server)
+            .is_some_and(|it| it.error.is_some())
+        {
+            ctx.warn(format!(
+                "{server} is still unreachable; pools can use it as soon as it is back"
+            ))?;
+        }
         let update = MetadataUpdate::EndQuarantine(server.clone());
         if !fleet.maintenance_windows.contains_key(&server) {
             return update_note(ctx, &opened, update);

@@ -46,6 +46,19 @@ pub fn stop(ctx: &mut CliContext<'_>, all: bool, clear: bool) -> CliResult {
     client::audit(&mut commit, message)?;
     opened.store.commit(&commit)?;
     ctx.done(message)?;
+    for run in opened
+        .snapshot()?
+        .runs
+        .values()
+        .filter(|run| run.is_open() && run.rollback.is_none() && run.automation().is_some())
+    {
+        let (id, title) = (run.id(), &run.plan().summary.title);
+        ctx.note(if clear {
+            format!("run {id} continues: {title}")
+        } else {
+            format!("run {id} is halted: {title}; to undo it, run `pooldeck run cancel {id}`")
+        })?;
+    }
     if !clear {
         ctx.hint("clear it with `pooldeck stop --clear`")?;
     }

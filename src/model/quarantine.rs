@@ -17,8 +17,8 @@ pub struct Quarantine {
 }
 
 impl Quarantine {
-    /// For example `replaced in web by run 7`.
+    /// For example `replaced in web; see run 7`.
     pub fn reason(&self) -> String {
-        format!("replaced in {} by run {}", self.pool, self.run)
+        format!("replaced in {}; see run {}", self.pool, self.run)
     }
 }

@@ -128,7 +128,9 @@ impl<'a> PlanContext<'a> {
             verb,
             name,
             format!("it is not a worker of pool \"{pool}\""),
-            format!("see `pooldeck pool show {pool}`"),
+            format!(
+                "control planes cannot be repaired or replaced; see `pooldeck pool show {pool}`"
+            ),
         ))
     }
 

@@ -5,20 +5,33 @@ use crate::{
     model::{
         ConnectErrorKind, STARTUP_TAINT, Server, ServerName, ServerState,
         cluster_health::PressureKind,
+        power::{BmcStatus, Fencing, fencing},
     },
     plan::Action,
+    store::snapshot::Snapshot,
 };
 
 /// Returns the steps for a server's connection error, or else for its state.
 pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<String> {
     let observed = status.snapshot.observed.servers.get(name);
     let error = observed.and_then(|it| it.error.as_ref());
+    if let Some(step) = power_on(&status.snapshot, name) {
+        return vec![step];
+    }
     if let Some((error, server)) = error.zip(status.snapshot.fleet.servers.get(name)) {
         return for_connect_error(error.kind, server);
     }
     status
         .server(name)
         .map_or_else(Vec::new, |row| for_state(&row.state, name))
+}
+
+/// Suggests powering on a server that has not responded since its BMC reported it off.
+pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
+    let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
+    let read_at = BmcStatus::of(fleet, observed, name)?.at;
+    (fencing(fleet, observed, name, read_at) == Fencing::Off)
+        .then(|| format!("it was last seen powered off; run `pooldeck server power {name} on`"))
 }
 
 /// Returns steps in the order to try them. The first one also serves as the alert's hint.

@@ -100,7 +100,11 @@ fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<S
         .iter()
         .find(|it| it.server.as_ref() == Some(&row.name))?;
     let explain = || format!("auto-heal: {}", automation::explain(&decision.verdict, now));
-    Some(decision.verdict.hint.clone().unwrap_or_else(explain))
+    // A decision with a hint has an alert of its own, so this one can offer the alternative.
+    let hint = decision.verdict.hint.clone();
+    Some(hint.map_or_else(explain, |hint| {
+        runbook::power_on(snapshot, &row.name).unwrap_or(hint)
+    }))
 }
 
 /// For example `SSH unreachable for 4m (pool web)`.
@@ -143,6 +147,9 @@ fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a Poo
 
 fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> String {
     let name = &row.name;
+    if let Some(hint) = runbook::power_on(snapshot, name) {
+        return hint;
+    }
     if let Some(pool) = removable_from(snapshot, row)
         && row.active_run().is_none()
         && snapshot.observed.is_lost(pool, name)

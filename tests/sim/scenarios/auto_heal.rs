@@ -1,9 +1,10 @@
 //! Auto-heal: its remedies, their order, and every reason not to act.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use jiff::SignedDuration;
 use pooldeck::{
+    captain::{ControllerOptions, ExitReason, captain},
     model::{
         Automation::AutoHeal, AutomationMode, Bytes, ConnectErrorKind, ScriptVerb, ServerName,
     },
@@ -382,4 +383,22 @@ async fn heal_with_crash(point: u64) -> bool {
     assert_eq!(site.workers("web").len(), 2, "crash point {point}");
     site.assert_consistent();
     site.store.commits.load(Ordering::SeqCst) > commit
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_captain_stays_while_a_pool_heals_automatically() {
+    let site = TestSite::uniform(&[("web", 1)], 0);
+    site.configure("web", |it| it.auto_heal = AutomationMode::Auto);
+    let (sim, options) = (
+        Arc::new(site.sim.clone()),
+        ControllerOptions {
+            until_idle: true,
+            ..site.options()
+        },
+    );
+    let captain = tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
+    sleep_minutes(3).await;
+    assert!(!captain.is_finished());
+    site.configure("web", |it| it.auto_heal = AutomationMode::Propose);
+    assert_eq!(captain.await.unwrap().unwrap(), ExitReason::Idle);
 }
