@@ -177,8 +177,8 @@ impl<'s, 'a> SelectionSearch<'s, 'a> {
             return;
         }
         // Evaluating a leaf is linear in the number of servers.
-        let cost =
-            u32::try_from((self.goal.fixed.len() + self.movable.len()) / 2).unwrap_or(u32::MAX);
+        let cost = u32::try_from(usize::midpoint(self.goal.fixed.len(), self.movable.len()))
+            .unwrap_or(u32::MAX);
         self.budget = self.budget.saturating_sub(cost);
         let moves: BTreeSet<usize> = chosen.iter().copied().collect();
         if !allowed(self.goal, self.movable, &moves) {

@@ -195,7 +195,7 @@ impl Screen for Dialog {
             (Command::Open | Command::Confirm, _) => self.error = self.submit(ctx).err(),
             (Command::PageDown, _) => self.scroll += self.page.unwrap_or(0),
             (Command::PageUp, _) => {
-                self.scroll = self.scroll.saturating_sub(self.page.unwrap_or(0))
+                self.scroll = self.scroll.saturating_sub(self.page.unwrap_or(0));
             }
             (Command::Down, 0 | 1) => self.scroll += 1,
             (Command::Up, 0 | 1) => self.scroll = self.scroll.saturating_sub(1),

@@ -32,7 +32,7 @@ async fn start(pools: &[(&'static str, usize)], spares: usize) -> (TestSite, Vec
     let site = TestSite::uniform(pools, spares);
     for (pool, _) in pools {
         site.configure(pool, |it| {
-            (it.auto_heal, it.heal_after) = (AutomationMode::Auto, SignedDuration::from_secs(30))
+            (it.auto_heal, it.heal_after) = (AutomationMode::Auto, SignedDuration::from_secs(30));
         });
     }
     site.restarting_captain();
@@ -97,7 +97,7 @@ async fn partitioned_worker_keeps_its_node_until_it_is_fenced() {
     let (site, workers) = start(&[("web", 2)], 2).await;
     let worker = &workers[0];
     site.sim.machine(worker, |it| {
-        (it.faults.partitioned, it.faults.bmc_unreachable) = (true, true)
+        (it.faults.partitioned, it.faults.bmc_unreachable) = (true, true);
     });
     site.expect_decision(AutoHeal, Blocked, "may still be running")
         .await;
@@ -146,7 +146,7 @@ async fn node_is_kept_if_the_power_returns_during_a_replacement() {
     let run = site.start(proposal.request().unwrap().clone()).await;
     site.submit(CommandKind::Pause(run)).await;
     site.sim.machine(&workers[0], |it| {
-        (it.power, it.faults.partitioned) = (true, true)
+        (it.power, it.faults.partitioned) = (true, true);
     });
     sleep_minutes(1).await;
     site.submit(CommandKind::Resume(run)).await;
@@ -194,7 +194,7 @@ async fn failed_restart_leads_to_a_reboot_but_a_full_disk_to_neither() {
     site.sim.machine(&workers[0], |it| it.boot.kubelet = false);
     site.expect_runs(&["heal: restart", "heal: reboot"]).await;
     site.sim.machine(&workers[1], |it| {
-        (it.boot.kubelet, it.disk.free) = (false, Bytes(0))
+        (it.boot.kubelet, it.disk.free) = (false, Bytes(0));
     });
     site.expect_runs(&["heal: restart", "heal: reboot", REPLACEMENT[0]])
         .await;
@@ -285,7 +285,7 @@ async fn rate_limit_turns_a_repair_into_a_proposal() {
 async fn last_spare_goes_to_the_higher_priority_even_if_it_is_due_later() {
     let (site, workers) = start(&[("batch", 2), ("web", 2)], 1).await;
     site.configure("web", |it| {
-        (it.priority, it.heal_after) = (1, SignedDuration::from_mins(2))
+        (it.priority, it.heal_after) = (1, SignedDuration::from_mins(2));
     });
     site.sim.power_off(&site.workers("batch")[0]);
     site.sim.power_off(&workers[0]);
@@ -330,7 +330,7 @@ async fn plain_stop_halts_an_automatic_run_and_a_cancelled_one_is_not_repeated()
                 at: site.sim.clock.now(),
                 all: false,
             },
-        )
+        );
     };
     stop();
     site.sim.power_off(&workers[0]);

@@ -98,7 +98,7 @@ async fn workers_with_local_data_stay() {
 #[tokio::test(start_paused = true)]
 async fn proposal_changes_nothing_until_it_is_confirmed() {
     let site = start(1, 3, |it| {
-        (it.autoscale, it.min.cores) = (AutomationMode::Propose, 40)
+        (it.autoscale, it.min.cores) = (AutomationMode::Propose, 40);
     });
     sleep_minutes(1).await;
     let proposal = site
@@ -115,7 +115,7 @@ async fn last_spare_goes_to_the_higher_priority() {
     let site = TestSite::uniform(&[("batch", 1), ("web", 1)], 2);
     for (pool, priority) in [("batch", 0), ("web", 1)] {
         site.configure(pool, |it| {
-            (it.autoscale, it.min.cores, it.priority) = (AutomationMode::Auto, 32, priority)
+            (it.autoscale, it.min.cores, it.priority) = (AutomationMode::Auto, 32, priority);
         });
     }
     site.captain();

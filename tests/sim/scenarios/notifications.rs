@@ -200,7 +200,7 @@ async fn rejected_ticket_does_not_block_that_of_another_server() {
     let site = TestSite::uniform(&[("web", 2)], 0);
     let started = site.sim.clock.now();
     site.configure("web", |it| {
-        it.auto_heal = pooldeck::model::AutomationMode::Off
+        it.auto_heal = pooldeck::model::AutomationMode::Off;
     });
     site.captain();
     for worker in site.workers("web") {
