@@ -200,6 +200,8 @@ impl<'d, 'a> Limit<'d, 'a> {
             let remaining = drain.nodes().filter(|it| !drain.drained[*it]);
             let obstacles = remaining
                 .filter_map(|it| self.node_obstacle(it))
+                // Nobody expects an ordinary pod there, so this would hide why the workers fail.
+                .filter(|it| *it != Obstacle::Taint("node-role.kubernetes.io/control-plane"))
                 .chain(self.excluded.iter().map(|it| it.1));
             return (0, obstacles.max().unwrap_or(Obstacle::Unavailable));
         };

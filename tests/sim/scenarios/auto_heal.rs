@@ -402,3 +402,20 @@ async fn idle_captain_stays_while_a_pool_heals_automatically() {
     site.configure("web", |it| it.auto_heal = AutomationMode::Propose);
     assert_eq!(captain.await.unwrap().unwrap(), ExitReason::Idle);
 }
+
+#[tokio::test(start_paused = true)]
+async fn operator_releases_a_worker_without_a_bmc() {
+    let mut site = TestSite::uniform(&[("web", 2)], 2);
+    let dead = site.workers("web").remove(0);
+    site.fleet.inventory.get_mut(&dead).unwrap().bmc = None;
+    site.configure("web", |it| it.auto_heal = AutomationMode::Auto);
+    site.captain();
+    site.sim.power_off(&dead);
+    let verdict = site.expect_decision(AutoHeal, Blocked, "no BMC").await;
+    site.expect_runs(&REPLACEMENT[..1]).await;
+    assert!(has_node(&site, &dead));
+    let run = site.start(verdict.request().unwrap().clone()).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    assert_eq!(site.workers("web").len(), 2);
+    site.assert_consistent();
+}
