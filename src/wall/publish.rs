@@ -351,7 +351,7 @@ mod tests {
 
     fn captain(at: Timestamp) -> BTreeMap<String, Option<String>> {
         let text = format!(
-            r#"{{"holder":"","host":"jump1","pid":1,"at":"{at}","until_idle":false,"forwarded_agent":false,"networks":[],"machine":null,"holds_back":null,"store_free":null}}"#
+            r#"{{"holder":"","host":"jump1","pid":1,"at":"{at}","until_idle":false,"forwarded_agent":false,"networks":[],"machine":null,"decisions":[],"store_free":null}}"#
         );
         BTreeMap::from([(cache_key::CAPTAIN.to_owned(), Some(text))])
     }
