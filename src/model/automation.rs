@@ -21,7 +21,8 @@ pub enum Automation {
 }
 
 impl Automation {
-    /// Returns the user name under which it submits commands. No login name contains a space.
+    /// Returns the author recorded in this controller's runs and audit entries. It cannot be
+    /// mistaken for an operator, who is recorded as `user@host`.
     pub const fn actor(self) -> &'static str {
         match self {
             Self::AutoHeal => "captain (auto-heal)",

@@ -159,7 +159,10 @@ impl BlockedPod {
         pods
     }
 
-    /// Parses `POD OWNER CAUSE DETAIL...`, such as `db/pg-1 StatefulSet/pg pdb db/pg 1 2`.
+    /// Parses a `POD OWNER CAUSE DETAIL...` record from `drain.sh`. Returns `None` if it is malformed.
+    ///
+    /// In `db/pg-1 StatefulSet/pg pdb db/pg 1 2`, the PDB `db/pg` blocks the eviction of `db/pg-1`,
+    /// and 1 of the PDB's 2 pods is Ready.
     pub fn parse(record: &str) -> Option<Self> {
         let mut words = record.split_whitespace().map(str::to_owned);
         let (pod, owner, kind) = (words.next()?, words.next()?, words.next()?);

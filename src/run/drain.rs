@@ -44,7 +44,8 @@ impl BlockedDrain<'_> {
         format::list(&labels, 3)
     }
 
-    /// Returns the overrides that force every reported pod.
+    /// Returns a key for each blocker of this drain, such as a PDB or a finalizer. Forcing the
+    /// drain bypasses the blockers with these keys.
     pub fn overrides(&self) -> BTreeSet<String> {
         self.pods.iter().map(BlockedPod::override_key).collect()
     }

@@ -67,8 +67,9 @@ pub enum Invariant {
     NoSecret,
     /// A controller exits only when it is killed or fenced.
     NoUnexpectedExit,
-    /// Automation respects its mode, the emergency stop, pool sizes, the spare reserve and the
-    /// repair rate, and autoscaling loses no data.
+    /// An automatic run starts only in `auto` mode and without an emergency stop. Auto-heal stays
+    /// within `max_repairs_per_hour`. Autoscale stays within the pool's minimum and maximum,
+    /// leaves `reserve_spares` free and evicts no pod that would lose data.
     AutomationLimits,
     /// A scale-down respects the cooldown, and is not reversed while the load is constant.
     NoOscillation,

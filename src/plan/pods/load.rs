@@ -29,7 +29,8 @@ impl PoolLoad {
             .then_some(nodes)
     }
 
-    /// Evicted and Pending pods count as requested, whether or not they find a node.
+    /// Sums the workers' requests and allocatable resources after `drained` leave and `joining`
+    /// join. Requests include evicted and Pending pods, even those that cannot be scheduled.
     pub(super) fn of(
         status: &ClusterStatus,
         workers: &[(&ServerName, &NodeStatus)],
