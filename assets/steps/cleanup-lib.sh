@@ -34,6 +34,7 @@ remove_kubernetes() {
     remove_files
     clear_marker kubernetes
     clear_marker etcd
+    clear_marker 'api-.*'
 }
 
 # ctr_list containers|tasks|images: lists IDs in the k8s.io namespace. Fails if containerd is not responding

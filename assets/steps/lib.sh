@@ -292,6 +292,8 @@ etcd_members() {
 # Prints the API URL in this host's kubeconfigs, if any. admin.conf takes precedence because since Kubernetes 1.33 a
 # control plane's kubelet.conf points to its own address.
 local_api_url() { sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1; }
+# accept_api HOST:PORT: records that kubeconfigs with this server belong to the pool. Call it before writing one.
+accept_api() { set_marker "api-${1#https://}" && sync "$STATE/made"; }
 # Fails if this host belongs to another cluster, regardless of the claim. Call it before stopping or removing
 # anything.
 require_our_cluster() {
@@ -300,6 +302,7 @@ require_our_cluster() {
     case $(local_api_url) in
         '' | "https://$POOLDECK_POOL.pooldeck.internal:"*) return 0 ;;
     esac
+    ! has_marker "api-$(local_api_url | sed 's|^https://||')" || return 0
     # An interrupted reset of our control plane leaves no admin.conf and a kubelet.conf that points to this host. Any
     # other address means that the host was joined to a different cluster.
     own=$(local_api_url) own=${own#https://}

@@ -219,6 +219,9 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
     Pool {
         name: format!("pool{n:02}").parse().unwrap(),
         desired: Capacity::new(16, Bytes::gib(63)),
+        control_planes: 1,
+        endpoint: pooldeck::model::Endpoint::Hosts,
+        adopted: false,
         version: "v1.37.3".to_owned(),
         pod_cidr: "10.16.0.0/16".parse().unwrap(),
         service_cidr: "10.17.0.0/16".parse().unwrap(),

@@ -527,6 +527,9 @@ impl ControllerState {
         };
         let before = pool.clone();
         pool.members.retain(|name, _| !departed.contains(name));
+        for (_, change) in run.state_changes() {
+            change.apply_to(&mut pool);
+        }
         if !run.is_open() {
             pool.desired = run.desired_at_end(&pool);
         }

@@ -25,7 +25,7 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         rebuild(
             &read_admin_conf(access)?,
             name,
-            &pool.endpoint(),
+            &pool.internal_name(),
             member.address,
         )
     })?;

@@ -300,7 +300,10 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
             usage(row.usage.memory, &row.memory, BYTES_PER_GIB),
         ),
         field("Version", &pool.version),
-        field("API endpoint", format!("{}:6443", pool.endpoint())),
+        field(
+            "API endpoint",
+            format!("{} ({})", pool.api(), pool.endpoint.label()),
+        ),
         field("CNI", pool.cni),
         field("Pod CIDR", pool.pod_cidr),
         field("Service CIDR", pool.service_cidr),

@@ -23,7 +23,7 @@ use super::{
     ClusterApi, pdb, pods, snapshot, volumes, warnings::WarningCache, watch_cache::WatchCache,
 };
 use crate::{
-    model::{ClusterStatus, Pool, Server},
+    model::{ClusterStatus, Pool, Server, endpoint::API_PORT},
     ssh::{openssh::OpenSsh, relay::Relay},
 };
 
@@ -67,7 +67,7 @@ impl ClusterApi for KubeApi {
                 return format!("invalid kubeconfig for pool `{}`: {error}", pool.name);
             }
         };
-        let port = config.cluster_url.port_u16().unwrap_or(6443);
+        let port = config.cluster_url.port_u16().unwrap_or(API_PORT);
         // kube-apiserver listens on all addresses, including loopback.
         let forward = match self.ssh.forward(control_plane, "127.0.0.1", port).await {
             Ok(forward) => forward,
@@ -138,7 +138,7 @@ async fn sanitized_config(
     let mut config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
     config.proxy_url = None;
     config.accept_invalid_certs = false;
-    config.tls_server_name = Some(pool.endpoint());
+    config.tls_server_name = Some(pool.tls_name());
     config.connect_timeout = Some(REQUEST_TIMEOUT);
     Ok(config)
 }

@@ -11,6 +11,7 @@ pub mod cluster_health;
 pub mod cni;
 pub mod connect;
 pub mod credentials;
+pub mod endpoint;
 pub mod error;
 pub mod hardware_id;
 pub mod id;
@@ -48,6 +49,7 @@ pub use self::{
     claim::Claim,
     cni::{Cni, STARTUP_TAINT},
     connect::{ConnectError, ConnectErrorKind},
+    endpoint::{Endpoint, HostPort},
     error::{Diagnostic, ErrorKind},
     id::{BootId, Epoch, FleetId, MachineId, PlanId, RunId},
     name::{PoolName, ServerName},

@@ -10,6 +10,7 @@ use super::{
     AutomationSettings,
     capacity::Capacity,
     cni::Cni,
+    endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
     id::MachineId,
     name::{PoolName, ServerName},
     repos::Repos,
@@ -50,6 +51,11 @@ pub struct Pool {
     pub name: PoolName,
     /// Desired total capacity of the workers. Zero means unconstrained.
     pub desired: Capacity,
+    /// Desired number of control planes. The members can differ after a failed run.
+    pub control_planes: u8,
+    pub endpoint: Endpoint,
+    /// Whether the cluster was created outside pooldeck.
+    pub adopted: bool,
     /// Kubernetes version, such as `v1.37.3`.
     pub version: String,
     pub pod_cidr: Ipv4Net,
@@ -78,9 +84,36 @@ pub struct Member {
 }
 
 impl Pool {
-    /// Returns the API server hostname, which never changes: `web.pooldeck.internal`.
-    pub fn endpoint(&self) -> String {
+    /// Returns the host name of [`Endpoint::Hosts`]: `web.pooldeck.internal`.
+    pub fn internal_name(&self) -> String {
         format!("{}.pooldeck.internal", self.name)
+    }
+
+    /// Returns the host and port at which the nodes reach the API.
+    pub fn api(&self) -> HostPort {
+        let (host, port) = match &self.endpoint {
+            Endpoint::Hosts => (self.internal_name(), API_PORT),
+            Endpoint::Vip { address, .. } => (address.to_string(), VIP_PORT),
+            Endpoint::External(endpoint) => return endpoint.clone(),
+            Endpoint::Direct(address) => (address.to_string(), API_PORT),
+        };
+        HostPort { host, port }
+    }
+
+    /// Returns a name that is in the certificate of each API server, whatever the endpoint.
+    pub fn tls_name(&self) -> String {
+        if self.adopted {
+            // kubeadm adds this name to every API server certificate.
+            "kubernetes".to_owned()
+        } else {
+            self.internal_name()
+        }
+    }
+
+    pub fn is_control_plane(&self, name: &ServerName) -> bool {
+        self.members
+            .get(name)
+            .is_some_and(|it| it.role == Role::ControlPlane)
     }
 
     /// Returns the control-plane addresses in the order `member` tries them. A control plane starts

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::Operation;
 use crate::{
     model::{
-        AutomationSettings, Bytes, Capacity, Cni, Pool, PoolName, Repos, Role, ServerName,
-        error::ErrorKind,
+        AutomationSettings, Bytes, Capacity, Cni, Endpoint, Pool, PoolName, Repos, Role,
+        ServerName, error::ErrorKind,
     },
     plan::{
         PlanError, Request, ServerGroup, WarningKind, builder,
@@ -282,6 +282,9 @@ fn new_pool(
     let mut pool = Pool {
         name: request.pool.clone(),
         desired,
+        control_planes: request.control_planes,
+        endpoint: Endpoint::Hosts,
+        adopted: false,
         version: format!("v{}", placement.version),
         pod_cidr,
         service_cidr,

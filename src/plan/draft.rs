@@ -108,10 +108,10 @@ impl Draft {
         self.note_repos(context, repos);
         let Some(pool) = &self.pool else { return };
         self.summary.notes.push(format!(
-            "pod CIDR {}, service CIDR {}, API endpoint {}:6443",
+            "pod CIDR {}, service CIDR {}, API endpoint {}",
             pool.pod_cidr,
             pool.service_cidr,
-            pool.endpoint()
+            pool.api()
         ));
         if pool.cni == Cni::Flannel {
             let note = "CNI: Flannel (VXLAN, UDP port 8472), which does not enforce NetworkPolicy";

@@ -38,7 +38,7 @@ pub(crate) fn sources(pool: &Pool, name: &ServerName) -> Option<Env> {
     let member = pool.members.get(name)?;
     let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version).ok()?).ok()?;
     let mut direct = vec![
-        pool.endpoint(),
+        pool.api().host,
         pool.pod_cidr.to_string(),
         pool.service_cidr.to_string(),
     ];
@@ -72,7 +72,7 @@ pub(crate) fn proxy(repos: &Repos) -> Env {
 
 pub(crate) fn prepare(pool: &Pool, member: &Member) -> Env {
     env([
-        ("ENDPOINT", pool.endpoint()),
+        ("ENDPOINT", pool.api().host),
         ("ENDPOINT_IP", space_separated(pool.api_addresses(member))),
     ])
 }

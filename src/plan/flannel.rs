@@ -109,8 +109,8 @@ fn daemon_set(pool: &Pool) -> Value {
             field("NODE_NAME", "spec.nodeName"),
             field("NODE_IP", "status.hostIP"),
             // From the host network, the API's cluster IP needs kube-proxy and a default route.
-            {"name": "KUBERNETES_SERVICE_HOST", "value": pool.endpoint()},
-            {"name": "KUBERNETES_SERVICE_PORT", "value": "6443"},
+            {"name": "KUBERNETES_SERVICE_HOST", "value": pool.api().host},
+            {"name": "KUBERNETES_SERVICE_PORT", "value": pool.api().port.to_string()},
         ],
         "lifecycle": {"postStart": {"exec": {"command": ["sh", "-c", INSTALL_CONFIG]}}},
         "resources": {"requests": {"cpu": "100m", "memory": "50Mi"}},

@@ -6,13 +6,11 @@
 use serde_json::{Value, json};
 
 use super::{repos::ResolvedRepos, reservation::Reservation};
-use crate::model::{Member, Pool, Repos, Role, STARTUP_TAINT, ServerName};
+use crate::model::{Member, Pool, Repos, Role, STARTUP_TAINT, ServerName, endpoint::API_PORT};
 
 const API: &str = "kubeadm.k8s.io/v1beta4";
 const SOCKET: &str = "unix:///run/containerd/containerd.sock";
 const KUBELET_API: &str = "kubelet.config.k8s.io/v1beta1";
-/// The API server port.
-const PORT: u16 = 6443;
 
 /// Returns the configuration documents for `kubeadm init`.
 pub(crate) fn init(
@@ -24,7 +22,7 @@ pub(crate) fn init(
     let init = json!({
         "apiVersion": API,
         "kind": "InitConfiguration",
-        "localAPIEndpoint": {"advertiseAddress": member.address, "bindPort": PORT},
+        "localAPIEndpoint": {"advertiseAddress": member.address, "bindPort": API_PORT},
         "nodeRegistration": registration(name, member),
         "patches": {"directory": "/etc/kubernetes/patches"},
         // This phase would print a bootstrap token.
@@ -43,8 +41,8 @@ pub(crate) fn init(
         "clusterName": pool.name.as_str(),
         "kubernetesVersion": pool.version,
         // Set even for one control plane: it cannot be added later.
-        "controlPlaneEndpoint": format!("{}:{PORT}", pool.endpoint()),
-        "apiServer": {"certSANs": [pool.endpoint(), member.address]},
+        "controlPlaneEndpoint": pool.api(),
+        "apiServer": {"certSANs": [pool.internal_name(), member.address]},
         "networking": {
             "podSubnet": pool.pod_cidr,
             "serviceSubnet": pool.service_cidr,
@@ -108,7 +106,7 @@ pub(crate) fn join(name: &ServerName, member: &Member, tainted: bool) -> String 
     });
     if member.role == Role::ControlPlane {
         join["controlPlane"] = json!({
-            "localAPIEndpoint": {"advertiseAddress": member.address, "bindPort": PORT},
+            "localAPIEndpoint": {"advertiseAddress": member.address, "bindPort": API_PORT},
             "certificateKey": "POOLDECK_KEY",
         });
     }

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{IfBlocked, Plan, StepId};
-use crate::model::{Capacity, ServerName};
+use crate::model::{Capacity, Endpoint, Pool, ServerName};
 
 /// Rules that apply to a whole run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +127,7 @@ pub enum OnFailure {
     Stop,
 }
 
-/// A change to the stored state of a step's target.
+/// A change to the stored state of a step's target, or of its pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StateChange {
@@ -143,6 +143,20 @@ pub enum StateChange {
         reason: String,
     },
     EndMaintenance,
+    SetEndpoint(Endpoint),
+    /// Sets the desired number of control planes.
+    SetControlPlanes(u8),
+}
+
+impl StateChange {
+    /// Applies the change to the pool's record, if it concerns the pool.
+    pub fn apply_to(&self, pool: &mut Pool) {
+        match self {
+            Self::SetEndpoint(endpoint) => pool.endpoint = endpoint.clone(),
+            Self::SetControlPlanes(count) => pool.control_planes = *count,
+            _ => (),
+        }
+    }
 }
 
 /// When a rollback undoes a reversible step.

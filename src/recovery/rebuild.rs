@@ -266,6 +266,9 @@ impl<'a> PoolEvidence<'a> {
         let mut pool = Pool {
             name: self.name.clone(),
             desired: Capacity::default(),
+            control_planes: 1,
+            endpoint: crate::model::Endpoint::Hosts,
+            adopted: false,
             version: version.clone(),
             pod_cidr: network.0,
             service_cidr: network.1,

@@ -135,6 +135,9 @@ fn pool(
     let mut pool = Pool {
         name,
         desired: Capacity::default(),
+        control_planes: 1,
+        endpoint: crate::model::Endpoint::Hosts,
+        adopted: false,
         version: DEFAULT_VERSION.to_owned(),
         pod_cidr: range(100 + number),
         service_cidr: range(200 + number),
@@ -250,7 +253,7 @@ fn install_member(
         .map(|control_plane| control_plane.address.to_string());
     disk.prepared = Some(Prepared {
         version: pool.version.clone(),
-        endpoint: format!("{} {}", address.unwrap_or_default(), pool.endpoint()),
+        endpoint: format!("{} {}", address.unwrap_or_default(), pool.internal_name()),
         role: member.role.as_str().to_owned(),
     });
     disk.packages = Some(pool.version.clone());

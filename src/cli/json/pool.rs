@@ -170,7 +170,7 @@ impl PoolDetailJson {
             pod_cidr: pool.pod_cidr.to_string(),
             service_cidr: pool.service_cidr.to_string(),
             cni: pool.cni,
-            endpoint: pool.endpoint(),
+            endpoint: pool.api().to_string(),
             protected: pool.protected,
             automation: AutomationJson::new(&status.snapshot, pool, now),
             settings: pool.repos.clone(),

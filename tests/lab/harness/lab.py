@@ -1,7 +1,8 @@
 """Drives a lab from Python: servers, the pooldeck CLI and kubectl.
 
 POOLDECK names the binary under test (default: target/release/pooldeck). See `lab help` for LAB_DIR and
-LAB_NET.
+LAB_NET. With POOLDECK_LAB_SHARED=DIR, a scenario that names its servers reinstalls only those in the lab at DIR,
+and leaves the lab running.
 """
 
 import base64
@@ -50,24 +51,35 @@ class Lab:
     """One scenario's lab, with its own inventory and store."""
 
     def __init__(self, name: str):
-        self.dir = pathlib.Path(os.environ.get("LAB_DIR", f"/var/tmp/pooldeck-test-{name}"))
+        self.shared = os.environ.get("POOLDECK_LAB_SHARED")
+        self.dir = pathlib.Path(self.shared or os.environ.get("LAB_DIR", f"/var/tmp/pooldeck-test-{name}"))
         self.env = {"LAB_DIR": str(self.dir)}
-        self.state = self.dir / "state"
-        self.inventory = self.dir / "inventory"
+        self.work = self.dir / name if self.shared else self.dir
+        self.state = self.work / "state"
+        self.inventory = self.work / "inventory"
+        self.named = ()
 
     def ctl(self, *args, **options):
         return run(LAB_SOURCE / "lab", *args, env=self.env, **options)[0]
 
     def up(self, count: int, foreign=False, named=()):
-        self.ctl("down")
-        self.ctl("up", count, *named)
+        if self.shared:
+            self.named = tuple(named)
+            self.ctl("up", 0, *named)
+            self.ctl("reset", *named)
+            shutil.rmtree(self.work, ignore_errors=True)
+            self.work.mkdir()
+        else:
+            self.ctl("down")
+            self.ctl("up", count, *named)
         if foreign:
             self.ctl("foreign")
         self.new_store()
-        self.ctl("inventory", self.inventory)
+        self.ctl("inventory", self.inventory, *self.named)
 
     def down(self):
-        self.ctl("down")
+        if not self.shared:
+            self.ctl("down")
 
     def new_store(self):
         shutil.rmtree(self.state, ignore_errors=True)
@@ -145,7 +157,7 @@ class Lab:
         return found
 
     def servers(self) -> list[str]:
-        return [line.split()[0] for line in self.ctl("list").splitlines()]
+        return list(self.named) or [line.split()[0] for line in self.ctl("list").splitlines()]
 
     def claims(self) -> dict[str, dict[str, str]]:
         found = {}
