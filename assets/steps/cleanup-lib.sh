@@ -35,6 +35,7 @@ remove_kubernetes() {
     clear_marker kubernetes
     clear_marker etcd
     clear_marker 'api-.*'
+    clear_marker kubelet-restart
 }
 
 # ctr_list containers|tasks|images: lists IDs in the k8s.io namespace. Fails if containerd is not responding
@@ -97,11 +98,23 @@ remove_files() {
     rm -f "$STATE/backed-up"
 }
 
+# Stopping keepalived hands the virtual IP to another control plane at once. Its packages stay installed.
+remove_load_balancer() {
+    has_marker load-balancer || return 0
+    for unit in kube-api-keepalived kube-api-haproxy; do
+        [ ! -e "/etc/systemd/system/$unit.service" ] || systemctl -q disable --now "$unit" || retry_later "failed to stop $unit"
+    done
+    rm -f /etc/systemd/system/kube-api-keepalived.service* /etc/systemd/system/kube-api-haproxy.service* /etc/keepalived/pooldeck.conf* /etc/haproxy/pooldeck.cfg*
+    systemctl daemon-reload
+    clear_marker 'load-balancer.*'
+}
+
 # prepare masks the kubelet, until the next boot at most, while installing its package.
 unmask_kubelet() { [ ! -L /run/systemd/system/kubelet.service ] || systemctl -q unmask --runtime kubelet; }
 
 # Reverts prepare, except for installed packages. Idempotent, and safe after a partial prepare.
 undo_prepare() {
+    remove_load_balancer
     unmask_kubelet
     hosts_drop endpoint
     hosts_drop name
@@ -181,6 +194,7 @@ list_leftovers() {
     for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-flannel.conflist /run/flannel /sys/class/net/flannel.1 \
         "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" /etc/modules-load.d/pooldeck.conf \
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
+        /etc/systemd/system/kube-api-*.service /etc/keepalived/pooldeck.conf /etc/haproxy/pooldeck.cfg \
         /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up"; do
         [ ! -e "$file" ] || say "$file still exists"
     done

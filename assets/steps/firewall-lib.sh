@@ -16,6 +16,7 @@ firewall_manager() {
 # Prints `PORT/PROTOCOL [SOURCE]`. Only the API server is open to any source.
 firewall_ports() {
     [ "$POOLDECK_ROLE" = worker ] || say 6443/tcp
+    [ -z "${POOLDECK_VIP:-}" ] || say 8443/tcp
     for network in $POOLDECK_NODE_NETWORKS; do
         # ufw lists rules in these short forms.
         network=${network%/32} && network=${network#0.0.0.0/0}
@@ -52,6 +53,8 @@ ufw_missing() {
     {
         firewall_ports | sed -E 's|^([0-9]+)/(...) (.+)|from \3 to any port \1 proto \2|; s/ $//; s/^/allow /'
         printf '%s\n' "allow from $POOLDECK_POD_CIDR" "route allow from $POOLDECK_POD_CIDR" "route allow to $POOLDECK_POD_CIDR"
+        # VRRP's multicast group. Older versions of ufw cannot match its protocol.
+        [ -z "${POOLDECK_VIP:-}" ] || say 'allow to 224.0.0.18'
     } | grep -vxF "$(say "$existing" | sed -E 's/^ufw //; s/ comment .*//; s/ log(-all)? / /; s/(deny|reject|limit) /allow /')" || :
 }
 ufw_add() { firewall_run ufw "$@" comment pooldeck; }
@@ -71,13 +74,14 @@ firewalld_zones() {
         $1 == "sources:" && zone !~ /^(drop|block|trusted)$/ { print zone }
         END { exit !bound }' || timeout 20 firewall-cmd --get-default-zone
 }
-# A rule is `ZONE port=PORT|PORT@CIDR|source=CIDR [--permanent]`.
+# A rule is `ZONE port=PORT|PORT@CIDR|protocol=NAME|source=CIDR [--permanent]`.
 firewalld_missing() {
     zones=$(firewalld_zones) || return
     for scope in '' --permanent; do
         for zone in $(say "$zones" | sort -u); do
             existing=$(timeout 20 firewall-cmd ${scope:+"$scope"} --zone="$zone" --list-ports) || return
             rich_rules=$(timeout 20 firewall-cmd ${scope:+"$scope"} --zone="$zone" --list-rich-rules) || return
+            [ -z "${POOLDECK_VIP:-}" ] || timeout 20 firewall-cmd -q ${scope:+"$scope"} --zone="$zone" --query-protocol=vrrp || say "$zone protocol=vrrp $scope"
             firewall_ports | while read -r port network; do
                 if [ -n "$network" ]; then
                     say "$rich_rules" | grep -qxF "$(firewalld_rich_rule "$port@$network")" || say "$zone $port@$network $scope"

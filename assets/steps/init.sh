@@ -27,6 +27,7 @@ apply() {
     ! has_marker initialised || fail 'this control plane is already initialized but does not respond' 'check `journalctl -u kubelet` on this server; pooldeck does not reinitialize existing data'
     reset_partial_init
     set_marker kubernetes
+    [ -z "${POOLDECK_API:-}" ] || accept_api "$POOLDECK_API"
     [ -e /var/lib/etcd/member ] || set_marker etcd
     write_file "$work/kubeadm.yaml" 600 "$POOLDECK_KUBEADM"
     write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"

@@ -10,7 +10,7 @@ work=/run/pooldeck/join
 
 check() {
     [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] || { unsatisfied 'not joined yet'; return; }
-    [ "$(local_api_url)" = "https://$POOLDECK_POOL.pooldeck.internal:6443" ] || { unsatisfied "this server is in the cluster \`$(local_api_url)\`"; return; }
+    uses_our_api || { unsatisfied "this server is in the cluster \`$(local_api_url)\`"; return; }
     has_marker joined || { unsatisfied 'a previous join was interrupted'; return; }
     systemctl -q is-active kubelet || unsatisfied 'kubelet is not running'
 }
@@ -24,6 +24,7 @@ apply() {
     token=$(field token) ca=$(field ca) server=$(field server)
     [ -n "$token" ] && [ -n "$ca" ] || fail 'internal error: the step received no bootstrap token' 'report this bug with the output of `pooldeck run logs`'
     api_reachable || retry_later "${server#https://} is unreachable from this server" 'check for a firewall between this server and the control planes'
+    accept_api "$server"
     document=$POOLDECK_KUBEADM
     if [ -n "${POOLDECK_ETCD:-}" ]; then
         [ -e /var/lib/etcd/member ] || set_marker etcd

@@ -193,6 +193,14 @@ hosts_text() { hosts_without "$1" && printf '# pooldeck-begin %s\n%s\n# pooldeck
 hosts_put() { rewrite /etc/hosts hosts_text "$1" "$2"; }
 hosts_has() { [ "$(sed -n "/^# pooldeck-begin $1\$/,/^# pooldeck-end $1\$/{/^# pooldeck-/!p}" /etc/hosts 2>/dev/null)" = "$2" ]; }
 hosts_drop() { ! grep -qs "^# pooldeck-begin $1\$" /etc/hosts || rewrite /etc/hosts hosts_without "$1"; }
+# Prints one /etc/hosts line per control plane, which clients try in order. Other endpoints need none.
+endpoint_hosts() {
+    case ${POOLDECK_ENDPOINT:-} in
+        *.pooldeck.internal) for address in $POOLDECK_ENDPOINT_IP; do say "$address $POOLDECK_ENDPOINT"; done ;;
+    esac
+}
+# Saves the managed blocks, which the kubelet's unit puts back if they are missing at boot.
+save_hosts() { write_file "$STATE/kept/hosts" 644 "$(sed -n '/^# pooldeck-begin /,/^# pooldeck-end /p' /etc/hosts)"; }
 
 # Monotonic time in seconds since boot.
 uptime_seconds() { read -r up _ </proc/uptime && printf '%s' "${up%.*}"; }
@@ -226,6 +234,21 @@ redact_urls() { sed 's|://[^/ ]*@|://|g'; }
 
 # kubectl as cluster admin, on a control plane.
 k() { kubectl --kubeconfig /etc/kubernetes/admin.conf --request-timeout=15s "$@"; }
+# Like k, but against this host's API server, whatever the state of the endpoint.
+k_local() { k --server=https://127.0.0.1:6443 --tls-server-name=kubernetes "$@"; }
+# Prints kubeadm's ClusterConfiguration as YAML. store_cluster_configuration replaces it with the text on stdin.
+cluster_configuration() { k_local -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}'; }
+store_cluster_configuration() {
+    stored_yaml=$(cat) && [ -n "$stored_yaml" ] &&
+        printf 'data:\n  ClusterConfiguration: |\n%s\n' "$(say "$stored_yaml" | sed 's/^/    /')" |
+        k_local -n kube-system patch configmap kubeadm-config --type=merge --patch-file=/dev/stdin
+}
+# patch_yaml JSON: applies a merge patch (RFC 7386) to the Kubernetes-style document on stdin, without an API server.
+patch_yaml() { kubectl --kubeconfig=/dev/null patch --local -f - --type=merge -p "$1" -o yaml; }
+# yaml_query JSONPATH: prints values of the document on stdin.
+yaml_query() { kubectl --kubeconfig=/dev/null patch --local -f - --type=merge -p '{}' -o "jsonpath=$1"; }
+is_own_address() { [ -n "$(ip -o addr show to "$1")" ]; }
+without_proxy() { env -u http_proxy -u https_proxy -u HTTP_PROXY -u HTTPS_PROXY "$@"; }
 # Whether this server's Node is Ready in the current boot.
 local_node_ready() {
     node=$(kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s get node "$POOLDECK_NODE" \
@@ -294,15 +317,18 @@ etcd_members() {
 local_api_url() { sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1; }
 # accept_api HOST:PORT: records that kubeconfigs with this server belong to the pool. Call it before writing one.
 accept_api() { set_marker "api-${1#https://}" && sync "$STATE/made"; }
+uses_our_api() {
+    case $(local_api_url) in
+        "https://$POOLDECK_POOL.pooldeck.internal:"*) ;;
+        *) has_marker "api-$(local_api_url | sed 's|^https://||')" ;;
+    esac
+}
 # Fails if this host belongs to another cluster, regardless of the claim. Call it before stopping or removing
 # anything.
 require_our_cluster() {
     [ "$(claim_value pool)" = "$POOLDECK_POOL" ] || [ ! -e "$STATE/claim" ] ||
         fail "this server is claimed for pool \`$(claim_value pool)\`, not \`$POOLDECK_POOL\`" 'create a new plan'
-    case $(local_api_url) in
-        '' | "https://$POOLDECK_POOL.pooldeck.internal:"*) return 0 ;;
-    esac
-    ! has_marker "api-$(local_api_url | sed 's|^https://||')" || return 0
+    if [ -z "$(local_api_url)" ] || uses_our_api; then return 0; fi
     # An interrupted reset of our control plane leaves no admin.conf and a kubelet.conf that points to this host. Any
     # other address means that the host was joined to a different cluster.
     own=$(local_api_url) own=${own#https://}

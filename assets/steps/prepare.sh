@@ -7,8 +7,6 @@
 needs_proxy() { true; }
 
 work=/run/pooldeck/prepare
-# One /etc/hosts line per control plane. Clients try them in order.
-endpoint_lines=$(for address in ${POOLDECK_ENDPOINT_IP:-}; do say "$address ${POOLDECK_ENDPOINT:-}"; done)
 
 # If the server cannot resolve its own name, the kubelet waits 10 s before each pod and `kubeadm init` times out.
 add_host_names() {
@@ -22,7 +20,7 @@ add_host_names() {
 kubelet_dropin=/etc/systemd/system/kubelet.service.d/20-pooldeck.conf
 # At boot, cloud-init (`manage_etc_hosts`) can rewrite /etc/hosts, and /etc/sysctl.conf can override our sysctls.
 configure_kubelet_unit() {
-    write_file "$STATE/kept/hosts" 644 "$(sed -n '/^# pooldeck-begin /,/^# pooldeck-end /p' /etc/hosts)"
+    save_hosts
     replace_file "$kubelet_dropin" 644 "# $MARK
 [Unit]
 After=cloud-init.service cloud-init-network.service
@@ -125,7 +123,7 @@ check() {
     # A check receives no credentials, so it cannot tell whether those of an earlier run are current.
     file_equals "$STATE/kept/prepared" "$POOLDECK_RUN" || { unsatisfied 'this run has not prepared the server'; return; }
     [ ! -L /run/systemd/system/kubelet.service ] || { unsatisfied 'kubelet is still masked'; return; }
-    hosts_has endpoint "$endpoint_lines" || { unsatisfied 'the API endpoint is missing from /etc/hosts'; return; }
+    hosts_has endpoint "$(endpoint_hosts)" || { unsatisfied 'the API endpoint is missing from /etc/hosts'; return; }
     ! swap_active || { unsatisfied 'swap is enabled'; return; }
     ! grep -qsE "$fstab_swap" /etc/fstab || { unsatisfied 'swap is enabled in /etc/fstab'; return; }
     reason=$(wrong_sysctls)
@@ -155,7 +153,7 @@ apply() {
     rm -rf "$work" "$STATE/kept/prepared"
     mkdir -p "$work" "$STATE/kept"
     add_host_names
-    hosts_put endpoint "$endpoint_lines"
+    hosts_put endpoint "$(endpoint_hosts)"
     disable_swap
     load_modules
     save_sysctls

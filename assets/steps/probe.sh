@@ -111,8 +111,8 @@ version() {
     printf %s "$found"
 }
 
-# in_pool_pod PID: host-network pods of the claiming pool must not count as foreign listeners.
-in_pool_pod() { [ -e /var/lib/pooldeck/claim ] && grep -qs kubepods "/proc/$1/cgroup"; }
+# in_pool_pod PID: the host-network pods and the load balancer of the claiming pool must not count as foreign listeners.
+in_pool_pod() { [ -e /var/lib/pooldeck/claim ] && grep -qs -e kubepods -e /kube-api-haproxy.service "/proc/$1/cgroup"; }
 
 # Reports listening sockets, except those of standard system services. The captain applies the inventory's allow-list.
 listeners() {

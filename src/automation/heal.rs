@@ -1,6 +1,7 @@
 //! Auto-heal: restart the kubelet, reboot, add spares, power off, and only then delete the Node.
 //!
-//! Each remedy is a run of its own, so a worker that cannot be fenced does not block its pool.
+//! Each remedy is a run of its own, so a worker that cannot be fenced does not block its pool. A
+//! control plane is not rebooted, and is replaced in one run while etcd has quorum.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +13,11 @@ use super::{
 };
 use crate::{
     model::{
-        Automation, AutomationMode, Bytes, Capacity, ClusterStatus, Pool, ServerName,
+        Automation, AutomationMode, Bytes, Capacity, ClusterStatus, Pool, Role, ServerName,
         power::{Fencing, fencing},
     },
-    ops::{Repair, Replace, Request, replace},
-    plan::{format, pods},
+    ops::{Repair, Replace, Request, ResizeControlPlanes, replace},
+    plan::{builder, control_planes, format, pods},
     run::{Outcome, Run},
     store::decision::{AutomaticChange, DecisionState, Verdict},
 };
@@ -27,7 +28,7 @@ const MAX_FAILED_REPLACEMENTS: usize = 3;
 /// With less free space the kubelet and containerd cannot write their state, even after a reboot.
 const FULL_DISK: Bytes = Bytes(100 << 20);
 
-/// Returns a verdict for each failed worker, or a single one for the whole pool.
+/// Returns a verdict for each failed member, or a single one for the whole pool.
 pub(super) fn decide<'a>(
     scan: &mut Scan<'a>,
     timers: &mut Timers,
@@ -37,9 +38,25 @@ pub(super) fn decide<'a>(
         Ok(cluster) => cluster,
         Err(verdict) => return vec![(None, verdict)],
     };
-    let failed = scan.failed_workers(pool, cluster);
+    let failed_planes = scan.failed_members(pool, cluster, Role::ControlPlane);
+    // One run replaces all failed control planes, so the latest failure sets its grace period.
+    let latest = failed_planes
+        .iter()
+        .max_by_key(|name| cluster.nodes[name.as_str()].not_ready_since);
+    let failed: Vec<_> = latest
+        .copied()
+        .into_iter()
+        .chain(scan.failed_members(pool, cluster, Role::Worker))
+        .collect();
+    let incomplete = failed_planes
+        .is_empty()
+        .then(|| complete_control_planes(scan, pool, cluster))
+        .flatten();
     if failed.is_empty() {
-        return vec![(None, Verdict::idle("no worker has failed"))];
+        return vec![(
+            None,
+            incomplete.unwrap_or_else(|| Verdict::idle("no node has failed")),
+        )];
     }
     // This also resets the timers, so the last servers to boot after an outage get a full grace period.
     if let Some(outage) = scan.mass_failure(pool, cluster, &failed) {
@@ -57,7 +74,11 @@ pub(super) fn decide<'a>(
             let reported_at = cluster.nodes[name.as_str()]
                 .not_ready_since
                 .map_or(observed_at, |at| at.min(observed_at));
-            let spares = select_spares(scan, pool, name);
+            let spares = if pool.is_control_plane(name) {
+                select_control_planes(scan, pool, &failed_planes)
+            } else {
+                select_spares(scan, pool, name)
+            };
             let failure = Failure {
                 scan,
                 pool,
@@ -76,7 +97,85 @@ pub(super) fn decide<'a>(
             }
             (Some(name.clone()), verdict)
         })
+        .chain(incomplete.map(|verdict| (None, verdict)))
         .collect()
+}
+
+/// Selects and holds the spares that complete the control planes once `failed` have left.
+fn select_control_planes(
+    scan: &mut Scan<'_>,
+    pool: &Pool,
+    failed: &[&ServerName],
+) -> Option<BTreeSet<ServerName>> {
+    let mut staying = builder::control_planes(pool);
+    staying.retain(|name| !failed.contains(&name));
+    let count = usize::from(pool.intended_control_planes()).saturating_sub(staying.len());
+    let spares = scan.spares(pool, Automation::AutoHeal);
+    let selected = control_planes::select(
+        &scan.context,
+        pool,
+        &staying,
+        &spares,
+        &BTreeSet::new(),
+        count,
+    )
+    .ok()?;
+    let selected = selected.iter().map(|it| it.name().clone()).collect();
+    scan.hold(pool, Automation::AutoHeal, &selected);
+    Some(selected)
+}
+
+/// Adds the control planes that are missing because a replacement failed to join.
+fn complete_control_planes<'a>(
+    scan: &mut Scan<'a>,
+    pool: &'a Pool,
+    cluster: &ClusterStatus,
+) -> Option<Verdict> {
+    let (present, wanted) = (
+        pool.with_role(Role::ControlPlane).count(),
+        pool.intended_control_planes(),
+    );
+    if present >= wanted.into() {
+        return None;
+    }
+    if let Err(wait) = scan.await_run(pool, cluster) {
+        return Some(wait);
+    }
+    let shortage = format!("{} has {present} of {wanted} control planes", pool.name);
+    let failures: Vec<_> = scan
+        .runs(pool)
+        .take_while(|run| {
+            run.outcome != Some(Outcome::Succeeded) && scan.is_within(run.last_event_at, HISTORY)
+        })
+        .collect();
+    let is_auto = pool.automation.auto_heal == AutomationMode::Auto
+        && scan.snapshot.fleet.settings.max_repairs_per_hour > 0
+        && failures.len() < MAX_FAILED_REPLACEMENTS
+        && scan.cancellation(pool, Automation::AutoHeal).is_none();
+    if let Some(run) = failures
+        .first()
+        .filter(|it| is_auto && scan.is_within(it.last_event_at, FAILURE_BACKOFF))
+    {
+        return Some(Verdict::waiting(
+            format!("{shortage}; trying again"),
+            Some(run.last_event_at + FAILURE_BACKOFF),
+        ));
+    }
+    let Some(add) = select_control_planes(scan, pool, &[]) else {
+        return Some(Verdict::blocked(
+            format!("{shortage}, and no available spare can be one"),
+            control_planes::spare_hint(pool),
+        ));
+    };
+    let reason = format!("{shortage}: add {}", format::list(&add, 3));
+    Some(Verdict::run(
+        is_auto,
+        reason,
+        ResizeControlPlanes {
+            add,
+            ..ResizeControlPlanes::new(pool.name.clone(), wanted)
+        },
+    ))
 }
 
 /// Selects the replacements already during the grace period, so that a pool with a lower priority
@@ -101,7 +200,7 @@ fn select_spares<'a>(
     Some(selected)
 }
 
-/// A NotReady worker.
+/// A NotReady member.
 struct Failure<'s, 'a> {
     scan: &'s Scan<'a>,
     pool: &'a Pool,
@@ -160,7 +259,8 @@ impl<'a> Failure<'_, 'a> {
             }
             None => format!("{name} {symptom}: {remedy}"),
         };
-        if spares.as_ref().is_some_and(BTreeSet::is_empty) {
+        let is_worker = !self.pool.is_control_plane(name);
+        if is_worker && spares.as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(if is_auto {
                 self.fence_and_release()
             } else {
@@ -171,7 +271,10 @@ impl<'a> Failure<'_, 'a> {
                 )
             });
         }
-        if let Some(repair) = self.next_repair().filter(|_| restart_may_help) {
+        if let Some(repair) = self
+            .next_repair()
+            .filter(|it| restart_may_help && (is_worker || !it.reboot))
+        {
             let remedy = if repair.reboot {
                 "reboot it"
             } else {
@@ -180,6 +283,14 @@ impl<'a> Failure<'_, 'a> {
             return Ok(Verdict::run(is_auto, explain(remedy), repair));
         }
         let Some(with) = spares else {
+            if !is_worker {
+                let reason =
+                    format!("{name} {symptom}, and no available spare can be a control plane");
+                return Ok(Verdict::blocked(
+                    reason,
+                    control_planes::spare_hint(self.pool),
+                ));
+            }
             let missing = format::size(replace::missing_capacity(
                 &self.scan.context,
                 self.pool,
@@ -198,7 +309,7 @@ impl<'a> Failure<'_, 'a> {
             reason,
             Replace {
                 with,
-                keep_node: is_auto,
+                keep_node: is_auto && is_worker,
                 ..self.replace()
             },
         ))
@@ -270,6 +381,8 @@ impl<'a> Failure<'_, 'a> {
             Some("it is not enabled".to_owned())
         } else if self.cluster.nodes[self.name.as_str()].cordoned {
             Some("it is cordoned".to_owned())
+        } else if self.may_run_pods_twice() {
+            Some("it has local volumes or may still run application pods".to_owned())
         } else if healed.len() >= limit && !healed.contains(self.name) {
             Some(format!(
                 "the limit of {} per hour is reached",
@@ -280,6 +393,29 @@ impl<'a> Failure<'_, 'a> {
         } else {
             self.scan.cancellation(self.pool, Automation::AutoHeal)
         }
+    }
+
+    /// Replacing a control plane deletes the Nodes of all failed ones at once. Leaving etcd fences
+    /// their Kubernetes components, but not the applications that tolerate their taint.
+    fn may_run_pods_twice(&self) -> bool {
+        let snapshot = self.scan.snapshot;
+        let failed = self
+            .scan
+            .failed_members(self.pool, self.cluster, Role::ControlPlane);
+        failed.contains(&self.name)
+            && failed.iter().any(|name| {
+                let mut workloads = self
+                    .cluster
+                    .pods_on(&self.cluster.nodes[name.as_str()])
+                    .map(|(it, _)| &it.workload);
+                let is_off = matches!(
+                    fencing(&snapshot.fleet, &snapshot.observed, name, self.scan.now),
+                    Fencing::Off
+                );
+                pods::has_local_volumes(self.cluster, name.as_str()) != Some(false)
+                    || !is_off
+                        && workloads.any(|it| !it.is_node_bound() && it.namespace != "kube-system")
+            })
     }
 
     fn diagnose(&self) -> Result<Diagnosis, Verdict> {

@@ -87,7 +87,7 @@ impl<'a> Scaler<'_, 'a> {
     /// Returns the next change, or as an error what it has to wait for.
     fn decide(&mut self, timers: &mut Timers, blockers: &mut Blockers) -> Result<Verdict, Verdict> {
         let (pool, cluster) = (self.pool, self.cluster);
-        let failed = self.scan.failed_workers(pool, cluster);
+        let failed = self.scan.failed_members(pool, cluster, Role::Worker);
         if let Some(outage) = self.scan.mass_failure(pool, cluster, &failed) {
             return Err(Verdict::waiting(format!("stopped because {outage}"), None));
         }

@@ -87,13 +87,8 @@ impl<'a> Scan<'a> {
                     .is_some_and(|at| self.is_within(at, MAX_CLUSTER_AGE))
         };
         let wait = |reason| Err(Verdict::waiting(reason, None));
-        let Some(cluster) = self
-            .snapshot
-            .observed
-            .pools
-            .get(&pool.name)
-            .filter(is_current)
-        else {
+        let observed = self.snapshot.observed.pools.get(&pool.name);
+        let Some(cluster) = observed.filter(is_current) else {
             return wait("no recent data from the API server");
         };
         let (ready, total) = self.context.healthy(pool);
@@ -106,11 +101,16 @@ impl<'a> Scan<'a> {
         Ok(cluster)
     }
 
-    /// Returns the NotReady workers that are neither in maintenance nor being changed by a run
+    /// Returns the NotReady members with this role that are neither in maintenance nor being changed by a run
     /// other than their own repair or replacement.
-    pub fn failed_workers(&self, pool: &'a Pool, cluster: &ClusterStatus) -> Vec<&'a ServerName> {
+    pub fn failed_members(
+        &self,
+        pool: &'a Pool,
+        cluster: &ClusterStatus,
+        role: Role,
+    ) -> Vec<&'a ServerName> {
         let fleet = &self.snapshot.fleet;
-        pool.with_role(Role::Worker)
+        pool.with_role(role)
             .map(|(name, _)| name)
             .filter(|name| {
                 let run = fleet
@@ -152,7 +152,12 @@ impl<'a> Scan<'a> {
             .min()
             .or(failed.first().map(|_| self.now))?;
 
-        let down = failed.iter().copied().filter(counts).count();
+        let down = failed
+            .iter()
+            .copied()
+            .filter(counts)
+            .filter(|it| !pool.is_control_plane(it))
+            .count();
         let total = pool
             .with_role(Role::Worker)
             .map(|(name, _)| name)

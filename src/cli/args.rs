@@ -196,7 +196,7 @@ pub enum PoolCommand {
     #[command(args = flags::operation())]
     #[command(after_help = example("pool create web --cores 48 --memory 192GiB"))]
     Create(CreateArgs),
-    /// Resize a pool by cores, memory or specific servers
+    /// Resize a pool by cores, memory, control planes or specific servers
     #[command(args = flags::operation())]
     #[command(after_help = example("pool resize web --cores +16 --plan-only"))]
     Resize(ResizeArgs),
@@ -219,6 +219,11 @@ pub enum PoolCommand {
     /// Apply the inventory's repositories, proxy, CAs and registry settings to a pool
     #[command(args = flags::operation(), after_help = example("pool set-sources web --plan-only"))]
     SetSources(crate::ops::SetSources),
+    /// Serve a pool's API on a virtual IP or through a load balancer
+    ///
+    /// Without --vip or --endpoint, applies the current endpoint to every node again.
+    #[command(args = flags::operation(), after_help = example("pool set-endpoint web --vip 10.0.0.100"))]
+    SetEndpoint(crate::ops::SetEndpoint),
     /// Print the admin kubeconfig, which grants full access to the cluster
     #[command(after_help = example("pool kubeconfig web"))]
     Kubeconfig {
@@ -267,6 +272,8 @@ pub struct CreateArgs {
     /// Pod network plugin
     #[arg(long, value_enum, default_value_t)]
     pub cni: Cni,
+    #[command(flatten)]
+    pub endpoint: crate::plan::endpoint::EndpointRequest,
     /// Accept up to 5% less than the requested size
     #[arg(long)]
     pub accept_less: bool,
@@ -282,6 +289,9 @@ pub struct ResizeArgs {
     /// Total memory of the workers, or a change such as +64GiB
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     pub memory: Option<SizeChange<Bytes>>,
+    /// Number of control planes: 1, 3 or 5; --add and --remove then name control planes
+    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "shrink", "accept_less", "if_blocked"])]
+    pub control_planes: Option<u8>,
     /// Servers to add
     #[arg(long, value_name = "SERVER", num_args = 1..)]
     pub add: Vec<ServerName>,
@@ -391,7 +401,7 @@ pub enum ServerCommand {
         #[command(flatten)]
         note: NoteArgs,
     },
-    /// Restart the kubelet of a NotReady worker, or reboot it
+    /// Restart the kubelet of a NotReady node, or reboot a worker
     #[command(args = flags::operation(), after_help = example("server repair s03"))]
     Repair {
         /// Server name
@@ -400,7 +410,7 @@ pub enum ServerCommand {
         #[arg(long)]
         reboot: bool,
     },
-    /// Replace a worker with spares and quarantine it
+    /// Replace a worker or control plane with spares and quarantine it
     #[command(args = flags::operation(), after_help = example("server replace s03 --with s09"))]
     Replace {
         /// Server name

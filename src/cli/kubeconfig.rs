@@ -11,8 +11,8 @@ use secrecy::ExposeSecret;
 use super::{CliContext, CliResult, pool, session};
 use crate::{
     model::{
-        Diagnostic, ErrorKind, Fleet, Member, Pool, PoolName, Role, ServerName, SshAccess,
-        script_output,
+        Diagnostic, Endpoint, ErrorKind, Fleet, HostPort, Member, Pool, PoolName, Role, ServerName,
+        SshAccess, script_output,
     },
     ssh,
 };
@@ -25,8 +25,8 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         rebuild(
             &read_admin_conf(access)?,
             name,
-            &pool.internal_name(),
-            member.address,
+            &pool.api(),
+            (pool.endpoint == Endpoint::Hosts).then_some(member.address),
         )
     })?;
     session::audit_secret_access(ctx, &opened, &format!("download the kubeconfig of {name}"))?;
@@ -91,7 +91,7 @@ fn read_admin_conf(access: &SshAccess) -> Result<String, Diagnostic> {
 /// Builds a new kubeconfig from only the CA, client certificate and key in `admin_conf`.
 ///
 /// The original is untrusted: a kubeconfig can name local files and commands for kubectl to run
-/// (`exec`). Only pool members can resolve `endpoint`, so the result connects to `address` and
+/// (`exec`). If only pool members can resolve `endpoint`, the result connects to `address` and
 /// verifies the certificate against `endpoint`.
 ///
 /// # Errors
@@ -99,8 +99,8 @@ fn read_admin_conf(access: &SshAccess) -> Result<String, Diagnostic> {
 fn rebuild(
     admin_conf: &str,
     name: &PoolName,
-    endpoint: &str,
-    address: IpAddr,
+    endpoint: &HostPort,
+    address: Option<IpAddr>,
 ) -> Result<String, Diagnostic> {
     let mismatch = || {
         Diagnostic::new(
@@ -110,7 +110,7 @@ fn rebuild(
         .with_hint("check whether the address now belongs to another machine")
     };
     let admin_conf = Kubeconfig::from_yaml(admin_conf).map_err(|_| mismatch())?;
-    let server = format!("https://{endpoint}:6443");
+    let server = format!("https://{endpoint}");
     let mut clusters = admin_conf.clusters.into_iter().filter_map(|it| it.cluster);
     let cluster = clusters.find(|it| it.server.as_ref() == Some(&server));
     let mut users = admin_conf
@@ -128,15 +128,20 @@ fn rebuild(
     else {
         return Err(mismatch());
     };
-    let api_server = SocketAddr::new(address, 6443);
+    let server = address.map_or(server, |address| {
+        format!(
+            "https://{}\n    tls-server-name: {}",
+            SocketAddr::new(address, endpoint.port),
+            endpoint.host
+        )
+    });
     Ok(format!(
         "apiVersion: v1
 kind: Config
 clusters:
 - name: \"{name}\"
   cluster:
-    server: https://{api_server}
-    tls-server-name: {endpoint}
+    server: {server}
     certificate-authority-data: {authority}
 users:
 - name: \"{name}-admin\"
@@ -172,7 +177,12 @@ mod tests {
         let read = |server: &str| {
             // A name that YAML would read as a boolean.
             let (name, address) = ("no".parse().unwrap(), IpAddr::from([10, 0, 0, 5]));
-            rebuild(&admin_conf(server), &name, "no.pooldeck.internal", address)
+            rebuild(
+                &admin_conf(server),
+                &name,
+                &"no.pooldeck.internal:6443".parse().unwrap(),
+                Some(address),
+            )
         };
         let rebuilt = read("https://no.pooldeck.internal:6443").unwrap();
         assert!(!rebuilt.contains("exec") && rebuilt.contains("https://10.0.0.5:6443"));

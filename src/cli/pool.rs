@@ -21,6 +21,7 @@ use crate::{
         AutomationMode, BackupStatus, Capacity, Fleet, Pool, PoolName, Role, plural::count,
         usage::Ratio,
     },
+    ops::ResizeControlPlanes,
     plan::{Create, Destroy, Request, Resize},
     status::{
         FleetStatus, PoolRow, ResourceTotals, Total, automation, certificate_expiries,
@@ -51,6 +52,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         }
         PoolCommand::Set(args) => set(ctx, args),
         PoolCommand::SetSources(args) => operation::run(ctx, &args.clone().into()),
+        PoolCommand::SetEndpoint(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Kubeconfig { name } => kubeconfig::kubeconfig(ctx, name),
         PoolCommand::Backup { name, to } => backup::backup(ctx, name, to),
     }
@@ -77,6 +79,7 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateArgs) -> CliResult {
         pod_cidr: args.pod_cidr,
         service_cidr: args.service_cidr,
         cni: args.cni,
+        endpoint: args.endpoint.clone(),
         sources: None,
         accept_less: args.accept_less,
     };
@@ -84,6 +87,15 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateArgs) -> CliResult {
 }
 
 fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> CliResult {
+    if let Some(count) = args.control_planes {
+        let resize = ResizeControlPlanes {
+            pool: args.name.clone(),
+            count,
+            add: args.add.iter().cloned().collect(),
+            remove: args.remove.iter().cloned().collect(),
+        };
+        return operation::run(ctx, &resize.into());
+    }
     let no_change = args.cores.is_none()
         && args.memory.is_none()
         && args.add.is_empty()
@@ -91,7 +103,7 @@ fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> CliResult {
     if no_change {
         return Err(CliError::usage(
             "no change requested",
-            "pass `--cores`, `--memory`, `--add` or `--remove`",
+            "pass `--cores`, `--memory`, `--control-planes`, `--add` or `--remove`",
         ));
     }
     let resize = Resize {

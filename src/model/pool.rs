@@ -110,6 +110,14 @@ impl Pool {
         }
     }
 
+    /// Returns the odd number of control planes that the pool should have: the desired one, unless
+    /// an unfinished run has added more.
+    pub fn intended_control_planes(&self) -> u8 {
+        let present = u8::try_from(self.with_role(Role::ControlPlane).count()).unwrap_or(u8::MAX);
+        self.control_planes
+            .max(present.saturating_sub(1) / 2 * 2 + 1)
+    }
+
     pub fn is_control_plane(&self, name: &ServerName) -> bool {
         self.members
             .get(name)

@@ -13,12 +13,14 @@ use crate::{
         ServerName, error::ErrorKind,
     },
     plan::{
-        PlanError, Request, ServerGroup, WarningKind, builder,
+        PlanError, Request, ServerGroup, builder,
         candidates::{Exclusion, Survey},
         cidr,
         command::CommandLine,
         context::PlanContext,
+        control_planes,
         draft::Draft,
+        endpoint::{self, EndpointRequest},
         format, placement,
         placement::{Placement, worker_option},
         workers,
@@ -45,6 +47,8 @@ pub struct Create {
     /// Defaults to a free /16.
     pub service_cidr: Option<Ipv4Net>,
     pub cni: Cni,
+    #[serde(default)]
+    pub endpoint: EndpointRequest,
     /// Overrides the inventory's repositories.
     pub sources: Option<Box<Repos>>,
     /// Accept up to 5% less capacity than requested.
@@ -75,7 +79,7 @@ impl Operation for Create {
 
     fn command(&self) -> CommandLine {
         let (Capacity { cores, memory }, control_planes) = (self.desired, self.control_planes);
-        CommandLine::new("pool create", &self.pool)
+        let command = CommandLine::new("pool create", &self.pool)
             .option("cores", (cores > 0).then_some(cores))
             .option("memory", (memory.0 > 0).then(|| memory.exact()))
             .option(
@@ -88,7 +92,8 @@ impl Operation for Create {
             .option("pod-cidr", self.pod_cidr)
             .option("service-cidr", self.service_cidr)
             .option("cni", (self.cni != Cni::default()).then_some(self.cni))
-            .flag("accept-less", self.accept_less)
+            .flag("accept-less", self.accept_less);
+        self.endpoint.add_options(command)
     }
 
     fn pool(&self) -> Option<&PoolName> {
@@ -111,12 +116,7 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
             "choose another name, or resize the pool",
         ));
     }
-    if !CONTROL_PLANES.contains(&request.control_planes) {
-        return Err(PlanError::invalid(
-            format!("invalid control-plane count {}", request.control_planes),
-            "use 1, 3 or 5 (etcd quorum)",
-        ));
-    }
+    control_planes::require_valid_count(request.control_planes)?;
     let named = &request.control_plane_servers;
     if named.len() > request.control_planes.into() {
         return Err(PlanError::invalid(
@@ -234,7 +234,7 @@ fn finish(
         ServerGroup::all(with_role(Role::ControlPlane)),
         ServerGroup::at_least(1, with_role(Role::Worker)),
     ];
-    let mut draft = Draft::for_pool(Request::Create(request.clone()), pool, steps);
+    let mut draft = Draft::for_pool(Request::Create(request.clone()), pool.clone(), steps);
     draft.policy.groups = groups;
     draft.policy.awaits_cni = awaits_cni;
     draft.incoming(&incoming, reason);
@@ -245,14 +245,10 @@ fn finish(
     summary.desired = desired;
     summary.after = hardware;
     (summary.quorum.lowest, summary.quorum.after) = ((0, all), (all, all));
-    if let Some((zone, count)) = placement.quorum_zone() {
-        let message = format!(
-            "zone {zone} has {count} of {all} control planes, so its failure loses etcd quorum"
-        );
-        summary.warn(WarningKind::Disruption, &zone, message);
-    }
     summary.near_match = placement.near_match;
     draft.note_pool(context, &placement.repos);
+    endpoint::describe(&mut draft, context, &pool);
+    control_planes::note_fault_tolerance(&mut draft, context, &pool);
     let protected = "new pools are protected: removing servers requires typing the pool name";
     draft.summary.notes.push(protected.to_owned());
     draft.note_survey(survey);
@@ -283,7 +279,9 @@ fn new_pool(
         name: request.pool.clone(),
         desired,
         control_planes: request.control_planes,
-        endpoint: Endpoint::Hosts,
+        endpoint: request
+            .endpoint
+            .resolve(context, &request.pool, &Endpoint::Hosts)?,
         adopted: false,
         version: format!("v{}", placement.version),
         pod_cidr,

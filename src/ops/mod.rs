@@ -13,6 +13,8 @@ pub mod reboot;
 pub mod repair;
 pub mod replace;
 pub mod resize;
+pub mod resize_control_planes;
+pub mod set_endpoint;
 pub mod set_sources;
 
 use std::{collections::BTreeSet, fmt};
@@ -87,6 +89,8 @@ macro_rules! operations {
 operations! {
     create::Create,
     resize::Resize,
+    resize_control_planes::ResizeControlPlanes,
+    set_endpoint::SetEndpoint,
     destroy::Destroy,
     reboot::Reboot,
     repair::Repair,
@@ -115,7 +119,7 @@ impl Request {
         self.operation().activity()
     }
 
-    /// Returns the worker that is repaired or replaced.
+    /// Returns the member that is repaired or replaced.
     pub const fn heal_target(&self) -> Option<&ServerName> {
         match self {
             Self::Repair(Repair { server, .. }) | Self::Replace(Replace { server, .. }) => {

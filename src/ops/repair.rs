@@ -1,4 +1,4 @@
-//! `server repair`: restarts the kubelet of a NotReady worker, or reboots it without a drain.
+//! `server repair`: restarts the kubelet of a NotReady node, or reboots a worker without a drain.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,10 @@ pub struct Repair {
 impl Operation for Repair {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let (pool, name) = (context.pool(&self.pool)?, &self.server);
-        context.require_worker("repair", pool, name)?;
+        // The etcd member of a NotReady control plane may still be needed for quorum.
+        if self.reboot || !pool.is_control_plane(name) {
+            context.require_worker(if self.reboot { "reboot" } else { "repair" }, pool, name)?;
+        }
         let reject =
             |reason: &str, hint: &str| Err(PlanError::cannot("repair", name, reason, hint));
         if !context.is_down(pool, name)? {

@@ -1,5 +1,6 @@
 //! `server replace`: restores a worker's cores and memory from spares, then removes and quarantines
-//! it. A Ready worker is drained; the Node of a NotReady one is deleted.
+//! it. A Ready worker is drained; the Node of a NotReady one is deleted. Control planes are
+//! replaced by `plan::control_planes`.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +19,7 @@ use crate::{
         cidr,
         command::CommandLine,
         context::current_version,
+        control_planes::ControlPlaneChange,
         draft::Draft,
         format, placement,
         pods::{self, PodImpact},
@@ -31,7 +33,7 @@ use crate::{
 /// A worker that fails again this soon after its replacement is not replaced a second time.
 const SAME_FAILURE: SignedDuration = SignedDuration::from_mins(10);
 
-/// Replaces a worker. Repeating the request after `keep_node` only removes the worker.
+/// Replaces a member. Repeating the request after `keep_node` only removes the worker.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Replace {
     pub pool: PoolName,
@@ -45,6 +47,9 @@ pub struct Replace {
 impl Operation for Replace {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let (pool, name) = (context.pool(&self.pool)?, &self.server);
+        if pool.is_control_plane(name) {
+            return self.plan_control_plane(context, pool);
+        }
         context.require_worker("replace", pool, name)?;
         let is_down = context.is_down(pool, name)?;
         let mut survey = context.survey();
@@ -146,6 +151,32 @@ impl Replace {
         }
     }
 
+    fn plan_control_plane(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+    ) -> Result<Draft, PlanError> {
+        let name = &self.server;
+        if self.keep_node {
+            return Err(PlanError::invalid(
+                format!("`--keep-node` does not apply to the control plane {name}"),
+                "omit it: a failed member must leave etcd before another can join",
+            ));
+        }
+        let change = ControlPlaneChange {
+            pool,
+            count: pool.intended_control_planes().into(),
+            add: &self.with,
+            remove: &[name.clone()].into(),
+        };
+        let mut draft = change.plan(context, self.clone().into())?;
+        draft.policy.replaces = Some(name.clone());
+        draft.summary.cautions.push(format!(
+            "{name} is quarantined until `pooldeck server return {name}`"
+        ));
+        Ok(draft)
+    }
+
     fn spares<'s, 'a>(
         &self,
         context: &PlanContext<'_>,
@@ -154,15 +185,7 @@ impl Replace {
     ) -> Result<Vec<&'s Candidate<'a>>, PlanError> {
         let name = &self.server;
         for spare in &self.with {
-            if let Some(exclusion) = survey.excluded.iter().find(|it| it.server == *spare) {
-                return Err(PlanError::cannot(
-                    "add",
-                    spare,
-                    &exclusion.state,
-                    context.hint(spare, "choose another server"),
-                ));
-            }
-            context.require_spare(survey, spare)?;
+            context.require_compatible_spare(survey, spare)?;
         }
         let missing = missing_capacity(context, pool, name);
         let names = if !self.with.is_empty() || missing == Capacity::default() {

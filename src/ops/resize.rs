@@ -1,7 +1,7 @@
 //! `pool resize`: adds and removes workers, by capacity or by name.
 //!
-//! Workers are removed only if the request names them or lowers a total. Control planes are never
-//! removed.
+//! Workers are removed only if the request names them or lowers a total. Control planes have their own
+//! operation.
 
 use std::collections::BTreeSet;
 
@@ -481,15 +481,7 @@ fn check_names(
         if pool.members.contains_key(name) {
             continue;
         }
-        if let Some(exclusion) = survey
-            .excluded
-            .iter()
-            .find(|exclusion| exclusion.server == *name)
-        {
-            let hint = context.hint(name, "choose another server");
-            return Err(PlanError::cannot("add", name, &exclusion.state, hint));
-        }
-        context.require_spare(survey, name)?;
+        context.require_compatible_spare(survey, name)?;
     }
     for name in &request.remove {
         let relation = match pool.members.get(name).map(|member| member.role) {
@@ -499,7 +491,9 @@ fn check_names(
         };
         let pool = &pool.name;
         let reason = format!("it is {relation} of pool \"{pool}\"");
-        let hint = format!("only workers can be removed; see `pooldeck pool show {pool}`");
+        let hint = format!(
+            "to remove a control plane, add `--control-planes N`; see `pooldeck pool show {pool}`"
+        );
         return Err(PlanError::cannot("remove", name, reason, hint));
     }
     Ok(())

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use super::{
-    Action, Maintain, OnFailure, StateChange, Step, StepId, StepPolicy, StepScope, UndoRule, env,
-    env::Env, pods::ANY_WORKLOAD, repos::ResolvedRepos,
+    Action, Maintain, OnFailure, StateChange, Step, StepId, StepPolicy, StepScope, UndoRule,
+    endpoint, env, env::Env, pods::ANY_WORKLOAD, repos::ResolvedRepos,
 };
 use crate::{
     model::{Cni, Fleet, Member, Pool, Role, RunId, ServerName},
@@ -100,14 +100,7 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
     let mut removed = Vec::new();
     let added = join_servers(&mut builder, change);
     for name in change.lost {
-        let mut env = env::node(pool, name);
-        env.insert("POOLDECK_LOST".to_owned(), "1".to_owned());
-        let step = builder.add(Action::RemoveNode, name, &added, env);
-        builder
-            .policy(step)
-            .on_success
-            .push(StateChange::ForceRemove);
-        removed.push(step);
+        removed.push(force_remove(&mut builder, pool, name, &added));
     }
     before_verify.extend(&added);
     for name in change.outgoing {
@@ -122,12 +115,7 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
         }
     }
     before_verify.extend(&removed);
-    if let Some((control_plane, _)) = pool.with_role(Role::ControlPlane).next() {
-        let env = env::verify(pool, change.lost.iter().chain(change.unavailable));
-        let verify = builder.add(Action::VerifyPool, control_plane, &before_verify, env);
-        builder.policy(verify).scope = StepScope::Pool;
-        builder.policy(verify).on_failure = OnFailure::Stop;
-    }
+    verify_pool(&mut builder, change, &before_verify);
     for step in &mut builder.steps {
         if change.outgoing.contains(&step.target) {
             step.policy.on_failure = OnFailure::RevertServer;
@@ -136,8 +124,71 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
     builder.steps
 }
 
+/// Adds the final verification, listed under a control plane that stays.
+pub(crate) fn verify_pool(
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
+    needs: &[StepId],
+) -> Option<StepId> {
+    let mut control_planes = change.pool.with_role(Role::ControlPlane);
+    let (name, _) = control_planes.find(|(name, _)| !change.outgoing.contains(name))?;
+    let env = env::verify(change.pool, change.lost.iter().chain(change.unavailable));
+    let verify = builder.add(Action::VerifyPool, name, needs, env);
+    builder.policy(verify).scope = StepScope::Pool;
+    builder.policy(verify).on_failure = OnFailure::Stop;
+    Some(verify)
+}
+
+/// Adds the deletion of a lost server's Node, which leaves its cleanup pending.
+fn force_remove(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    name: &ServerName,
+    needs: &[StepId],
+) -> StepId {
+    let mut env = env::node(pool, name);
+    env.insert("POOLDECK_LOST".to_owned(), "1".to_owned());
+    let step = builder.add(Action::RemoveNode, name, needs, env);
+    builder
+        .policy(step)
+        .on_success
+        .push(StateChange::ForceRemove);
+    step
+}
+
+/// Returns the control planes that are etcd voters before any server joins, without the lost ones.
+fn healthy_voters(change: &MembershipChange<'_>) -> Vec<ServerName> {
+    let mut names = control_planes(change.pool);
+    names.retain(|name| !change.incoming.contains(name) && !change.lost.contains(name));
+    names
+}
+
+/// Removes the lost control planes from etcd and deletes their Nodes, one at a time. Returns the
+/// dependencies for whatever follows.
+pub(crate) fn remove_failed_control_planes(
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
+    needs: &[StepId],
+) -> Vec<StepId> {
+    let (pool, voters) = (change.pool, healthy_voters(change));
+    let mut needs = needs.to_vec();
+    for (index, name) in change.lost.iter().enumerate() {
+        if !pool.is_control_plane(name) {
+            continue;
+        }
+        let mut env = env::leave_etcd(pool, name, &voters, &change.lost[index + 1..]);
+        env.insert("POOLDECK_LOST".to_owned(), "1".to_owned());
+        let left = builder.add(Action::RemoveEtcdMember, name, &needs, env);
+        builder.policy(left).on_failure = OnFailure::RollBack;
+        let deleted = force_remove(builder, pool, name, &[left]);
+        builder.policy(deleted).on_failure = OnFailure::RollBack;
+        needs = vec![deleted];
+    }
+    needs
+}
+
 /// Adds the removal of a worker, from cordon to release, starting after `after`.
-fn remove_worker(
+pub(crate) fn remove_worker(
     builder: &mut StepBuilder,
     pool: &Pool,
     name: &ServerName,
@@ -145,9 +196,19 @@ fn remove_worker(
     accepted_losses: &str,
 ) -> Vec<StepId> {
     let drained = drain(builder, pool, name, after, accepted_losses);
+    retire(builder, pool, name, &[drained])
+}
+
+/// Adds the steps that turn a drained node into a spare.
+pub(crate) fn retire(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    name: &ServerName,
+    needs: &[StepId],
+) -> Vec<StepId> {
     let removed = builder.chain(
         name,
-        &[drained],
+        needs,
         [
             (Action::StopKubelet, Env::new()),
             (Action::RemoveNode, env::node(pool, name)),
@@ -226,16 +287,42 @@ pub(crate) fn clean(
 
 /// Prepares all new servers in parallel and joins them. Returns the steps that verify the nodes.
 ///
-/// Control planes join one at a time, because etcd allows only one learner.
-fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec<StepId> {
+/// Control planes join one at a time, because etcd allows only one learner. Lost ones leave etcd
+/// once the first is prepared.
+pub(crate) fn join_servers(
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
+) -> Vec<StepId> {
     let mut ready = Vec::new();
-    let mut etcd: Vec<IpAddr> = Vec::new();
+    let voters = healthy_voters(change);
+    let mut etcd: Vec<IpAddr> = voters
+        .iter()
+        .map(|it| change.pool.members[it].address)
+        .collect();
+    let mut first_balancer = Vec::new();
     let mut init = None;
     let mut network = Vec::new();
     // Workers wait until etcd membership is stable: a failed election would fail all their joins.
     let mut gate = Vec::new();
     for (name, member) in joining(change, Role::ControlPlane) {
-        let mut needs = prepare(builder, change, name, member);
+        let prepared = [
+            prepare(builder, change, name, member),
+            first_balancer.clone(),
+        ]
+        .concat();
+        let mut needs = endpoint::load_balancer(builder, change.pool, name, &prepared);
+        if let (Some(vip), []) = (change.pool.endpoint.vip(), &etcd[..]) {
+            endpoint::require_unused(builder, needs[0], vip);
+            first_balancer.clone_from(&needs);
+        }
+        if ready.is_empty() {
+            needs = remove_failed_control_planes(builder, change, &needs);
+        }
+        if !voters.is_empty() {
+            needs.extend(ready.last());
+            let healthy = env::etcd_members(&etcd).into_iter().collect();
+            needs = vec![builder.add(Action::CheckEtcd, name, &needs, healthy)];
+        }
         needs.extend(ready.last());
         etcd.push(member.address);
         let others = if etcd.len() > 1 { &etcd[..] } else { &[] };
@@ -287,7 +374,11 @@ fn join_servers(builder: &mut StepBuilder, change: &MembershipChange<'_>) -> Vec
     let tests = if change.awaits_cni {
         Vec::new()
     } else {
-        smoke_tests(builder, change.pool, ready.split_at(etcd.len()))
+        smoke_tests(
+            builder,
+            change.pool,
+            ready.split_at(etcd.len() - voters.len()),
+        )
     };
     for step in if change.awaits_cni { &ready } else { &tests } {
         builder
@@ -369,7 +460,7 @@ fn await_env(
 }
 
 /// Adds a cordon and a drain, and returns the drain.
-fn drain(
+pub(crate) fn drain(
     builder: &mut StepBuilder,
     pool: &Pool,
     name: &ServerName,

@@ -5,10 +5,12 @@ use std::{collections::BTreeSet, net::IpAddr};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 
-use super::{PlanError, Site, candidates, candidates::Survey};
+use super::{
+    PlanError, Site, candidates, candidates::Survey, control_planes::options_without_quorum,
+};
 use crate::model::{
-    ClusterStatus, ConnectError, Fleet, NodeStatus, Observed, Pool, PoolName, PreflightFinding,
-    Role, Server, ServerName, ServerState, ServerStatus,
+    ClusterStatus, ConnectError, Endpoint, Facts, Fleet, NodeStatus, Observed, Pool, PoolName,
+    PreflightFinding, Role, Server, ServerName, ServerState, ServerStatus,
     error::{Diagnostic, ErrorKind},
 };
 
@@ -33,7 +35,7 @@ impl<'a> PlanContext<'a> {
         if !pool.repos.node_networks.is_empty() {
             return Ipv4Net::aggregate(&pool.repos.node_networks);
         }
-        let facts = |name: &ServerName| self.observed.servers.get(name)?.facts.as_ref();
+        let facts = |name: &ServerName| self.facts(name);
         let enabled = self.fleet.servers.values().filter(|it| it.enabled);
         let enabled = enabled.filter_map(|it| {
             Some((
@@ -53,6 +55,26 @@ impl<'a> PlanContext<'a> {
             Some(subnet.map_or(Ipv4Net::from(address), |it| it.trunc()))
         });
         Ipv4Net::aggregate(&subnets.collect())
+    }
+
+    /// Returns the result of the server's last successful probe.
+    pub fn facts(&self, name: &ServerName) -> Option<&'a Facts> {
+        self.observed.servers.get(name)?.facts.as_ref()
+    }
+
+    pub fn zone(&self, name: &ServerName) -> Option<&'a str> {
+        self.fleet.servers.get(name)?.zone.as_deref()
+    }
+
+    /// Returns whether the server is enabled, reachable and not in maintenance.
+    pub fn can_change(&self, name: &ServerName) -> bool {
+        self.fleet.servers.get(name).is_some_and(|it| it.enabled)
+            && self
+                .observed
+                .servers
+                .get(name)
+                .is_some_and(|it| it.error.is_none())
+            && !self.fleet.maintenance_windows.contains_key(name)
     }
 
     /// Looks up a server of the inventory.
@@ -108,6 +130,40 @@ impl<'a> PlanContext<'a> {
         }
     }
 
+    /// Fails unless the API answers and a majority of the control planes is Ready.
+    pub fn require_quorum(&self, pool: &Pool) -> Result<(), PlanError> {
+        let (ready, total) = self.healthy(pool);
+        let cause = match self.cluster(pool) {
+            Ok(_) if ready > total / 2 => return Ok(()),
+            Ok(_) => format!("only {ready} of {total} control planes are Ready"),
+            Err(error) => Diagnostic::from(error).summary(),
+        };
+        let message = format!(
+            "cannot change the control planes of pool \"{}\" without etcd quorum",
+            pool.name
+        );
+        let error = Diagnostic::new(ErrorKind::Unavailable, message);
+        Err(error
+            .with_cause(cause)
+            .with_hint(options_without_quorum(pool))
+            .into())
+    }
+
+    /// Fails if pooldeck cannot add or remove control planes of this pool.
+    #[expect(clippy::unused_self, reason = "grouped with the other preconditions")]
+    pub fn require_managed_control_plane(&self, pool: &Pool) -> Result<(), PlanError> {
+        if matches!(pool.endpoint, Endpoint::Direct(_)) {
+            return Err(PlanError::precondition(
+                format!("pool \"{}\" has no controlPlaneEndpoint", pool.name),
+                format!(
+                    "first run `pooldeck pool set-endpoint {} --vip ADDRESS`",
+                    pool.name
+                ),
+            ));
+        }
+        Ok(())
+    }
+
     /// Fails unless the server is a worker of the pool. `verb` names the operation.
     pub fn require_worker(
         &self,
@@ -128,9 +184,7 @@ impl<'a> PlanContext<'a> {
             verb,
             name,
             format!("it is not a worker of pool \"{pool}\""),
-            format!(
-                "control planes cannot be repaired or replaced; see `pooldeck pool show {pool}`"
-            ),
+            format!("see `pooldeck pool show {pool}`"),
         ))
     }
 
@@ -200,6 +254,19 @@ impl<'a> PlanContext<'a> {
         let reason = state.map_or_else(String::new, |state| state.to_string());
         let hint = self.hint(name, &remedies.join("; "));
         Err(PlanError::cannot("add", name, reason, hint))
+    }
+
+    /// Like [`Self::require_spare`], for a survey that is limited to the spares of one pool.
+    pub fn require_compatible_spare(
+        &self,
+        survey: &Survey<'_>,
+        name: &ServerName,
+    ) -> Result<(), PlanError> {
+        if let Some(exclusion) = survey.excluded.iter().find(|it| it.server == *name) {
+            let hint = self.hint(name, "choose another server");
+            return Err(PlanError::cannot("add", name, &exclusion.state, hint));
+        }
+        self.require_spare(survey, name)
     }
 
     /// Returns the hint of the server's connection error, or a generic one based on `fallback`.

@@ -78,11 +78,13 @@ pub(crate) fn prepare(pool: &Pool, member: &Member) -> Env {
 }
 
 pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> Env {
-    bootstrap(
+    let mut variables = bootstrap(
         kubeadm::init(pool, name, member, repos),
         member,
         &pool.repos,
-    )
+    );
+    variables.extend(env([("API", pool.api().to_string())]));
+    variables
 }
 
 fn bootstrap(configuration: String, member: &Member, repos: &Repos) -> Env {
@@ -112,6 +114,27 @@ pub(crate) fn join(
 
 pub(crate) fn etcd_members(etcd: &[IpAddr]) -> Option<(String, String)> {
     (!etcd.is_empty()).then(|| (ETCD.to_owned(), space_separated(etcd)))
+}
+
+/// Returns the variables for removing the etcd member of `name`. `voters` must be healthy then, and
+/// `failed` are the other members that may still exist.
+pub(crate) fn leave_etcd(
+    pool: &Pool,
+    name: &ServerName,
+    voters: &[ServerName],
+    failed: &[ServerName],
+) -> Env {
+    let address = |name| pool.members[name].address;
+    let mut variables = node(pool, name);
+    variables.extend(env([
+        ("NODE_IP", address(name).to_string()),
+        ("ETCD", space_separated(voters.iter().map(address))),
+        (
+            "ETCD_OPTIONAL",
+            space_separated(failed.iter().chain([name]).map(address)),
+        ),
+    ]));
+    variables
 }
 
 pub(crate) fn await_ready(
@@ -217,7 +240,7 @@ pub(crate) fn is_exempt(verify: &Step, name: &ServerName) -> bool {
     exempt.is_some_and(|names| names.split(' ').any(|it| it == name.as_str()))
 }
 
-pub(super) fn space_separated(all: impl IntoIterator<Item = impl ToString>) -> String {
+pub(crate) fn space_separated(all: impl IntoIterator<Item = impl ToString>) -> String {
     let all: Vec<String> = all.into_iter().map(|it| it.to_string()).collect();
     all.join(" ")
 }

@@ -177,7 +177,7 @@ impl<'a> Linter<'a> {
         }
         // The API outlives every step that uses it.
         for stop in self.steps(Action::StopKubelet) {
-            if plan.control_planes.contains(&stop.target) {
+            if plan.destroys_pool() && plan.control_planes.contains(&stop.target) {
                 let uses_api = |step: &&Step| step.action.runs_on() == RunsOn::ControlPlane;
                 self.require_after(stop, plan.steps.iter().filter(uses_api));
             }
@@ -227,7 +227,7 @@ impl<'a> Linter<'a> {
         for server in &self.leaving - &self.targets(Action::Release) {
             let force_removed = matches!(
                 by_server.get(server).map(Vec::as_slice),
-                Some([step]) if step.action == Action::RemoveNode && step.env.contains_key("POOLDECK_LOST")
+                Some([.., step]) if step.action == Action::RemoveNode && step.env.contains_key("POOLDECK_LOST")
             );
             if !force_removed {
                 self.report(format!("{server} leaves without being released"));
@@ -269,18 +269,45 @@ impl<'a> Linter<'a> {
         }
     }
 
-    /// Protects etcd quorum: control planes stay, and are taken out of service one at a time.
+    /// Protects etcd quorum: control planes are taken out of service one at a time, and only through
+    /// a checked removal from etcd.
     fn check_control_planes(&mut self, pool: &Pool) {
         let names: Vec<_> = pool
             .with_role(Role::ControlPlane)
             .map(|(name, _)| name)
             .collect();
-        if names.len().is_multiple_of(2) {
-            self.report(format!("even control-plane count {}", names.len()));
+        let remaining = names
+            .iter()
+            .filter(|it| !self.leaving.contains(**it))
+            .count();
+        let changes = names
+            .iter()
+            .any(|it| self.joining.contains(it) || self.leaving.contains(it));
+        if changes && remaining.is_multiple_of(2) {
+            self.report(format!("even control-plane count {remaining}"));
         }
-        for server in &self.leaving | &self.left_cordoned() {
+        let removed = self.targets(Action::RemoveEtcdMember);
+        for server in &(&self.leaving | &self.left_cordoned()) - &removed {
             if names.contains(&server) {
                 self.report(format!("control plane {server} does not stay in service"));
+            }
+        }
+        let mut membership: Vec<&Step> = self.plan.steps.iter().collect();
+        membership.retain(|step| {
+            step.action == Action::RemoveEtcdMember
+                || step.action == Action::Join && names.contains(&&step.target)
+        });
+        for pair in membership.windows(2).filter(|_| !removed.is_empty()) {
+            self.require_after(pair[1], [pair[0]]);
+        }
+        for step in self.steps(Action::RemoveEtcdMember) {
+            let count = |key| {
+                step.env
+                    .get(key)
+                    .map_or(0, |it| it.split_whitespace().count())
+            };
+            if count("POOLDECK_ETCD") < count("POOLDECK_ETCD_OPTIONAL") {
+                self.report(format!("{} does not require a quorum", name(step)));
             }
         }
         let mut cordons: Vec<&Step> = self.steps(Action::Cordon).collect();
@@ -313,7 +340,11 @@ impl<'a> Linter<'a> {
         }
         // An existing shortfall was accepted by the run that caused it.
         let unreported = !after.covers(summary.desired) && summary.near_match.is_none();
-        if unreported && self.changes_membership() {
+        if unreported
+            && (&self.joining | &self.leaving)
+                .iter()
+                .any(|it| !pool.is_control_plane(it))
+        {
             self.report("the capacity is below the request without a warning");
         }
     }

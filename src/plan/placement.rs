@@ -1,6 +1,9 @@
 //! Decides which servers can share a pool, and picks the first members of a new one.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use semver::Version;
 
@@ -9,6 +12,7 @@ use super::{
     candidates::{Candidate, Exclusion, Survey},
     cidr, context,
     context::PlanContext,
+    endpoint,
     env::CONTROL_PLANE_DISK,
     error::Shortage,
     format, repos,
@@ -17,7 +21,7 @@ use super::{
     workers,
     workers::WorkerQuery,
 };
-use crate::model::{Bytes, Capacity, Pool, Repos, Role, release};
+use crate::model::{Bytes, Capacity, Pool, Repos, Role, ServerName, release};
 
 /// What all members of a pool share: architecture and repositories.
 pub(crate) type PlacementGroup<'a> = (&'a str, &'a Repos);
@@ -140,20 +144,6 @@ pub(crate) struct Placement<'a> {
     pub sources: Repos,
 }
 
-impl Placement<'_> {
-    /// Returns the zone that holds a majority of several control planes, and how many it holds.
-    pub fn quorum_zone(&self) -> Option<(&str, usize)> {
-        let zones = || {
-            self.control_planes
-                .iter()
-                .filter_map(|it| it.server.zone.as_deref())
-        };
-        zones()
-            .map(|zone| (zone, zones().filter(|other| *other == zone).count()))
-            .find(|(_, count)| *count > 1 && *count > self.control_planes.len() / 2)
-    }
-}
-
 /// Completes the named control planes with the smallest servers of a group that leave enough
 /// capacity for the workers.
 pub(crate) fn place<'a>(
@@ -169,16 +159,27 @@ pub(crate) fn place<'a>(
     let repos = ResolvedRepos::of(sources, &version)?;
     let compatible = filter_by_version(request, &version, sources, candidates, excluded)?;
     let picked = |candidate: &Candidate<'_>| request.names(candidate.name());
-    let named = named_control_planes(request, &compatible)?;
+    let vip = request.endpoint.vip;
+    let named = named_control_planes(&request.control_plane_servers, &compatible, vip)?;
     let mut eligible: Vec<&Candidate<'a>> = compatible
         .iter()
-        .filter(|candidate| !picked(candidate) && can_be_control_plane(candidate))
+        .filter(|candidate| !picked(candidate) && can_be_control_plane(candidate, vip))
         .collect();
     let weights = CapacityWeights::of(Capacity::default());
     eligible.sort_by_key(|candidate| (weights.score(candidate.capacity), candidate.name()));
     let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
     let count = usize::from(request.control_planes);
-    let Some(smallest) = spread_over_zones(&named, &eligible, count, size) else {
+    if let Some(vip) = vip
+        && named.is_empty()
+        && eligible.is_empty()
+        && let Some(first) = compatible
+            .iter()
+            .find(|it| !picked(it) && can_be_control_plane(it, None))
+    {
+        let subnet = endpoint::subnet(first.facts, first.address.into());
+        return Err(endpoint::outside_subnet(vip, first.name(), subnet));
+    }
+    let Some(smallest) = spread_over_zones(&named, &eligible, count, &[], size) else {
         return Err(too_few_control_planes(
             request,
             named.len() + eligible.len(),
@@ -193,7 +194,7 @@ pub(crate) fn place<'a>(
         eligible.len()
     };
     for from in 0..choices {
-        let Some(chosen) = spread_over_zones(&named, &eligible[from..], count, size) else {
+        let Some(chosen) = spread_over_zones(&named, &eligible[from..], count, &[], size) else {
             break;
         };
         // Control planes at least as large as those of a failed attempt leave too little as well.
@@ -235,16 +236,23 @@ pub(crate) fn place<'a>(
     Err(shortage(request.desired, rest, excluded, short))
 }
 
-/// Returns the control planes that the request names. Fails if one is too small.
-fn named_control_planes<'b, 'a>(
-    request: &Create,
+/// Returns the candidates in `names`. Fails if one is too small or cannot hold the virtual IP.
+pub(crate) fn named_control_planes<'b, 'a>(
+    names: &BTreeSet<ServerName>,
     candidates: &'b [Candidate<'a>],
+    vip: Option<Ipv4Addr>,
 ) -> Result<Vec<&'b Candidate<'a>>, PlanError> {
-    let is_named = |it: &&Candidate<'_>| request.control_plane_servers.contains(it.name());
-    let named: Vec<_> = candidates.iter().filter(is_named).collect();
-    let Some(small) = named.iter().find(|it| !can_be_control_plane(it)) else {
+    let named: Vec<_> = candidates
+        .iter()
+        .filter(|it| names.contains(it.name()))
+        .collect();
+    let Some(small) = named.iter().find(|it| !can_be_control_plane(it, vip)) else {
         return Ok(named);
     };
+    if let Some(vip) = vip.filter(|_| can_be_control_plane(small, None)) {
+        let subnet = endpoint::subnet(small.facts, small.address.into());
+        return Err(endpoint::outside_subnet(vip, small.name(), subnet));
+    }
     let actual = if small.capacity.covers(MIN_CONTROL_PLANE) {
         format!("{} of free disk", small.facts.disk_free)
     } else {
@@ -260,10 +268,20 @@ fn named_control_planes<'b, 'a>(
 }
 
 /// An unknown disk size does not disqualify the server.
-fn can_be_control_plane(candidate: &Candidate<'_>) -> bool {
+pub(crate) fn can_be_control_plane(candidate: &Candidate<'_>, vip: Option<Ipv4Addr>) -> bool {
     let disk =
         candidate.facts.disk_total.0 == 0 || candidate.facts.disk_free.0 >= CONTROL_PLANE_DISK;
+    let subnet = || endpoint::subnet(candidate.facts, candidate.address.into());
     disk && candidate.capacity.covers(MIN_CONTROL_PLANE)
+        && vip.is_none_or(|vip| endpoint::can_hold(subnet(), vip))
+}
+
+pub(crate) fn control_plane_hint(vip: Option<Ipv4Addr>) -> String {
+    let subnet = vip.map(|vip| format!(" in the subnet of the virtual IP {vip}"));
+    format!(
+        "enable more servers with {CONTROL_PLANE_NEEDS}{}",
+        subnet.unwrap_or_default()
+    )
 }
 
 fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> bool {
@@ -271,11 +289,12 @@ fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> bool {
 }
 
 /// Extends `named` to `count` servers from `eligible`, which is sorted by size. Prefers distinct
-/// zones so that a zone failure keeps quorum.
-fn spread_over_zones<'b, 'a>(
+/// zones so that a zone failure keeps quorum. `occupied` has the zone of each existing control plane.
+pub(crate) fn spread_over_zones<'b, 'a>(
     named: &[&'b Candidate<'a>],
     eligible: &[&'b Candidate<'a>],
     count: usize,
+    occupied: &[&str],
     size: impl Fn(&Candidate<'_>) -> u128,
 ) -> Option<Vec<&'b Candidate<'a>>> {
     let mut chosen = named.to_vec();
@@ -284,7 +303,9 @@ fn spread_over_zones<'b, 'a>(
         let zone_count = |candidate: &&&Candidate<'_>| {
             let zone = &candidate.server.zone;
             let same = chosen.iter().filter(|other| other.server.zone == *zone);
-            zone.as_ref().map_or(0, |_| same.count())
+            zone.as_deref().map_or(0, |zone| {
+                same.count() + occupied.iter().filter(|it| **it == zone).count()
+            })
         };
         let free = eligible
             .iter()
@@ -379,7 +400,7 @@ fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) 
         format!(
             "not enough servers for the control plane: {needed} needed, {eligible} eligible of {rest}{besides}"
         ),
-        format!("enable more servers with {CONTROL_PLANE_NEEDS}{alternative}"),
+        format!("{}{alternative}", control_plane_hint(request.endpoint.vip)),
     )
 }
 

@@ -134,7 +134,8 @@ fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
         script.insert("POOLDECK_AWAITS_CNI".to_owned(), "1".to_owned());
     }
     let pool_env = match step.action {
-        Action::Preflight | Action::Prepare | Action::UpdateSources => {
+        Action::ConfigureEndpoint => sources(pool, &step.target).unwrap_or_default(),
+        Action::Preflight | Action::Prepare | Action::UpdateSources | Action::LoadBalancer => {
             script.extend(sources(pool, &step.target).unwrap_or_default());
             variables([
                 ("CNI", pool.cni.to_string()),

@@ -22,6 +22,8 @@ pub struct PlanSummary {
     /// Requested worker capacity. A zero component is unconstrained.
     pub desired: Capacity,
     pub quorum: Quorum,
+    /// Failures that the control planes tolerate after the run, such as `1 control-plane failure`.
+    pub survives: Vec<String>,
     /// Losses, outages and blockers, other than those of individual pods.
     pub warnings: Vec<Warning>,
     /// What a failure or cancellation reverts, and where the point of no return is.

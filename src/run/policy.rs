@@ -245,8 +245,13 @@ impl Run {
             // Nothing runs on the server, so it is a member until its Node is deleted.
             return self.has_recorded(server, &StateChange::ForceRemove);
         }
-        self.irreversible_steps()
-            .any(|step| step.target == *server && !step.evicts())
+        self.steps_on(server)
+            .any(|(step, progress)| match step.effect() {
+                NodeEffect::Evicts => false,
+                // Cleaning up a server whose removal was refused would wipe a live etcd member.
+                NodeEffect::LeavesEtcd => progress.state == StepState::Verified,
+                _ => progress.changes && step.action.undo() == Undo::Irreversible,
+            })
     }
 
     /// Returns whether the run as a whole is past its point of no return.

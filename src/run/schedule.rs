@@ -208,10 +208,18 @@ impl Run {
         failure.unwrap_or_else(|| Diagnostic::new(ErrorKind::Internal, "no failure was recorded"))
     }
 
-    /// Returns `false` for a control plane that this run has yet to start.
+    /// Returns `false` for a control plane that this run has yet to start, or is about to remove
+    /// from etcd.
     pub fn serves_api(&self, control_plane: &ServerName) -> bool {
         self.steps_on(control_plane)
-            .filter(|(step, _)| step.effect() == NodeEffect::Starts)
-            .all(|(_, progress)| progress.state == StepState::Verified)
+            .all(|(step, progress)| match step.effect() {
+                NodeEffect::Starts => progress.state == StepState::Verified,
+                NodeEffect::LeavesEtcd => {
+                    progress.state != StepState::Verified
+                        && !(self.direction(control_plane) == Direction::Forward
+                            && self.has_needs_met(step))
+                }
+                _ => true,
+            })
     }
 }

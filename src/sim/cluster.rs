@@ -93,6 +93,10 @@ pub struct SimCluster {
     pub cni: Option<SimCni>,
     /// Selected fields of kubeadm's `ClusterConfiguration`.
     pub config: BTreeMap<&'static str, String>,
+    /// `controlPlaneEndpoint`.
+    pub endpoint: String,
+    /// The annotation with which kube-proxy was last restarted.
+    pub endpoint_revision: String,
     /// etcd members: `true` for voters, `false` for learners.
     pub etcd: BTreeMap<ServerName, bool>,
     pub nodes: BTreeMap<String, SimNode>,
@@ -117,6 +121,8 @@ impl SimCluster {
     /// Creates a cluster with one etcd member and no nodes.
     pub fn new(pool: String, control_plane: ServerName) -> Self {
         Self {
+            endpoint: format!("{pool}.pooldeck.internal:6443"),
+            endpoint_revision: String::new(),
             pool,
             config: BTreeMap::new(),
             cni: None,

@@ -86,6 +86,11 @@ pub struct SimDisk {
     pub images: BTreeSet<String>,
     pub prepared: Option<Prepared>,
     pub kubernetes: Option<KubeadmState>,
+    /// `HOST:PORT` in the kubeconfigs that pooldeck wrote. `None` is the pool's internal name.
+    pub endpoint: Option<String>,
+    /// Names that were added to the API server's certificate.
+    pub certificate_names: BTreeSet<String>,
+    pub load_balancer: Option<LoadBalancer>,
     /// `/var/lib/etcd/member`.
     pub etcd: bool,
     /// `/var/lib/pooldeck/backed-up`.
@@ -130,6 +135,13 @@ pub struct Prepared {
     pub endpoint: String,
     /// The role whose images were pulled.
     pub role: String,
+}
+
+/// The configuration of keepalived and HAProxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LoadBalancer {
+    pub addresses: Vec<String>,
+    pub backends: Vec<String>,
 }
 
 /// State written by kubeadm.
@@ -226,8 +238,11 @@ impl SimHost {
     /// Returns the API URL in the host's kubelet configuration.
     pub fn api_url(&self) -> Option<String> {
         let ours = self.disk.kubernetes.as_ref();
-        ours.map(|kubernetes| format!("https://{}.pooldeck.internal:6443", kubernetes.pool))
-            .or_else(|| self.foreign.cluster.clone())
+        ours.map(|kubernetes| match &self.disk.endpoint {
+            Some(endpoint) => format!("https://{endpoint}"),
+            None => format!("https://{}.pooldeck.internal:6443", kubernetes.pool),
+        })
+        .or_else(|| self.foreign.cluster.clone())
     }
 
     /// Lists what pooldeck or Kubernetes left on the host, like `list_leftovers` in cleanup-lib.sh.
@@ -242,6 +257,10 @@ impl SimHost {
             (
                 disk.prepared.is_some(),
                 "`/etc/sysctl.d/90-pooldeck.conf` exists",
+            ),
+            (
+                disk.load_balancer.is_some(),
+                "`/etc/haproxy/pooldeck.cfg` exists",
             ),
             (disk.etcd, "/var/lib/etcd is not empty"),
             (

@@ -351,6 +351,16 @@ impl SimState {
         available.then_some(*cluster)
     }
 
+    /// Like [`Self::api_on`], for the host with this address.
+    pub fn api_at(&self, address: &str) -> Option<u64> {
+        let address: std::net::Ipv4Addr = address.parse().ok()?;
+        let host = self
+            .machines
+            .values()
+            .find(|it| it.hardware.address == address)?;
+        self.api_on(&host.hardware.name)
+    }
+
     /// Returns the newest cluster of this pool with an available API.
     pub fn cluster_of(&self, pool: &str) -> Option<u64> {
         let mut ids = self.clusters.iter().rev();

@@ -237,6 +237,7 @@ fn checks(plan: &Plan) -> Vec<Finding> {
     if healthy < summary.quorum.before.0 && healthy > total / 2 {
         texts.push("etcd keeps quorum".to_owned());
     }
+    texts.extend(summary.survives.iter().map(|it| format!("Survives {it}")));
     let health = Health::Ok;
     texts
         .into_iter()

@@ -13,6 +13,7 @@ macro_rules! script {
     };
 }
 
+mod control_plane;
 mod host;
 mod node;
 mod provision;
@@ -74,12 +75,19 @@ registry! {
     Clean => teardown::CLEAN,
     VerifyClean => teardown::VERIFY_CLEAN,
     Release => teardown::RELEASE,
+    CheckEtcd => control_plane::CHECK_ETCD,
+    RemoveEtcdMember => control_plane::REMOVE_ETCD_MEMBER,
+    LoadBalancer => control_plane::LOAD_BALANCER,
+    ApiCertificate => control_plane::API_CERTIFICATE,
+    ConfigureEndpoint => control_plane::CONFIGURE_ENDPOINT,
+    PublishEndpoint => control_plane::PUBLISH_ENDPOINT,
     VerifyPool => node::VERIFY_POOL,
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 9] = [
+pub const LIBRARIES: [&str; 10] = [
     "lib",
+    "etcd-lib",
     "packages-lib",
     "apt-lib",
     "dnf-lib",
@@ -101,6 +109,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("kubeconfig"),
     script!("cleanup-lib"),
     script!("lib"),
+    script!("etcd-lib"),
     script!("packages-lib"),
     script!("apt-lib"),
     script!("dnf-lib"),

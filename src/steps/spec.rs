@@ -101,6 +101,9 @@ pub enum NodeEffect {
     /// Evicts pods, which a PodDisruptionBudget can block.
     Evicts,
     Uncordons,
+    /// Removes a control plane from etcd, which ends its API server. Until the step is verified, the
+    /// member may still be needed for quorum.
+    LeavesEtcd,
     /// Restarts the host. The script's unit is lost, so only the check decides the result.
     Reboots,
 }

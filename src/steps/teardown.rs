@@ -7,7 +7,12 @@ pub(super) const STOP_KUBELET: StepSpec = StepSpec {
     label: "leaving",
     hint: "check `systemctl status kubelet` on the server; something may be restarting it",
     applies_to: AppliesTo::Leaving,
-    after: &[Action::Claim, Action::Cordon, Action::Drain],
+    after: &[
+        Action::Claim,
+        Action::Cordon,
+        Action::Drain,
+        Action::RemoveEtcdMember,
+    ],
     ..StepSpec::new(
         script!("stop-kubelet"),
         RunsOn::Target,

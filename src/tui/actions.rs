@@ -21,12 +21,16 @@ use super::{
 };
 use crate::{
     model::{
-        ConnectErrorKind, Diagnostic, FleetSettingsUpdate, Note, PoolName, Role, RunId, ServerName,
-        ServerState,
+        ConnectErrorKind, Diagnostic, FleetSettingsUpdate, Note, Pool, PoolName, Role, RunId,
+        ServerName, ServerState,
         note::{EXPIRY_EXAMPLES, parse_expiry},
         power::PowerAction,
     },
-    ops::{Clean, Destroy, Maintain, Move, Prewarm, Reboot, Return, SetSources},
+    ops::{
+        Clean, Destroy, Maintain, Move, Prewarm, Reboot, ResizeControlPlanes, Return, SetEndpoint,
+        SetSources,
+    },
+    plan::endpoint::EndpointRequest,
     run::{AnswerRequest, BlockedDrain, Reply, Run},
     status::{
         Alert, AlertTarget, FleetStatus, Readiness, ServerRow,
@@ -225,6 +229,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     actions.extend([resize(status, name), backup(name)]);
     actions.extend(reboots(name, &[]));
     actions.extend(automation::settings(pool));
+    actions.extend([control_planes(pool), endpoint(pool)]);
     actions.push(Action::new(
         format!("Set sources of {name}"),
         Review::new(SetSources { pool: name.clone() }),
@@ -261,6 +266,59 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         destroy(true),
     ));
     actions
+}
+
+fn control_planes(pool: &Pool) -> Action {
+    let name = pool.name.clone();
+    let text = format!(
+        "Now: {}. Three survive one failure, and five survive two. You review the plan first.",
+        pool.with_role(Role::ControlPlane).count()
+    );
+    let dialog = Dialog::new(
+        format!("Change control planes of {name}"),
+        &text,
+        move |_, values| {
+            let count = values[0].parse().map_err(|_| {
+                Diagnostic::invalid_input("invalid number of control planes", "type 1, 3 or 5")
+            })?;
+            Ok(Outcome::Review(Box::new(
+                ResizeControlPlanes::new(name.clone(), count).into(),
+            )))
+        },
+    );
+    Action::dialog(dialog.field("Control planes", "1, 3 or 5"))
+}
+
+fn endpoint(pool: &Pool) -> Action {
+    let name = pool.name.clone();
+    let text = format!(
+        "Now: {} ({}). Type an unused address for a virtual IP, or HOST:PORT of your load balancer. You review the plan first.",
+        pool.api(),
+        pool.endpoint.label()
+    );
+    let dialog = Dialog::new(
+        format!("Set API endpoint of {name}"),
+        &text,
+        move |_, values| {
+            let vip = values[0].parse().ok();
+            let endpoint = (vip.is_none() && !values[0].is_empty())
+                .then(|| values[0].parse())
+                .transpose()?;
+            let to = EndpointRequest {
+                vip,
+                vrrp_id: None,
+                endpoint,
+            };
+            Ok(Outcome::Review(Box::new(
+                SetEndpoint {
+                    pool: name.clone(),
+                    to,
+                }
+                .into(),
+            )))
+        },
+    );
+    Action::dialog(dialog.field("Endpoint", "unchanged"))
 }
 
 fn fleet_settings(status: &FleetStatus) -> Action {

@@ -136,7 +136,8 @@ fn number<T: FromStr>(text: &str) -> Result<T, Diagnostic> {
 pub fn for_server(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     let (name, mut actions) = (&row.name, Vec::new());
     let is_quarantined = ctx.status.snapshot.fleet.quarantined.contains_key(name);
-    if let (Some(pool), Some(Role::Worker)) = (&row.pool, row.role) {
+    if let Some(pool) = &row.pool {
+        let is_worker = row.role == Some(Role::Worker);
         if row.condition == ServerCondition::NotReady {
             let repair = |reboot| {
                 Review::new(Repair {
@@ -149,17 +150,18 @@ pub fn for_server(ctx: &Context, row: &ServerRow) -> Vec<Action> {
                 format!("Restart the kubelet of {name}"),
                 repair(false),
             ));
-            actions.push(Action::new(
-                format!("Reboot {name} without drain"),
-                repair(true),
-            ));
+            actions.extend(
+                is_worker
+                    .then(|| Action::new(format!("Reboot {name} without drain"), repair(true))),
+            );
         }
         let replace = Replace::new(pool.clone(), name.clone());
         actions.push(Action::new(
             format!("Replace {name}"),
             Review::new(replace.clone()),
         ));
-        if !is_quarantined
+        if is_worker
+            && !is_quarantined
             && matches!(
                 row.condition,
                 ServerCondition::NotReady | ServerCondition::Down

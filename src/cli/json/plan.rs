@@ -38,6 +38,8 @@ pub struct PlanJson {
     safer_removal: Option<String>,
     capacity: CapacityChangeJson,
     quorum: QuorumJson,
+    /// Failures that the control planes tolerate afterwards. Set only if they or the endpoint change.
+    survives: Vec<String>,
     incoming: Vec<MemberChangeJson>,
     outgoing: Vec<MemberChangeJson>,
     excluded: Vec<ExcludedJson>,
@@ -80,6 +82,7 @@ impl From<&Plan> for PlanJson {
                 lowest: summary.quorum.lowest.into(),
                 after: summary.quorum.after.into(),
             },
+            survives: summary.survives.clone(),
             incoming: summary.incoming.iter().map(Into::into).collect(),
             outgoing: summary.outgoing.iter().map(Into::into).collect(),
             excluded: summary.excluded.iter().map(Into::into).collect(),

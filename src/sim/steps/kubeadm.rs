@@ -25,7 +25,13 @@ pub fn require_own_cluster(machine: &SimHost, call: &ScriptCall) -> Result<(), S
         return Err(ScriptExit::fail(&message, "create a new plan"));
     }
     match machine.api_url() {
-        Some(here) if !here.starts_with(&format!("https://{pool}.pooldeck.internal:")) => {
+        Some(here)
+            if machine
+                .disk
+                .kubernetes
+                .as_ref()
+                .is_none_or(|it| it.pool != pool) =>
+        {
             let message = format!("the cluster on this server is `{here}`, not pool `{pool}`");
             Err(ScriptExit::fail(
                 &message,
@@ -62,6 +68,7 @@ pub async fn init(shell: &Shell) -> Result<(), ScriptExit> {
         let id = world.create_cluster(&pool, &shell.call.server);
         if let Some(cluster) = world.clusters.get_mut(&id) {
             cluster.config = cluster_config(shell.env("POOLDECK_KUBEADM"));
+            shell.env("POOLDECK_API").clone_into(&mut cluster.endpoint);
         }
         kubeadm_files(world, shell, id, &pool, Role::ControlPlane);
         id
@@ -206,6 +213,7 @@ fn kubeadm_files(world: &mut SimState, shell: &Shell, cluster: u64, pool: &str, 
             startup_taint: shell.env("POOLDECK_KUBEADM").contains(STARTUP_TAINT),
             since,
         });
+        machine.disk.endpoint = world.clusters.get(&cluster).map(|it| it.endpoint.clone());
         machine.disk.etcd = role == Role::ControlPlane;
         (machine.disk.kubelet, machine.boot.kubelet) = (true, true);
     }
@@ -264,7 +272,7 @@ pub fn token(world: &mut SimState, call: &ScriptCall) -> Result<SecretString, Sc
         (cluster.stale_tokens, until) = (cluster.stale_tokens - 1, now);
     }
     cluster.tokens.insert(token.clone(), until);
-    let server = format!("https://{}.pooldeck.internal:6443", cluster.pool);
+    let server = format!("https://{}", cluster.endpoint);
     if until == now {
         world.record_fault("join token expired".to_owned());
     }
@@ -361,6 +369,8 @@ pub async fn reset(shell: &Shell) -> Result<(), ScriptExit> {
 
 pub fn reset_files(machine: &mut SimHost) {
     machine.disk.kubernetes = None;
+    machine.disk.endpoint = None;
+    machine.disk.certificate_names.clear();
     (machine.boot.kubelet, machine.disk.kubelet) = (false, false);
     machine.disk.markers.remove("joined");
     machine.disk.markers.remove("initialised");
@@ -390,6 +400,7 @@ pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
         let disk = &mut machine.disk;
         (disk.prepared, disk.etcd) = (None, false);
         disk.backed_up = None;
+        disk.load_balancer = None;
         disk.images.clear();
         disk.markers.clear();
         disk.manual = ManualFile::Refused;

@@ -4,6 +4,8 @@
 //! affects other steps; `generic.rs` handles the rest.
 
 mod drain;
+mod endpoint;
+mod etcd;
 mod generic;
 mod host;
 mod kubeadm;
@@ -269,6 +271,12 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Uncordon => node::is_uncordoned(world, call),
         Action::Drain => drain::is_drained(world, call),
         Action::RemoveNode => node::is_removed(world, call),
+        Action::CheckEtcd => etcd::is_healthy(world, call),
+        Action::RemoveEtcdMember => etcd::is_removed(world, call),
+        Action::LoadBalancer => endpoint::is_balancing(machine, call),
+        Action::ApiCertificate => endpoint::has_certificate(world, call),
+        Action::ConfigureEndpoint => endpoint::is_configured(world, call),
+        Action::PublishEndpoint => endpoint::is_published(world, call),
         Action::VerifyPool => node::is_pool_healthy(world, call),
         _ => generic::check(world, call, action.spec()),
     }
@@ -311,6 +319,12 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Cordon, Undo) => node::undo_cordon(shell).await,
         (Action::Uncordon, Apply) => node::uncordon(shell).await,
         (Action::Drain, Apply) => drain::drain(shell).await,
+        (Action::CheckEtcd, Apply) => etcd::check(shell).await,
+        (Action::RemoveEtcdMember, Apply) => etcd::remove_member(shell).await,
+        (Action::LoadBalancer, _) => endpoint::load_balancer(shell).await,
+        (Action::ApiCertificate, Apply) => endpoint::issue_certificate(shell).await,
+        (Action::ConfigureEndpoint, Apply) => endpoint::configure(shell).await,
+        (Action::PublishEndpoint, Apply) => endpoint::publish(shell).await,
         (Action::VerifyPool, Apply) => node::verify(shell).await,
         _ => generic::run(shell, action.spec()).await,
     }

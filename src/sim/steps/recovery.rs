@@ -64,7 +64,7 @@ pub fn describe_pool(world: &SimState, call: &ScriptCall) -> Result<SecretString
             "use another server",
         ));
     };
-    let endpoint = format!("{}.pooldeck.internal:6443", cluster.pool);
+    let endpoint = &cluster.endpoint;
     let mut lines = vec![
         format!("cluster uid-{id}"),
         format!("config controlPlaneEndpoint {endpoint}"),

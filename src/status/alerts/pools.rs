@@ -9,7 +9,7 @@ use crate::{
     model::{
         BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, release, usage::Utilization,
     },
-    plan::Request,
+    plan::{Request, control_planes},
     status::{
         Health, PoolRow, certificate_expiries, format, runs::open_run_of, servers::is_rebooting,
     },
@@ -26,6 +26,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     let mut alerts = Vec::new();
     if request.is_none() {
         alerts.extend(below_desired(pool));
+        alerts.extend(incomplete_control_planes(pool, row));
     }
     // A cluster is expected to be incomplete while it is created or destroyed.
     if !matches!(request, Some(Request::Create(_) | Request::Destroy(_)))
@@ -64,8 +65,14 @@ fn api_unreachable(snapshot: &Snapshot, pool: &Pool, cluster: &ClusterStatus) ->
     let error = cluster.error.as_ref()?;
     let message = format!("API server unreachable: {}", format::first_line(error));
     let observed = &snapshot.observed.servers;
-    let hint = match pool.with_role(Role::ControlPlane).next() {
-        Some((name, _)) if observed.get(name).is_some_and(|it| it.error.is_some()) => {
+    let control_planes = || pool.with_role(Role::ControlPlane);
+    let is_down = |name| observed.get(name).is_some_and(|it| it.error.is_some());
+    let down = control_planes().filter(|(name, _)| is_down(*name)).count();
+    let hint = match control_planes().next() {
+        _ if down > control_planes::fault_tolerance(control_planes().count()) => {
+            control_planes::options_without_quorum(pool)
+        }
+        Some((name, _)) if is_down(name) => {
             format!("restore SSH access to {name} first")
         }
         Some((name, _)) => format!("see `crictl ps -a` and `journalctl -u kubelet` on {name}"),
@@ -81,10 +88,26 @@ fn api_unreachable(snapshot: &Snapshot, pool: &Pool, cluster: &ClusterStatus) ->
 fn quorum(pool: &Pool, row: &PoolRow) -> Option<Alert> {
     let message = row.quorum_warning()?;
     let hint = format!(
-        "restore the NotReady node; see `pooldeck pool show {}`",
+        "repair the NotReady node, or run `pooldeck server replace NAME`; see `pooldeck pool show {}`",
         pool.name
     );
     Some(alert(pool, AlertKind::Quorum, message, &hint))
+}
+
+/// A NotReady control plane raises the same kind of alert, and takes precedence.
+fn incomplete_control_planes(pool: &Pool, row: &PoolRow) -> Option<Alert> {
+    let (present, wanted) = (row.control_planes, pool.intended_control_planes());
+    (present != usize::from(wanted) && row.control_planes_ready == Some(present)).then(|| {
+        let message = format!(
+            "{} instead of {wanted}",
+            format::count(present, "control plane")
+        );
+        let hint = format!(
+            "run `pooldeck pool resize {} --control-planes {wanted}`",
+            pool.name
+        );
+        alert(pool, AlertKind::Quorum, message, &hint)
+    })
 }
 
 fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {

@@ -397,6 +397,7 @@ impl Picker {
                 pod_cidr: None,
                 service_cidr: None,
                 cni: self.cni,
+                endpoint: crate::plan::endpoint::EndpointRequest::default(),
                 sources: None,
             }
             .into()

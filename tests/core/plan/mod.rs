@@ -1,6 +1,7 @@
 //! Planner tests.
 
 mod compare;
+mod control_planes;
 mod create;
 pub mod fixtures;
 mod lint;

@@ -59,6 +59,9 @@ class Lab:
         self.inventory = self.work / "inventory"
         self.named = ()
 
+    def environment(self) -> dict[str, str]:
+        return {**os.environ, **self.env}
+
     def ctl(self, *args, **options):
         return run(LAB_SOURCE / "lab", *args, env=self.env, **options)[0]
 
@@ -189,6 +192,7 @@ class Lab:
             "route_localnet enabled": "sysctl -n net.ipv4.conf.all.route_localnet | grep -vx 0",
             "mounts": "grep -E '/var/lib/kubelet|/run/containerd/io' /proc/mounts",
             "containers": "ctr -n k8s.io containers ls -q",
+            "a load balancer": "pgrep -l 'haproxy|keepalived'; ls /etc/systemd/system/kube-api-*",
             "/etc/hosts entries": "grep pooldeck /etc/hosts",
         }
         return [

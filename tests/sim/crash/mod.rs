@@ -5,6 +5,7 @@
 //! and every poll of the event loop. Each command's connection is also cut. `cargo test` samples
 //! these points; `POOLDECK_CRASH=all` tries all of them and more pairs of crashes.
 
+mod control_planes;
 pub mod final_state;
 mod injection;
 pub mod runner;
@@ -126,6 +127,23 @@ fn crash_at_any_point_reaches_baseline_state() {
         };
         trials.extend(single_crashes(baseline, at_most));
         trials.extend(double_crashes(baseline, pair_count, number as u64));
+    }
+    CrashReport::run(&trials, baselines.len()).assert_passed();
+}
+
+#[test]
+fn crash_during_control_plane_change_reaches_baseline_state() {
+    let baselines = record_baselines(&control_planes::Change::ALL.map(Scenario::ControlPlanes));
+    let (limits, pairs) = if is_exhaustive() {
+        ([usize::MAX; 4], 30)
+    } else {
+        ([2, 2, 1, 1], 1)
+    };
+    let mut trials = Vec::new();
+    for (baseline, seed) in baselines.iter().zip(0..) {
+        println!("{:?}: {:?}", baseline.scenario, baseline.counts);
+        trials.extend(single_crashes(baseline, limits));
+        trials.extend(double_crashes(baseline, pairs, seed));
     }
     CrashReport::run(&trials, baselines.len()).assert_passed();
 }

@@ -16,7 +16,7 @@ use pooldeck::{
 };
 use tokio::time::sleep;
 
-use super::remove_worker;
+use super::{control_planes::Change, remove_worker};
 use crate::{
     scenarios::{control_planes::create_ha, maintenance::maintenance_request},
     support::site::{TestSite, create, describe_run, destroy, joining_server, reboot, resize},
@@ -55,6 +55,7 @@ pub enum Scenario {
     ForcedDrain,
     /// Creates a pool of about 60 servers.
     Large,
+    ControlPlanes(Change),
 }
 
 /// Scenarios without operator intervention.
@@ -87,7 +88,7 @@ pub const INTERACTIVE: [Scenario; 5] = [
 
 /// Creates a fleet with `small` and `large` spares and, if `web` is set, a pool with one control
 /// plane and two workers.
-fn build_site(servers: usize, small: usize, large: usize, web: bool) -> TestSite {
+pub fn build_site(servers: usize, small: usize, large: usize, web: bool) -> TestSite {
     let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
     let mut generated = fleet::generate(servers, 3, clock).unwrap();
     let (control_planes, workers) = (generated.small.clone(), generated.large.clone());
@@ -165,6 +166,7 @@ impl Scenario {
             Self::Prewarm | Self::Clean => build_site(12, 0, 1, true),
             Self::HaCreate | Self::HaCancelled | Self::HaDestroy => build_site(12, 3, 1, false),
             Self::HaGrow | Self::HaShrink | Self::HaReboot => build_site(12, 3, 2, false),
+            Self::ControlPlanes(change) => change.setup().await,
             Self::Large => build_site(120, 10, 90, false),
             _ => build_site(12, 0, 0, true),
         };
@@ -251,6 +253,7 @@ impl Scenario {
                 let pool = "web".parse().unwrap();
                 Request::Return(Return { pool, server })
             }
+            Self::ControlPlanes(change) => change.request(site),
             Self::Large => create("fast", 1_400, 2_000),
             Self::HaCreate | Self::HaCancelled => create_ha("fast", 4, 4),
             Self::HaGrow => resize("fast", "+4"),
@@ -280,6 +283,9 @@ impl Scenario {
             _ => Outcome::Succeeded,
         };
         assert_eq!(outcome, expected, "{}", describe_run(&site.run(run)));
+        if let Self::ControlPlanes(change) = self {
+            change.verify(site);
+        }
         if self == Self::Move {
             let next = site.run(run).next.unwrap();
             assert_eq!(site.wait_for_outcome(next).await, Outcome::Succeeded);
@@ -289,6 +295,7 @@ impl Scenario {
 
     async fn intervene(self, site: &TestSite, run: RunId) {
         match self {
+            Self::ControlPlanes(change) => change.intervene(site, run).await,
             Self::Cancelled => {
                 wait_until_halfway(site, run).await;
                 site.submit(CommandKind::Cancel(run)).await;
@@ -338,7 +345,7 @@ impl Scenario {
 }
 
 /// Starts a run, retrying rejections caused by stale observations.
-async fn start_with_retry(site: &TestSite, request: &Request) -> RunId {
+pub async fn start_with_retry(site: &TestSite, request: &Request) -> RunId {
     let listed = |servers: usize| (servers > 0).then_some(());
     site.wait_until("inventory loaded", |snapshot| {
         listed(snapshot.fleet.servers.len())

@@ -36,7 +36,7 @@ async fn start(pools: &[(&'static str, usize)], spares: usize) -> (TestSite, Vec
         });
     }
     site.restarting_captain();
-    site.expect_decision(AutoHeal, Idle, "no worker has failed")
+    site.expect_decision(AutoHeal, Idle, "no node has failed")
         .await;
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     let workers = site.workers("web");
@@ -170,7 +170,7 @@ async fn repeated_kubelet_failures_escalate() {
     for count in [1, 2, 4] {
         site.sim.machine(&workers[0], |it| it.boot.kubelet = false);
         site.expect_runs(&runs[..count]).await;
-        site.expect_decision(AutoHeal, Idle, "no worker has failed")
+        site.expect_decision(AutoHeal, Idle, "no node has failed")
             .await;
     }
     assert!(

@@ -5,6 +5,7 @@ mod autoscale;
 mod blocked_drain;
 mod cleanup;
 mod commands;
+mod control_plane_changes;
 pub mod control_planes;
 mod controller;
 mod doctor;

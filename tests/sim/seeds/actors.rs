@@ -309,6 +309,7 @@ fn random_create(prng: &mut Prng) -> Request {
         pod_cidr: None,
         service_cidr: None,
         cni: Cni::Flannel,
+        endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         sources: None,
         accept_less: false,
     })

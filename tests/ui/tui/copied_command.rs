@@ -110,6 +110,11 @@ fn requests() -> impl Strategy<Value = Request> {
     let creates = (0..60_u32, 0..200_u64, servers(20..30), any::<bool>());
     let creates = creates.prop_map(|(cores, gib, servers, accept_less)| {
         Request::Create(Create {
+            endpoint: pooldeck::plan::endpoint::EndpointRequest {
+                vip: Some([10, 0, 0, 9].into()),
+                vrrp_id: Some(7),
+                endpoint: None,
+            },
             pool: "new".parse().unwrap(),
             desired: Capacity::new(cores, Bytes::gib(gib)),
             control_planes: 1,

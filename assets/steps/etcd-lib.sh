@@ -1,0 +1,48 @@
+# shellcheck shell=sh
+# Health and membership of a stacked etcd cluster, from any control plane. Builds on `etcd` in lib.sh.
+# POOLDECK_ETCD lists the members that must be healthy voters. POOLDECK_ETCD_OPTIONAL lists those that may also exist.
+# Facts: a linearizable read succeeds only on a member that is in contact with a quorum. A learner rejects it. etcd
+# refuses writes while an alarm, such as NOSPACE, is active.
+
+# etcd_healthy ADDRESS: whether that member serves linearizable reads.
+etcd_healthy() { etcd "$1" /v3/kv/range '{"key":"aGVhbHRo","count_only":true}' >/dev/null 2>&1; }
+
+# Prints `ADDRESS voter|learner ID` for each member that is in neither list.
+etcd_unexpected() {
+    etcd_list=$(etcd_members 127.0.0.1) || return
+    say "$etcd_list" | awk -v known=" $POOLDECK_ETCD ${POOLDECK_ETCD_OPTIONAL:-} " '!index(known, " " $1 " ")'
+}
+
+# Succeeds if the members of POOLDECK_ETCD are healthy and no alarm is active. Otherwise prints the reason.
+etcd_health() {
+    for etcd_address in $POOLDECK_ETCD; do
+        etcd_healthy "$etcd_address" || { say "etcd on $etcd_address is down or has no quorum"; return 1; }
+    done
+    etcd_alarms=$(etcd 127.0.0.1 /v3/maintenance/alarm '{"action":"GET"}' 2>&1) || { say "cannot read etcd's alarms"; return 1; }
+    etcd_alarms=$(say "$etcd_alarms" | sed -n 's/.*"alarm": *"\([A-Z]*\)".*/\1/p')
+    [ -z "$etcd_alarms" ] || { say "etcd has the alarm $etcd_alarms"; return 1; }
+}
+
+# Ends the step unless it is safe to add or remove a member now. A member that is not in the pool and does not respond is
+# left from a join that could not be undone, and is removed because etcd accepts no new member beside it.
+require_healthy_etcd() {
+    wait_until "${POOLDECK_DEADLINE:-30}" etcd_health || etcd_reason=$(etcd_health) ||
+        fail "refusing to change etcd membership: $etcd_reason" 'repair that control plane first; etcd could lose quorum otherwise'
+    etcd_others=$(etcd_unexpected) || retry_later 'failed to list the etcd members'
+    [ -z "$etcd_others" ] || say "$etcd_others" | while read -r etcd_address _ etcd_id; do
+        ! etcd_healthy "$etcd_address" ||
+            fail "etcd has a member at $etcd_address that the plan does not expect" 'create a new plan, or remove it with `etcdctl member remove`'
+        etcd_remove "$etcd_id"
+        say "removed the abandoned etcd member $etcd_address"
+    done
+}
+
+# etcd_remove ID. A new leader, or one that has just gained a member, refuses this for five seconds.
+etcd_remove() {
+    wait_until 15 etcd_try_remove "$1" || etcd_reason=$(etcd_try_remove "$1" 2>&1) || retry_later "failed to remove the etcd member
+$etcd_reason" 'check the logs of the etcd pods'
+}
+etcd_try_remove() {
+    etcd_list=$(etcd_members 127.0.0.1) || return
+    ! say "$etcd_list" | grep -q " $1\$" || etcd 127.0.0.1 /v3/cluster/member/remove "{\"ID\":\"$1\"}"
+}

@@ -1,0 +1,150 @@
+# shellcheck shell=sh
+# Runs keepalived for the addresses in POOLDECK_VIP, and HAProxy in front of the API servers in POOLDECK_ENDPOINT_IP.
+# Removes both if POOLDECK_VIP is empty. They have their own units and files, so a site's configuration is not touched.
+# POOLDECK_NEW_VIP: an address that no host may answer on yet.
+# Facts: a VRRP backup takes over after three missed advertisements (RFC 3768), so in under four seconds. Every HAProxy
+# forwards to all healthy API servers, so the address need not follow them.
+needs_proxy() { true; }
+
+interface=$(ip -o addr show to "$POOLDECK_NODE_IP" | awk '{ print $2; exit }')
+
+# A 401 or 403 comes from a running API server that does not allow anonymous requests.
+haproxy_config() {
+    cat <<END
+# $MARK
+global
+    user haproxy
+    group haproxy
+    log /dev/log daemon notice
+    hard-stop-after 10m
+
+listen kube-apiserver
+    bind :8443
+    mode tcp
+    log global
+    balance roundrobin
+    retries 3
+    option redispatch 1
+    option tcpka
+    timeout connect 1s
+    timeout check 5s
+    timeout client 4h
+    timeout server 4h
+    option httpchk GET /readyz
+    http-check expect rstatus ^(200|401|403)
+    default-server check check-ssl verify none inter 1s fastinter 500ms rise 1 fall 3 on-marked-down shutdown-sessions
+END
+    for address in $POOLDECK_ENDPOINT_IP; do say "    server $address $address:6443"; done
+}
+keepalived_config() {
+    cat <<END
+# $MARK
+global_defs {
+    enable_script_security
+    script_user root
+    vrrp_garp_master_refresh 60
+}
+vrrp_script haproxy {
+    script "/bin/systemctl -q is-active kube-api-haproxy"
+    interval 2
+    timeout 10
+    fall 2
+}
+vrrp_instance kube_api {
+    state BACKUP
+    nopreempt
+    interface $interface
+    virtual_router_id $POOLDECK_ROUTER_ID
+    advert_int 1
+    track_script {
+        haproxy
+    }
+    virtual_ipaddress {
+$(for address in $POOLDECK_VIP; do say "        $address/32"; done)
+    }
+}
+END
+}
+# unit DESCRIPTION LINE...: prints a service with these lines.
+unit() {
+    printf '%s\n' "# $MARK" '[Unit]' "Description=$1" Wants=network-online.target After=network-online.target '[Service]' Restart=always RestartSec=1
+    shift
+    printf '%s\n' "$@" KillMode=mixed '[Install]' WantedBy=multi-user.target
+}
+
+check() {
+    if [ -z "$POOLDECK_VIP" ]; then
+        ! has_marker load-balancer || unsatisfied 'keepalived and HAProxy are still configured'
+        return
+    fi
+    file_equals /etc/haproxy/pooldeck.cfg "$(haproxy_config)" && file_equals /etc/keepalived/pooldeck.conf "$(keepalived_config)" &&
+        ! has_marker 'load-balancer-reload-.*' || { unsatisfied 'keepalived and HAProxy are not configured'; return; }
+    missing=$(firewall_missing) || inconclusive 'cannot read the firewall rules'
+    [ -z "$missing" ] || { unsatisfied "firewall rules are missing: $missing"; return; }
+    is_serving || unsatisfied 'keepalived or HAProxy is not running'
+}
+is_serving() {
+    for name in haproxy keepalived; do
+        systemctl -q is-active "kube-api-$name" && systemctl -q is-enabled "kube-api-$name" || return
+    done
+    timeout 3 bash -c ': </dev/tcp/127.0.0.1/8443' 2>/dev/null
+}
+
+# Sending a datagram makes the kernel resolve the address with ARP, which even a host that drops all traffic answers.
+require_unused_address() {
+    ! grep -qsF " $1/32" /etc/keepalived/pooldeck.conf || return 0
+    ! is_own_address "$1" || fail "$1 is already an address of this server" 'choose an unused address for `--vip`'
+    ip neigh del "$1" dev "$interface" 2>/dev/null || :
+    bash -c "echo >/dev/udp/$1/9" 2>/dev/null || :
+    ! wait_until 4 neighbor "$1" || fail "$1 is in use by the host with MAC address $(neighbor "$1")" 'choose an unused address for `--vip`'
+}
+neighbor() { ip neigh show to "$1" dev "$interface" nud reachable | awk '{ print $3 }' | grep .; }
+
+install_packages() {
+    missing=$(for name in haproxy keepalived; do has "$name" || say "$name"; done)
+    [ -n "$missing" ] || return 0
+    # An air-gapped site may keep distribution packages in its Kubernetes repository.
+    packages_begin
+    packages_add_repository packages "$POOLDECK_PACKAGES" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
+    # shellcheck disable=SC2086 # one word per package
+    packages install $missing
+    packages_end
+    # shellcheck disable=SC2086
+    systemctl -q disable --now $missing || :
+}
+# configure NAME FILE TEXT: the marker makes the reload happen even if the step is interrupted.
+configure() {
+    file_equals "$2" "$3" || set_marker "load-balancer-reload-$1"
+    write_file "$2" 644 "$3"
+    systemctl -q enable --now "kube-api-$1" && { ! has_marker "load-balancer-reload-$1" || [ -z "$was_serving" ] || systemctl reload "kube-api-$1"; } || not_running
+    clear_marker "load-balancer-reload-$1"
+}
+not_running() {
+    fail "keepalived or HAProxy failed to start
+$(journalctl -q -o cat -n 6 -p warning -u kube-api-haproxy -u kube-api-keepalived)" 'check that port 8443 is free, and `journalctl -u kube-api-haproxy -u kube-api-keepalived`'
+}
+
+apply() {
+    require_our_cluster
+    [ -n "$POOLDECK_VIP" ] || { remove_load_balancer; return; }
+    [ -n "$interface" ] || fail "no interface has the address $POOLDECK_NODE_IP" 'check the network configuration of this server'
+    [ -z "${POOLDECK_NEW_VIP:-}" ] || require_unused_address "$POOLDECK_NEW_VIP"
+    mkdir -p "$STATE/kept"
+    install_packages
+    set_marker load-balancer
+    firewall_open
+    was_serving=yes
+    is_serving || { was_serving=''; systemctl -q stop kube-api-keepalived kube-api-haproxy 2>/dev/null || :; }
+    write_file /etc/systemd/system/kube-api-haproxy.service 644 "$(unit 'HAProxy for the Kubernetes API' Type=notify LimitNOFILE=65536 \
+        "ExecStart=$(command -v haproxy) -Ws -f /etc/haproxy/pooldeck.cfg" 'ExecReload=/bin/kill -USR2 $MAINPID' SuccessExitStatus=143)"
+    write_file /etc/systemd/system/kube-api-keepalived.service 644 "$(unit 'keepalived for the Kubernetes API' \
+        "ExecStart=$(command -v keepalived) --dont-fork --vrrp -f /etc/keepalived/pooldeck.conf -p /run/kube-api-keepalived.pid -r /run/kube-api-vrrp.pid" \
+        'ExecReload=/bin/kill -HUP $MAINPID')"
+    systemctl daemon-reload
+    configure haproxy /etc/haproxy/pooldeck.cfg "$(haproxy_config)"
+    configure keepalived /etc/keepalived/pooldeck.conf "$(keepalived_config)"
+    wait_until 20 is_serving || not_running
+    say "balancing $POOLDECK_VIP over $POOLDECK_ENDPOINT_IP"
+}
+
+undo() { remove_load_balancer; }

@@ -1,0 +1,28 @@
+# shellcheck shell=sh
+# Removes the etcd member at POOLDECK_NODE_IP, if all members in POOLDECK_ETCD are healthy. Runs on another control plane.
+# POOLDECK_LOST=1: the member was down at the preview and its node is not drained, so it is kept if it has recovered.
+# Facts: a removed member stops, and its peers reject it from then on, so it cannot cause split brain.
+member_id() { say "$members" | awk -v address="$1" '$1 == address { print $3 }'; }
+
+check() {
+    members=$(etcd_members 127.0.0.1) || inconclusive "$members"
+    [ -z "$(member_id "$POOLDECK_NODE_IP")" ] || unsatisfied "$POOLDECK_NODE_IP is still an etcd member"
+}
+
+apply() {
+    ! is_own_address "$POOLDECK_NODE_IP" || keep_waiting 'no other control plane is available to remove this member'
+    if [ -n "${POOLDECK_LOST:-}" ]; then
+        ready=$(k_local get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') ||
+            retry_later 'the API server is unreachable'
+        [ "$ready" != True ] || fail "node \`$POOLDECK_NODE\` is Ready again" 'nothing needs to be replaced'
+    fi
+    require_healthy_etcd
+    members=$(etcd_members 127.0.0.1) || retry_later 'failed to list the etcd members'
+    id=$(member_id "$POOLDECK_NODE_IP")
+    [ -n "$id" ] || return 0
+    # Avoids an election. The call fails unless the member is the leader.
+    [ -n "${POOLDECK_LOST:-}" ] ||
+        etcd "$POOLDECK_NODE_IP" /v3/maintenance/transfer-leadership "{\"targetID\":\"$(member_id "${POOLDECK_ETCD%% *}")\"}" >/dev/null 2>&1 || :
+    etcd_remove "$id"
+    say "removed etcd member $POOLDECK_NODE_IP"
+}
