@@ -109,7 +109,7 @@ fn same_count_changes_nothing_and_even_count_is_rejected() {
 #[test]
 fn replacement_must_be_in_the_subnet_of_the_virtual_ip() {
     let mut fixture = web(3);
-    fixture.add(server("c0").size(2, 4).zone("a").at("10.78.0.5"));
+    fixture.add(server("c0").size(2, 4).zone("a").at("10.78.0.5/24"));
     let replace = Replace::new(pool("web"), name("c1"));
     assert_eq!(etcd_changes(&checked(&fixture, replace.clone())), "+c2 -c1");
     let named = Replace {

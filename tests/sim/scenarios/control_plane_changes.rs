@@ -44,7 +44,7 @@ fn replace(server: &ServerName) -> Request {
 
 fn enable_healing(site: &TestSite) {
     site.configure("web", |it| {
-        (it.auto_heal, it.heal_after) = (AutomationMode::Auto, SignedDuration::from_secs(30))
+        (it.auto_heal, it.heal_after) = (AutomationMode::Auto, SignedDuration::from_secs(30));
     });
 }
 
