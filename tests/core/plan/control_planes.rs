@@ -126,7 +126,7 @@ fn virtual_ip_must_be_an_unused_host_address_in_the_subnet() {
     for (address, expected) in [
         ("10.77.0.200", "in use by pool \"web\""),
         (worker.as_str(), "in use by w8"),
-        ("10.77.0.255", "not a host address"),
+        ("10.77.255.255", "not a host address"),
         ("192.0.2.1", "not a host address"),
     ] {
         let message = rejection(&fixture, new_pool("db", 1, vip(address)));
