@@ -238,6 +238,7 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     let _publisher = publish::start(&opened.store, &opened.location, view)?;
     let options = ControllerOptions {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
+        probe_interval: Duration::from_secs(args.probe_interval),
         ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
     };
     let runtime = Runtime::new()?;

@@ -8,7 +8,9 @@ needs_proxy() { true; }
 
 interface=$(ip -o addr show to "$POOLDECK_NODE_IP" | awk '{ print $2; exit }')
 
-# A 401 or 403 comes from a running API server that does not allow anonymous requests.
+# A 401 or 403 comes from a running API server that does not allow anonymous requests. A slow etcd makes every API
+# server unready at once. Connections must then neither be cut nor refused, because clients that list everything again
+# would add to the load.
 haproxy_config() {
     cat <<END
 # $MARK
@@ -32,9 +34,13 @@ listen kube-apiserver
     timeout server 4h
     option httpchk GET /readyz
     http-check expect rstatus ^(200|401|403)
-    default-server check check-ssl verify none inter 1s fastinter 500ms rise 1 fall 3 on-marked-down shutdown-sessions
+    option allbackups
+    default-server check inter 1s fastinter 500ms rise 1 fall 3 tcp-ut 10s
 END
-    for address in $POOLDECK_ENDPOINT_IP; do say "    server $address $address:6443"; done
+    for address in $POOLDECK_ENDPOINT_IP; do
+        say "    server $address $address:6443 check-ssl verify none"
+        say "    server $address-unready $address:6443 backup no-check"
+    done
 }
 keepalived_config() {
     cat <<END

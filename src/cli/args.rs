@@ -770,6 +770,10 @@ pub struct CaptainArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 900)]
     #[arg(env = "POOLDECK_UNREACHABLE_TIMEOUT", hide_env_values = true)]
     pub unreachable_timeout: u64,
+    /// Time between two probes of a server; large fleets are probed less often
+    #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=20))]
+    #[arg(env = "POOLDECK_PROBE_INTERVAL", hide_env_values = true)]
+    pub probe_interval: u64,
     /// Detach from the terminal (used when another command starts the captain)
     #[arg(long, hide = true)]
     pub detached: bool,

@@ -382,6 +382,10 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
         return;
     };
     text.field("Kubernetes", &pool.version);
+    text.field(
+        "Endpoint",
+        &format!("{} ({})", pool.api(), pool.endpoint.label()),
+    );
     text.field("Desired", &pool.desired.format_desired());
     text.field(
         "Networks",
