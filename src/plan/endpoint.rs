@@ -301,6 +301,8 @@ pub(crate) fn sync(
     };
     for step in &mut builder.steps[first..] {
         step.policy.on_failure = OnFailure::Stop;
+        // Keeps the step from running during a rollback, when its addresses would be wrong.
+        step.policy.scope = StepScope::Pool;
     }
     needs
 }

@@ -370,7 +370,7 @@ impl InvariantChecker {
                 );
                 require(
                     Invariant::Quorum,
-                    may_leave(view, run, step),
+                    has_left_etcd(view, run, step) || may_leave(view, run, step),
                     "the pool still needs this control plane",
                 );
             }
@@ -604,6 +604,17 @@ pub struct CheckContext<'a> {
     pub unresolved: &'a Mutex<BTreeSet<ServerName>>,
     pub snapshot: &'a Snapshot,
     pub violations: &'a Mutex<Vec<String>>,
+}
+
+/// Returns whether the run has removed the step's target from etcd, according to etcd itself.
+fn has_left_etcd(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
+    let mut steps = run.steps_on(&step.target);
+    let pool = run.plan().request.pool().map_or("", PoolName::as_str);
+    steps.any(|(step, _)| step.action == Action::RemoveEtcdMember)
+        && view.sim.with(|world| {
+            let newest = world.clusters.values().rfind(|it| it.pool == pool);
+            newest.is_some_and(|it| !it.etcd.contains_key(&step.target))
+        })
 }
 
 pub const fn changes_membership(step: &Step) -> bool {

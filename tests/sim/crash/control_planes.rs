@@ -76,6 +76,9 @@ impl Change {
         site.wait_for_ready_control_planes("ha", usize::from(before) - failed)
             .await;
         captain.abort();
+        if self == Self::QuorumAtRisk {
+            site.delay_next_cordon("ha");
+        }
         site
     }
 

@@ -4,9 +4,11 @@ use std::net::Ipv4Addr;
 
 use jiff::SignedDuration;
 use pooldeck::{
-    model::{Automation::AutoHeal, AutomationMode, Endpoint, RunId, ScriptVerb, ServerName},
+    model::{
+        Automation::AutoHeal, AutomationMode, Diagnostic, Endpoint, RunId, ScriptVerb, ServerName,
+    },
     ops::{Replace, Request, SetEndpoint},
-    plan::{Action, endpoint::EndpointRequest},
+    plan::{Action, Site, endpoint::EndpointRequest, plan},
     run::{Outcome, StepState},
     sim::{Clock, ScriptFault, fleet, host::LoadBalancer},
     status::FleetStatus,
@@ -150,6 +152,7 @@ async fn failed_join_rolls_back_to_the_original_control_plane() {
 #[tokio::test(start_paused = true)]
 async fn cancelling_a_refused_removal_keeps_the_member() {
     let site = start(3, Some(VIP)).await;
+    site.delay_next_cordon("web");
     let id = site.start(resize_to("web", 1)).await;
     let leaving = site.run(id).plan().summary.outgoing.clone();
     site.sim.power_off(&leaving[1].server);
@@ -239,7 +242,7 @@ async fn auto_heal_adds_a_control_plane_after_its_first_spare_failed() {
         "has 2 of 3 control planes",
     )
     .await;
-    assert!(site.has_alert("web:quorum"));
+    assert!(site.has_alert("web/quorum"));
     site.expect_runs(&["heal: control plane"; 2]).await;
     site.assert_control_planes("web", 3);
     assert!(!site.control_planes("web").contains(&spare));
@@ -256,10 +259,17 @@ async fn without_quorum_nothing_changes_and_the_options_are_explained() {
     }
     sleep_minutes(5).await;
     site.expect_runs(&[]).await;
-    let error =
-        pooldeck::model::Diagnostic::from(site.plan(&replace(&planes[0])).await.unwrap_err());
+    let (snapshot, now) = (site.snapshot(), site.sim.clock.now());
+    let planned = plan(
+        &snapshot.fleet,
+        &snapshot.observed,
+        &replace(&planes[0]),
+        now,
+        &Site::default(),
+    );
+    let error = Diagnostic::from(planned.unwrap_err());
     let options = "start at least 2 of the 3 control planes again, or run `pooldeck pool restore web --from BACKUP`";
     assert_eq!(error.hint.as_deref(), Some(options));
-    let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());
+    let status = FleetStatus::new(snapshot, now);
     assert!(status.alerts.iter().any(|it| it.hint == options));
 }

@@ -3,10 +3,11 @@
 use std::net::Ipv4Addr;
 
 use pooldeck::{
-    model::{Role, RunId, ServerName},
+    model::{Role, RunId, ScriptVerb, ServerName},
     ops::{Create, Request, ResizeControlPlanes, SetEndpoint},
     plan::endpoint::EndpointRequest,
     run::Outcome,
+    sim::ScriptFault,
 };
 
 use super::site::{TestSite, create, describe_run};
@@ -51,6 +52,14 @@ impl TestSite {
         pool.with_role(Role::ControlPlane)
             .map(|(name, _)| name.clone())
             .collect()
+    }
+
+    /// Leaves a test time to interfere before the next removal of a control plane.
+    pub fn delay_next_cordon(&self, pool: &str) {
+        for name in self.control_planes(pool) {
+            self.sim
+                .inject_fault(&name, "cordon", ScriptVerb::Apply, ScriptFault::Slow(30), 1);
+        }
     }
 
     pub async fn expect_success(&self, run: RunId) {
