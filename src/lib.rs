@@ -5,6 +5,7 @@
 //! [`wall`] show the [`status`] derived from the store. See `docs/architecture.md`.
 
 pub mod automation;
+pub mod backup;
 pub mod captain;
 pub mod cli;
 pub mod client;

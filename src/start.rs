@@ -1,16 +1,7 @@
 //! Wires up the commands that need a terminal or a transport: dashboard, wall, demo, captain and
 //! recovery.
 
-use std::{
-    env,
-    ffi::OsString,
-    fmt::Display,
-    io,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::Arc,
-    time::Duration,
-};
+use std::{env, ffi::OsString, fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
@@ -20,11 +11,10 @@ use pooldeck::{
         RecoverArgs, WallArgs, session,
     },
     k8s::watch::KubeApi,
-    model::{Diagnostic, ErrorKind, PoolName},
+    model::{Diagnostic, ErrorKind},
     recovery::collect,
     sim::demo::{self, DemoOptions},
     ssh::openssh::{OpenSsh, SshOptions},
-    status::format,
     status::time_zone,
     store::{
         actor::actor,
@@ -53,8 +43,6 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult 
     options.settings.demo = opened.is_demo()?;
     if !options.settings.demo {
         options.kubeconfig = pool_command(ctx, "kubeconfig")?;
-        let command = pool_command(ctx, "backup")?;
-        options.backup = Some(Arc::new(move |pool, to| run_backup(&command, pool, to)));
     }
     tui::dashboard(Arc::clone(&opened.store), options).map_err(terminal_error)?;
 
@@ -91,32 +79,6 @@ fn pool_command(ctx: &CliContext<'_>, subcommand: &str) -> io::Result<Vec<OsStri
     Ok(command)
 }
 
-/// Runs `pool backup` and returns its report. There is no shell, so `~` is expanded here.
-fn run_backup(command: &[OsString], pool: &PoolName, to: &Path) -> Result<String, Diagnostic> {
-    let failed = Diagnostic::new(ErrorKind::Io, format!("failed to back up {pool}"));
-    let expanded = to
-        .strip_prefix("~")
-        .ok()
-        .zip(env::home_dir())
-        .map(|(rest, home)| home.join(rest));
-    let output = Command::new(&command[0])
-        .args(&command[1..])
-        .args([pool.as_str(), "--to"])
-        .arg(expanded.as_deref().unwrap_or(to))
-        .output()
-        .map_err(|error| failed.clone().with_cause(error))?;
-    if !output.status.success() {
-        return Err(failed.with_cause(
-            String::from_utf8_lossy(&output.stderr)
-                .trim()
-                .trim_start_matches("error: "),
-        ));
-    }
-    // stderr has the warnings about an incomplete backup.
-    let report = [output.stdout, output.stderr].concat();
-    Ok(format::sentence(String::from_utf8_lossy(&report).trim()))
-}
-
 /// Runs a simulated fleet with its captain and, unless it is headless, a dashboard.
 pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     ctx.require_writable()?;
@@ -147,13 +109,6 @@ pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
         let mut options = dashboard_options(ctx, &args.display)?;
         options.settings.demo = true;
         "you".clone_into(&mut options.operator);
-        let record_backup = demo.backup_handle();
-        options.backup = Some(Arc::new(move |pool, _| {
-            record_backup(pool)?;
-            Ok(format!(
-                "Simulated a backup of {pool}. The demo writes no file."
-            ))
-        }));
         tui::dashboard(Arc::clone(&demo.store), options).map_err(terminal_error)?;
     }
     Ok(CliExit::Success)

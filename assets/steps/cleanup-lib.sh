@@ -95,7 +95,7 @@ remove_files() {
     ! has_marker kubernetes || rm -f /opt/cni/bin/flannel
     [ ! -d /var/lib/etcd ] || ! has_marker etcd || { find /var/lib/etcd/ -mindepth 1 -delete; rmdir /var/lib/etcd 2>/dev/null || :; }
     rm -rf /run/pooldeck/init /run/pooldeck/join /run/pooldeck/prepare /run/pooldeck/kubectl /run/pooldeck/backup.*
-    rm -f "$STATE/backed-up"
+    rm -rf "$STATE/backed-up" "$STATE/backup"
 }
 
 # Stopping keepalived hands the virtual IP to another control plane at once. Its packages stay installed.
@@ -195,7 +195,8 @@ list_leftovers() {
         "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" /etc/modules-load.d/pooldeck.conf \
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
         /etc/systemd/system/kube-api-*.service /etc/keepalived/pooldeck.conf /etc/haproxy/pooldeck.cfg \
-        /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up"; do
+        /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up" \
+        "$STATE/backup"; do
         [ ! -e "$file" ] || say "$file still exists"
     done
     { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'

@@ -183,6 +183,7 @@ installed_state() {
     [ ! -e /sys/class/net/cni0 ] || emit kubernetes cni-link
     cluster=$(sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1)
     [ -z "$cluster" ] || emit cluster "$cluster"
+    ca=$(sha256sum /etc/kubernetes/pki/ca.crt 2>/dev/null) && emit cluster_ca "${ca%% *}"
     ! grep -qs '^# pooldeck-begin' /etc/hosts || emit mark hosts
     ! grep -qs '^# pooldeck-swap' /etc/fstab || emit mark fstab
     ! grep -qs 'written by pooldeck' /etc/containerd/config.toml || emit mark containerd

@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC2154
 # Runs a read-only script with a timeout and prints `MARK EXIT_CODE` after its output. Writes no files.
-# Inputs: VERB, LIMIT (seconds), SCRIPT, SECRET (may be empty), MARK.
+# Inputs: VERB, LIMIT (seconds), SCRIPT, SECRET (may be empty), MARK. With STREAM, the script reads the session's stdin.
 run_script() {
     # Pass the script on descriptor 3, which keeps it out of argv and leaves stdin for the secret.
     timeout -k 5 "$LIMIT" sh /dev/fd/3 "$VERB" 3<<END
@@ -8,5 +8,5 @@ $(proxies)
 $SCRIPT
 END
 }
-if [ -n "$SECRET" ]; then printf '%s' "$SECRET" | run_script; else run_script </dev/null; fi
+if [ -n "${STREAM:-}" ]; then run_script; elif [ -n "$SECRET" ]; then printf '%s' "$SECRET" | run_script; else run_script </dev/null; fi
 printf '\n%s %s\n' "$MARK" "$?"

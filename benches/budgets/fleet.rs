@@ -230,6 +230,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         env: Some("PROD".to_owned()),
         protected: true,
         automation: AutomationSettings::default(),
+        backups: None,
         generation: 1,
         members: (0..).zip(names).map(member).collect(),
     }

@@ -11,8 +11,8 @@ use super::{controller::Controller, metadata, state::ControllerState};
 use crate::{
     k8s::ClusterApi,
     model::{
-        Automation, Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName, RunId, ServerName,
-        power::PowerAction,
+        Automation, BackupSettings, Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName,
+        RunId, ServerName, power::PowerAction,
     },
     plan::{Confirmation, Plan, Site, compare, lint, plan},
     run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
@@ -58,6 +58,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         };
         if is_expired(command, now)
             && !self.probe_waits.contains_key(key)
+            && !self.backup_queries.has_taken(key)
             && !self.power.has_taken(&self.state.snapshot, key)
         {
             let result = Diagnostic::new(
@@ -117,6 +118,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             CommandKind::Power { .. } => {
                 self.power
                     .handle_command(&mut self.state, key, command, now)
+            }
+            CommandKind::ReadBackups(query) => {
+                self.backup_queries
+                    .handle(&mut self.state, &self.transport, (key, command), query)
             }
             CommandKind::Forget(server) => {
                 let (result, mut commit) = self.state.forget(server)?;
@@ -721,7 +726,7 @@ fn run_control_events(
 /// Returns the audit entry for a command. Probes and commands journaled by a run have none.
 fn audit_entry(command: &Command, result: &CommandResult) -> Option<AuditEntry> {
     let rejection = match result {
-        CommandResult::Run(_) => return None,
+        CommandResult::Run(_) | CommandResult::Backups(_) => return None,
         CommandResult::Done(_) => None,
         CommandResult::Rejected(reason) => Some(reason.summary()),
     };
@@ -737,6 +742,7 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
     let until = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
     Some(match kind {
         CommandKind::Check(_)
+        | CommandKind::ReadBackups(_)
         | CommandKind::Power {
             action: PowerAction::Status,
             ..
@@ -766,6 +772,12 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
         }
         CommandKind::UpdateMetadata(MetadataUpdate::Automation { pool, settings }) => {
             format!("set {pool}: {}", settings.summary())
+        }
+        CommandKind::UpdateMetadata(MetadataUpdate::Backups { pool, settings }) => {
+            format!(
+                "set {pool}: backups {}",
+                BackupSettings::describe(settings.as_ref())
+            )
         }
         CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(alert)) => {
             format!("unacknowledge {alert}")

@@ -15,6 +15,8 @@ use tokio::{
 
 use super::{
     ExitReason,
+    backup_queries::BackupQueries,
+    backup_schedule::BackupSchedule,
     cache_writer::CacheWriter,
     channel::ControllerInput,
     cluster_watch::ClusterWatches,
@@ -77,6 +79,8 @@ pub struct Controller<T, C> {
     pub(super) probe_waits: BTreeMap<String, ProbeWait>,
     inventory: inventory_watch::InventoryLoader,
     backup: StateBackup,
+    pool_backups: BackupSchedule,
+    pub(super) backup_queries: BackupQueries,
     notifier: Option<Notifier>,
     manuals: ManualUploader,
     usage: UsageRecorder,
@@ -101,9 +105,13 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     ) -> Result<Self, StoreError> {
         // When the channel is full, run events wait and output lines are dropped.
         let (sender, receiver) = mpsc::channel(1024);
+        let usage = UsageRecorder::load(store.as_ref(), (options.clock)())?;
+        let state = ControllerState::new(store, epoch, (options.clock)())?;
         Ok(Self {
-            usage: UsageRecorder::load(store.as_ref(), (options.clock)())?,
-            state: ControllerState::new(store, epoch, (options.clock)())?,
+            usage,
+            pool_backups: BackupSchedule::new(&state),
+            backup_queries: BackupQueries::default(),
+            state,
             engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
             prober: Prober::new(
                 Arc::clone(&transport),
@@ -263,6 +271,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         // Drop commands that were withdrawn while waiting for probes.
         let commands = &self.state.snapshot.commands;
         self.probe_waits.retain(|key, _| commands.contains_key(key));
+        self.backup_queries.prune(&self.state);
         self.power.collect(&mut self.state, &mut self.cache, now)?;
         for (key, command) in commands::pending_commands(&self.state) {
             self.handle_command(&key, &command, now)?;
@@ -308,6 +317,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             identity,
             now,
         );
+        self.pool_backups
+            .tick(&self.state, &self.transport, &self.options.holder, now);
         self.manuals
             .tick(&self.state, &self.transport, &self.options, now);
         self.usage
@@ -419,6 +430,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             decisions: self.scanner.decisions().to_vec(),
             gateway: self.gateway,
             backup_error: self.backup.last_error(),
+            backups: self.pool_backups.status.clone(),
             notification_error: self.notifier.as_ref().and_then(Notifier::error),
             store_free: self.state.store.free_bytes().map(Bytes),
         }

@@ -97,7 +97,7 @@ pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) ->
             .fleet
             .pools
             .values()
-            .any(|pool| pool.automation.needs_captain())
+            .any(crate::model::Pool::needs_captain)
     {
         return false;
     }

@@ -8,7 +8,9 @@ use super::{
     state::ControllerState,
 };
 use crate::{
-    model::{Diagnostic, ErrorKind, Maintenance, Note, PoolName, RunId, ServerName},
+    model::{
+        BackupSettings, Diagnostic, ErrorKind, Maintenance, Note, Pool, PoolName, RunId, ServerName,
+    },
     store::{
         Commit, StoreError,
         command::{Command, CommandResult},
@@ -134,22 +136,25 @@ fn prepare_write(
             settings,
         } => {
             settings.validate()?;
-            let mut pool = state
-                .snapshot
-                .fleet
-                .pools
-                .get(name)
-                .cloned()
-                .ok_or_else(|| {
-                    Diagnostic::new(ErrorKind::NotFound, format!("pool `{name}` not found"))
-                        .with_hint("list pools with `pooldeck pool list`")
-                })?;
+            let mut pool = find_pool(state, name)?;
             pool.automation = *settings;
             Ok((
                 key::pool(name),
                 Some(json(&pool)?),
                 format!("{name}: {}", settings.summary()),
             ))
+        }
+        MetadataUpdate::Backups { pool, settings } => {
+            settings.iter().try_for_each(BackupSettings::validate)?;
+            let done = format!(
+                "{pool}: backups {}",
+                BackupSettings::describe(settings.as_ref())
+            );
+            let record = Pool {
+                backups: settings.clone(),
+                ..find_pool(state, pool)?
+            };
+            Ok((key::pool(pool), Some(json(&record)?), done))
         }
         MetadataUpdate::Unacknowledge(alert) => {
             let done = format!("{alert} is no longer acknowledged");
@@ -172,6 +177,19 @@ fn prepare_write(
             Ok((metadata::maintenance_key(server), None, done))
         }
     }
+}
+
+fn find_pool(state: &ControllerState, name: &PoolName) -> Result<Pool, Diagnostic> {
+    state
+        .snapshot
+        .fleet
+        .pools
+        .get(name)
+        .cloned()
+        .ok_or_else(|| {
+            Diagnostic::new(ErrorKind::NotFound, format!("pool `{name}` not found"))
+                .with_hint("list pools with `pooldeck pool list`")
+        })
 }
 
 /// Checks that the server can enter maintenance without a drain. When a drained member's

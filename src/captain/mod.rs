@@ -4,6 +4,8 @@
 //! `controller` is the event loop, `engine` schedules steps and `step_task` runs one.
 
 mod automation;
+mod backup_queries;
+mod backup_schedule;
 mod cache_writer;
 mod channel;
 mod cluster_watch;
@@ -25,6 +27,7 @@ mod reconcile;
 mod retention;
 pub mod state;
 mod step_task;
+mod transfer;
 mod usage_recorder;
 mod workload_outcome;
 

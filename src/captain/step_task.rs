@@ -21,6 +21,7 @@ use super::{
     channel::{Aborted, StepReporter},
     options::Clock,
     state::ControllerState,
+    transfer,
 };
 use crate::{
     model::{
@@ -126,7 +127,7 @@ impl<T: Transport> StepTask<T> {
         done.ok();
     }
 
-    async fn apply(&self) -> Result<(), Aborted> {
+    async fn apply(&mut self) -> Result<(), Aborted> {
         let step = self.step.id;
         if !self.resumed {
             let first = self.job.attempt == 1;
@@ -157,6 +158,9 @@ impl<T: Transport> StepTask<T> {
                     .await;
             }
             self.reporter.record(vec![started]).await?;
+            if let Err(reason) = self.transfer().await {
+                return self.reporter.record(vec![self.retry_or_fail(reason)]).await;
+            }
         }
         let unit = self.unit();
         let before = self.disconnected_ms.load(Ordering::Relaxed);
@@ -180,6 +184,30 @@ impl<T: Transport> StepTask<T> {
             .chain([event]);
         self.reporter.record(events.collect()).await?;
         self.clean_up(&unit).await;
+        Ok(())
+    }
+
+    /// Moves the step's backup, if it has one. After a crash, the resumed attempt finds no unit, so
+    /// the next attempt repeats the transfer.
+    async fn transfer(&mut self) -> Result<(), Diagnostic> {
+        let limit = self.time_left();
+        let (Some(transfer), Some(pool)) = (&self.step.policy.transfer, &self.env.pool) else {
+            return Ok(());
+        };
+        let host = (&self.target, &mut self.script);
+        let moved = transfer::run(&*self.transport, transfer, host, (pool, self.env.now));
+        let line = timeout(limit, moved).await.map_err(|_| {
+            Diagnostic::new(ErrorKind::Timeout, "the transfer of the backup timed out")
+        })?;
+        // Anything but a lost connection counts towards the limit on identical failures.
+        let line = line.map_err(|error| match error.kind {
+            ErrorKind::Unavailable => error,
+            _ => Diagnostic {
+                kind: ErrorKind::StepFailed,
+                ..error
+            },
+        })?;
+        self.reporter.line(&line);
         Ok(())
     }
 

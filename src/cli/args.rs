@@ -11,8 +11,8 @@ use jiff::Timestamp;
 use super::flags::{self, CommandFlags, DisplayFlags, GlobalFlags};
 use crate::{
     model::{
-        Bytes, Cni, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange, note::parse_expiry,
-        power::PowerAction, usage::HistoryRange,
+        BackupLocation, Bytes, Cni, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange,
+        note::parse_expiry, power::PowerAction, usage::HistoryRange,
     },
     plan::IfBlocked,
     status::time_zone,
@@ -212,10 +212,10 @@ pub enum PoolCommand {
         #[arg(long)]
         without_drain: bool,
     },
-    /// Configure a pool's auto-heal, autoscaling, protection and environment tag
+    /// Configure a pool's auto-heal, autoscaling, backups, protection and environment tag
     #[command(args = [flags::confirm(), flags::output()])]
     #[command(after_help = example("pool set web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128"))]
-    Set(SetArgs),
+    Set(Box<SetArgs>),
     /// Apply the inventory's repositories, proxy, CAs and registry settings to a pool
     #[command(args = flags::operation(), after_help = example("pool set-sources web --plan-only"))]
     SetSources(crate::ops::SetSources),
@@ -230,14 +230,17 @@ pub enum PoolCommand {
         /// Pool name
         name: PoolName,
     },
-    /// Back up etcd and the cluster certificates
-    #[command(arg = flags::output(), after_help = example("pool backup web --to /srv/backups/"))]
-    Backup {
+    /// Back up etcd, the cluster certificates and the configuration now
+    #[command(args = flags::operation(), after_help = example("pool backup web --yes --wait"))]
+    Backup(crate::ops::Backup),
+    /// List a pool's backups, newest first
+    #[command(arg = flags::output(), after_help = example("pool backups web"))]
+    Backups {
         /// Pool name
         name: PoolName,
-        /// New file to write, or an existing directory
-        #[arg(long, value_name = "PATH")]
-        to: PathBuf,
+        /// Directory or `s3://BUCKET/PREFIX` [default: the pool's backup destination]
+        #[arg(long, value_name = "LOCATION", value_parser = BackupLocation::from_argument)]
+        from: Option<BackupLocation>,
     },
 }
 
@@ -345,6 +348,8 @@ pub struct SetArgs {
     pub unprotected: bool,
     #[command(flatten)]
     pub automation: super::automation::AutomationArgs,
+    #[command(flatten)]
+    pub backups: super::backup::BackupArgs,
 }
 
 fn env_tag(tag: &str) -> Result<String, &'static str> {

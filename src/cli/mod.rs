@@ -29,7 +29,6 @@ mod run;
 mod server;
 pub mod session;
 mod slow_steps;
-mod staged_file;
 mod stop;
 mod style;
 mod table;

@@ -18,13 +18,13 @@ use super::{
 use crate::{
     client,
     model::{
-        AutomationMode, BackupStatus, Capacity, Fleet, Pool, PoolName, Role, plural::count,
-        usage::Ratio,
+        AutomationMode, BackupSettings, BackupStatus, Capacity, Fleet, Pool, PoolName, Role,
+        plural::count, usage::Ratio,
     },
     ops::ResizeControlPlanes,
     plan::{Create, Destroy, Request, Resize},
     status::{
-        FleetStatus, PoolRow, ResourceTotals, Total, automation, certificate_expiries,
+        FleetStatus, PoolRow, ResourceTotals, Total, automation, backups, certificate_expiries,
         format::{amount, exact_age},
     },
     store::{Commit, record::key, snapshot},
@@ -54,7 +54,8 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::SetSources(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::SetEndpoint(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Kubeconfig { name } => kubeconfig::kubeconfig(ctx, name),
-        PoolCommand::Backup { name, to } => backup::backup(ctx, name, to),
+        PoolCommand::Backup(args) => operation::run(ctx, &args.clone().into()),
+        PoolCommand::Backups { name, from } => backup::list(ctx, name, from.as_ref()),
     }
 }
 
@@ -131,6 +132,7 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
     let mut pool: Pool = snapshot::decode(&key, &stored.value)?;
     pool.automation = args.automation.apply(pool.automation);
     pool.automation.validate().map_err(CliError::Usage)?;
+    pool.backups = args.backups.apply(pool.backups).map_err(CliError::Usage)?;
     if args.unprotected && pool.protected {
         let reason = "removing less than a quarter of the pool will no longer require its name";
         confirm::name(ctx, name.as_str(), reason)?;
@@ -146,14 +148,18 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
     } else {
         "not protected"
     };
-    let settings = format!("{name}: {env}, {protection}; {}", pool.automation.summary());
+    let settings = format!(
+        "{name}: {env}, {protection}; {}; backups {}",
+        pool.automation.summary(),
+        BackupSettings::describe(pool.backups.as_ref())
+    );
     let record = serde_json::to_string(&pool).map_err(io::Error::from)?;
     let mut commit = Commit::default();
     commit.reads.insert(key.clone(), stored.revision);
     commit.writes.insert(key, Some(record));
     client::audit(&mut commit, &format!("set {settings}"))?;
     opened.store.commit(&commit)?;
-    if pool.automation.needs_captain() {
+    if pool.needs_captain() {
         explain_automation(ctx, &opened.snapshot()?, &pool)?;
         session::ensure_captain(ctx, &opened)?;
     }
@@ -321,7 +327,11 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         field("Service CIDR", pool.service_cidr),
         field("Protected", if pool.protected { "yes" } else { "no" }),
         field("Last backup", backup_text(&row.backup, now)),
+        field("Backups", BackupSettings::describe(pool.backups.as_ref())),
     ];
+    let schedule = backups::schedule(&status.snapshot, pool);
+    let failure = schedule.and_then(|it| it.failure.as_ref());
+    lines.extend(failure.map(|it| field("Backup error", it.error.summary())));
     lines.extend(
         automation::fields(&status.snapshot, pool, now)
             .into_iter()

@@ -16,7 +16,7 @@ use crate::{
     status::FleetStatus,
     store::{
         Commit, StoreError,
-        command::{CommandKind, CommandResult},
+        command::{BackupQuery, CommandKind, CommandResult},
         location::{DefaultLocations, StoreLocation},
         snapshot::SnapshotReader,
     },
@@ -301,7 +301,28 @@ pub(super) fn submit(
         CommandResult::Run(id) => Ok(Accepted::Run(id)),
         CommandResult::Done(message) => Ok(Accepted::Done(message)),
         CommandResult::Rejected(error) => Err(error.into()),
+        CommandResult::Backups(_) => Err(unexpected_result()),
     }
+}
+
+/// Has the captain read from a backup destination. A rejection is an error.
+pub(super) fn query(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    query: BackupQuery,
+) -> CliResult<CommandResult> {
+    let mut notice = WaitNotice::new();
+    match client::submit(&*opened.store, CommandKind::ReadBackups(query), || {
+        notice.print(ctx, "the captain to read the backups");
+        ensure_captain(ctx, opened).map(drop)
+    })? {
+        CommandResult::Rejected(error) => Err(error.into()),
+        result => Ok(result),
+    }
+}
+
+pub(super) fn unexpected_result() -> CliError {
+    Diagnostic::new(ErrorKind::Internal, "unexpected response from the captain").into()
 }
 
 pub(super) fn submit_and_print(

@@ -12,7 +12,7 @@ use crate::{
         Commit, Store, StoreError,
         actor::actor,
         audit::AuditEntry,
-        command::{COMMAND_RESULT_TIMEOUT, Command, CommandKind, CommandResult},
+        command::{Command, CommandKind, CommandResult},
         heartbeat::ControllerStatus,
         snapshot::{self, Snapshot},
     },
@@ -65,10 +65,11 @@ pub fn submit<E>(
 where
     E: From<Diagnostic> + From<StoreError>,
 {
+    let timeout = kind.timeout().unsigned_abs();
     let key = enqueue(store, kind, &actor(), Timestamp::now())?;
     let started = Instant::now();
     let mut last_version = None;
-    while started.elapsed() < COMMAND_RESULT_TIMEOUT.unsigned_abs() {
+    while started.elapsed() < timeout {
         if let Err(error) = ensure_captain()
             && Command::withdraw(store, &key)?
         {

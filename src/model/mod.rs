@@ -2,8 +2,10 @@
 //!
 //! This module performs no I/O and never reads the clock.
 
+pub mod archive;
 pub mod automation;
 pub mod backup;
+pub mod backup_settings;
 pub mod blocked_pod;
 pub mod capacity;
 pub mod claim;
@@ -43,8 +45,13 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    archive::{ArchiveSummary, ArchivedPool},
     automation::{Automation, AutomationMode, AutomationSettings},
     backup::BackupStatus,
+    backup_settings::{
+        BackupFailure, BackupLocation, BackupSettings, BackupTarget, Recipient, ScheduleStatus,
+        StoredBackup,
+    },
     capacity::{Bytes, Capacity, SizeChange},
     claim::Claim,
     cni::{Cni, STARTUP_TAINT},

@@ -193,6 +193,9 @@ pub struct Facts {
     pub kubernetes: Vec<String>,
     /// API server URL from the kubelet or admin kubeconfig.
     pub cluster: Option<String>,
+    /// Hex SHA-256 of the cluster's CA certificate, which identifies the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_ca: Option<String>,
     /// Configuration written by pooldeck that is present, such as `hosts` or `sysctl`.
     pub marks: Vec<String>,
     /// pooldeck's systemd units and their states: `pooldeck-FLEET-RUN-STEP-ATTEMPT-VERB.service

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AutomationSettings,
+    AutomationSettings, BackupSettings,
     capacity::Capacity,
     cni::Cni,
     endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
@@ -67,6 +67,9 @@ pub struct Pool {
     /// Whether removing servers requires typing the pool name. On by default.
     pub protected: bool,
     pub automation: AutomationSettings,
+    /// The backup schedule, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupSettings>,
     /// Incremented by every accepted run that affects the pool.
     pub generation: u64,
     pub members: BTreeMap<ServerName, Member>,
@@ -116,6 +119,11 @@ impl Pool {
         let present = u8::try_from(self.with_role(Role::ControlPlane).count()).unwrap_or(u8::MAX);
         self.control_planes
             .max(present.saturating_sub(1) / 2 * 2 + 1)
+    }
+
+    /// Returns whether automation or a backup schedule needs a captain that keeps running.
+    pub fn needs_captain(&self) -> bool {
+        self.automation.needs_captain() || self.backups.is_some()
     }
 
     pub fn is_control_plane(&self, name: &ServerName) -> bool {

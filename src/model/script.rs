@@ -15,7 +15,7 @@ pub enum ScriptVerb {
     Apply,
     /// Reverts `Apply`.
     Undo,
-    /// Prints a secret. The output is never logged or stored.
+    /// Prints or receives a secret, which is never logged or stored.
     Fetch,
 }
 

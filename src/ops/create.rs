@@ -291,6 +291,7 @@ fn new_pool(
         env: None,
         protected: true,
         automation: AutomationSettings::default(),
+        backups: None,
         generation: 0,
         members: BTreeMap::new(),
     };

@@ -3,6 +3,7 @@
 //! To add an operation, write a module whose argument struct implements `Operation`, list it in
 //! `operations!` below, and add its subcommand to the CLI.
 
+pub mod backup;
 pub mod clean;
 pub mod create;
 pub mod destroy;
@@ -101,6 +102,7 @@ operations! {
     clean::Clean,
     maintain::Maintain,
     maintain::Return,
+    backup::Backup,
 }
 
 impl Request {

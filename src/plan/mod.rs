@@ -4,6 +4,7 @@
 //! clock, file or network.
 
 mod availability;
+pub(crate) mod backup;
 pub mod builder;
 pub mod candidates;
 pub mod cidr;

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{IfBlocked, Plan, StepId};
-use crate::model::{Capacity, Endpoint, Pool, ServerName};
+use crate::model::{BackupTarget, Capacity, Endpoint, Pool, ServerName};
 
 /// Rules that apply to a whole run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +86,8 @@ pub struct StepPolicy {
     #[serde(default, skip_serializing_if = "is_default")]
     pub requires_power_off: bool,
     #[serde(skip_serializing_if = "is_default")]
+    pub transfer: Option<Box<Transfer>>,
+    #[serde(skip_serializing_if = "is_default")]
     pub scope: StepScope,
     #[serde(skip_serializing_if = "is_default")]
     pub on_failure: OnFailure,
@@ -97,6 +99,14 @@ pub struct StepPolicy {
     pub on_undo: Vec<StateChange>,
     #[serde(skip_serializing_if = "is_default")]
     pub undo: UndoRule,
+}
+
+/// A backup that the captain moves, through the `fetch` verb of a step's script, before `apply`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Transfer {
+    /// Downloads a new archive from the step's server, and stores it encrypted.
+    Store(BackupTarget),
 }
 
 /// What a step acts on.

@@ -278,6 +278,7 @@ impl<'a> PoolEvidence<'a> {
             env: self.backup.and_then(|backup| backup.env.clone()),
             protected: true,
             automation: AutomationSettings::default(),
+            backups: None,
             generation: recovery.revision,
             members: BTreeMap::new(),
         };

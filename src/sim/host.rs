@@ -95,6 +95,7 @@ pub struct SimDisk {
     pub etcd: bool,
     /// `/var/lib/pooldeck/backed-up`.
     pub backed_up: Option<String>,
+    pub backup: BackupFiles,
     /// Whether kubelet is enabled.
     pub kubelet: bool,
     /// Marker files in `/var/lib/pooldeck/made`.
@@ -106,6 +107,15 @@ impl SimDisk {
     pub fn record_backup(&mut self, at: Timestamp) {
         self.backed_up = Some(format!("{at} 1482211 {}", "5f2a".repeat(16)));
     }
+}
+
+/// The files of the backup steps, which cleanup removes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BackupFiles {
+    /// `/var/lib/pooldeck/backup/latest.tar.gz`.
+    pub latest: Option<Vec<u8>>,
+    /// `/var/lib/pooldeck/backup/step`: `RUN STEP`.
+    pub step: Option<String>,
 }
 
 /// The manual procedure stored on a host.
@@ -266,6 +276,10 @@ impl SimHost {
             (
                 disk.backed_up.is_some(),
                 "`/var/lib/pooldeck/backed-up` exists",
+            ),
+            (
+                disk.backup != BackupFiles::default(),
+                "`/var/lib/pooldeck/backup` exists",
             ),
             (
                 disk.manual.text().is_some(),

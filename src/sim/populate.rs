@@ -146,6 +146,7 @@ fn pool(
         env: None,
         protected: true,
         automation: AutomationSettings::default(),
+        backups: None,
         generation: 1,
         members,
     };

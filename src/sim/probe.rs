@@ -126,6 +126,13 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     if let Some(cluster) = machine.api_url() {
         lines.out("cluster", cluster);
     }
+    if let Some(kubernetes) = &disk.kubernetes {
+        let certificate = super::steps::backup::ca_certificate(kubernetes.cluster);
+        lines.out(
+            "cluster_ca",
+            crate::backup::archive::sha256(certificate.as_bytes()),
+        );
+    }
     if let Some(kubernetes) = disk.kubernetes.as_ref().filter(|_| control_plane) {
         let expires = kubernetes.since + CERTIFICATE_LIFETIME;
         let expires = expires.strftime("%Y%m%d%H%M%S");

@@ -225,6 +225,8 @@ pub struct SimState {
     pub machines: BTreeMap<ServerName, SimHost>,
     /// Keyed by a counter, so that a recreated pool is a different cluster.
     pub clusters: BTreeMap<u64, SimCluster>,
+    /// The etcd snapshots that were taken, each with the ID of its cluster.
+    pub snapshots: Vec<(u64, SimCluster)>,
     pub prng: Prng,
     /// Number of commands sent. Probes are excluded because their timing varies.
     pub commands: u64,
@@ -265,6 +267,7 @@ impl SimState {
             clock,
             machines: BTreeMap::new(),
             clusters: BTreeMap::new(),
+            snapshots: Vec::new(),
             prng: Prng::new(seed),
             commands: 0,
             disconnects: BTreeMap::new(),

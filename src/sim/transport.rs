@@ -9,9 +9,9 @@ use super::{
     fault::Disconnect, host::SimUnit, probe, simulator::Simulator, steps, steps::ScriptCall,
 };
 use crate::{
-    model::{BootId, ConnectErrorKind, Script, Server, ServerName},
+    model::{BootId, ConnectErrorKind, Script, Server, ServerName, script::exit},
     ssh,
-    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
+    ssh::{ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState},
 };
 
 /// One command's SSH session and its scheduled disconnect.
@@ -116,6 +116,30 @@ impl Transport for Simulator {
         let secret = Self::respond(server, &session, secret)?;
         secret
             .map_err(|text| ssh::transport_error(server, ConnectErrorKind::InvalidResponse, &text))
+    }
+
+    async fn transfer(
+        &self,
+        server: &Server,
+        script: &Script,
+        mut stream: Stream<'_>,
+    ) -> Result<ScriptOutput, TransportError> {
+        let session = self.connect(server, true).await?;
+        let local_error = |_| transport_error(server, ConnectErrorKind::InvalidResponse);
+        let mut received = Vec::new();
+        if let Stream::Upload(source) = &mut stream {
+            source.read_to_end(&mut received).map_err(local_error)?;
+        }
+        let sent = steps::transfer(self, &ScriptCall::new(&server.name, script), received).await;
+        match (Self::respond(server, &session, sent)?, stream) {
+            (Err(failure), _) => return Ok(failure),
+            (Ok(data), Stream::Download(sink)) => sink.write_all(&data).map_err(local_error)?,
+            (Ok(_), Stream::Upload(_)) => (),
+        }
+        Ok(ScriptOutput {
+            code: exit::OK,
+            output: String::new(),
+        })
     }
 
     async fn start(

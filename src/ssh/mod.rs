@@ -20,7 +20,7 @@ mod shell;
 mod spawn;
 pub(crate) mod upload;
 
-use std::{fmt, future::Future};
+use std::{fmt, future::Future, io};
 
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
@@ -72,6 +72,15 @@ pub struct ProbeOutput {
     pub host_key: Option<String>,
 }
 
+/// The local end of a [`Transport::transfer`]. Its calls should block no longer than a local disk.
+pub enum Stream<'a> {
+    /// Receives the script's standard output, after a first line that gives its size in bytes.
+    Download(&'a mut (dyn io::Write + Send)),
+    /// Is copied to the script's standard input. The script gets no end of file, so it must know
+    /// the size.
+    Upload(&'a mut (dyn io::Read + Send)),
+}
+
 /// Runs scripts on servers. Implemented by [`openssh::OpenSsh`] and the simulator.
 pub trait Transport: Send + Sync + 'static {
     /// Runs a read-only script and waits for it to exit.
@@ -88,6 +97,15 @@ pub trait Transport: Send + Sync + 'static {
         server: &Server,
         script: &Script,
     ) -> impl Future<Output = Result<SecretString, TransportError>> + Send;
+
+    /// Runs a script that sends or receives secret data of any size, for up to an hour. The
+    /// returned output is its stderr.
+    fn transfer(
+        &self,
+        server: &Server,
+        script: &Script,
+        stream: Stream<'_>,
+    ) -> impl Future<Output = Result<ScriptOutput, TransportError>> + Send;
 
     /// Starts a unit that survives the loss of the connection. Does nothing if the unit already
     /// exists.

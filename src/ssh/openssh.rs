@@ -6,7 +6,7 @@ use secrecy::{ExposeSecret, SecretString};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState,
+    ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
     connection_pool::ConnectionPool,
     error,
     host_keys::UntrustedHostKeys,
@@ -19,6 +19,8 @@ use crate::model::{
 
 /// Server-side timeout for a check, fetch or probe.
 const SCRIPT_TIMEOUT_SECS: u64 = 30;
+/// Server-side timeout for the transfer of a backup.
+const TRANSFER_TIMEOUT_SECS: u64 = 3600;
 /// Extra time allowed for login and a slow network.
 const NETWORK_GRACE_SECS: u64 = 45;
 /// Per server. With `MaxSessions 1`, each step, probe and API watch needs its own connection.
@@ -250,6 +252,37 @@ impl Transport for OpenSsh {
         String::from_utf8(output)
             .map(SecretString::from)
             .map_err(|_| invalid(&format!("{} printed invalid UTF-8", script.name)))
+    }
+
+    async fn transfer(
+        &self,
+        server: &Server,
+        script: &Script,
+        stream: Stream<'_>,
+    ) -> Result<ScriptOutput, TransportError> {
+        let (text, limit) = (
+            self.render(server, script)?,
+            TRANSFER_TIMEOUT_SECS.to_string(),
+        );
+        let variables = [
+            ("VERB", script.verb.as_str()),
+            ("LIMIT", &limit),
+            ("SCRIPT", &text),
+            (
+                "STREAM",
+                if matches!(stream, Stream::Upload(_)) {
+                    "1"
+                } else {
+                    ""
+                },
+            ),
+            ("SECRET", ""),
+        ];
+        let fragments = [shell::PROXIES, shell::EXEC];
+        let started = self.start_command(server, 0, &variables, &fragments);
+        let command = Self::with_timeout(server, started).await?;
+        let (code, output) = command.transfer(stream).await?;
+        Ok(ScriptOutput { code, output })
     }
 
     async fn start(

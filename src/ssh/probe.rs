@@ -82,6 +82,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         containers: values.number("container"),
         kubernetes: values.list("kubernetes"),
         cluster: values.optional("cluster"),
+        cluster_ca: values.optional("cluster_ca"),
         marks: values.list("mark"),
         units: values.list("unit"),
         claim: values.claim(),

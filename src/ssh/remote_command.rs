@@ -2,6 +2,7 @@
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
+    io,
     sync::Arc,
     time::Duration,
 };
@@ -16,9 +17,9 @@ use tokio::{
 };
 
 use super::{
-    TransportError, connection::SshConnection, connection_pool::SessionPermit, error, shell,
+    Stream, TransportError, connection::SshConnection, connection_pool::SessionPermit, error, shell,
 };
-use crate::model::{ConnectErrorKind, Server};
+use crate::model::{ConnectErrorKind, Diagnostic, ErrorKind, Server};
 
 const MAX_LINE_BYTES: usize = 16 * 1024;
 const CHUNK_BYTES: usize = 8 * 1024;
@@ -134,7 +135,73 @@ impl<'a> RemoteCommand<'a> {
         max_bytes: usize,
     ) -> Result<(i32, Vec<u8>, String), TransportError> {
         self.skip_banner().await?;
+        self.finish(Vec::new(), max_bytes).await
+    }
+
+    /// Copies the data of `stream`, then returns the exit code and stderr.
+    ///
+    /// # Errors
+    /// As [`Self::wait`], or if the local end fails.
+    pub(super) async fn transfer(
+        mut self,
+        stream: Stream<'_>,
+    ) -> Result<(i32, String), TransportError> {
+        self.skip_banner().await?;
         let mut output = Vec::new();
+        let copied = match stream {
+            Stream::Upload(source) => self.send(source).await,
+            Stream::Download(sink) => {
+                let header = self.line().await.unwrap_or_default();
+                // A script that fails prints no size, and the exit code follows this newline.
+                let size = header.parse().inspect_err(|_| output.push(b'\n'));
+                self.receive(size.unwrap_or(0), sink).await
+            }
+        };
+        copied.map_err(|cause| {
+            let error = Diagnostic::new(ErrorKind::Io, "failed to copy the data")
+                .with_cause(cause)
+                .with_hint("check the free space in /var/tmp on the captain's host");
+            TransportError::new(ConnectErrorKind::InvalidResponse, error)
+        })?;
+        let (code, _, stderr) = self.finish(output, MAX_STDERR_BYTES).await?;
+        Ok((code, stderr))
+    }
+
+    /// Returns only errors of `source`. The exit code tells why the remote end stopped reading.
+    async fn send(&mut self, source: &mut (dyn io::Read + Send)) -> io::Result<()> {
+        let Some(open) = &mut self.open else {
+            return Ok(());
+        };
+        let mut chunk = vec![0; CHUNK_BYTES];
+        loop {
+            let count = source.read(&mut chunk)?;
+            let is_sent = tokio::select! {
+                written = open.stdin.write_all(&chunk[..count]) => written.is_ok(),
+                // The script has exited, and nothing else would read the rest.
+                _ = self.output.fill_buf() => false,
+            };
+            if count == 0 || !is_sent {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns only errors of `sink`. If the data ends early, so does the rest of the output.
+    async fn receive(&mut self, size: u64, sink: &mut (dyn io::Write + Send)) -> io::Result<()> {
+        let mut data = (&mut self.output).take(size);
+        let mut chunk = vec![0; CHUNK_BYTES];
+        while let Ok(count @ 1..) = data.read(&mut chunk).await {
+            sink.write_all(&chunk[..count])?;
+        }
+        Ok(())
+    }
+
+    /// Reads the rest of stdout after `output`, up to the exit code.
+    async fn finish(
+        mut self,
+        mut output: Vec<u8>,
+        max_bytes: usize,
+    ) -> Result<(i32, Vec<u8>, String), TransportError> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             match self.output.read(&mut chunk).await {

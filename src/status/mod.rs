@@ -4,6 +4,7 @@
 
 mod alerts;
 pub mod automation;
+pub mod backups;
 mod certificates;
 pub mod doctor;
 pub mod fleet_map;

@@ -13,6 +13,7 @@ macro_rules! script {
     };
 }
 
+mod backup;
 mod control_plane;
 mod host;
 mod node;
@@ -82,6 +83,7 @@ registry! {
     ConfigureEndpoint => control_plane::CONFIGURE_ENDPOINT,
     PublishEndpoint => control_plane::PUBLISH_ENDPOINT,
     VerifyPool => node::VERIFY_POOL,
+    Backup => backup::BACKUP,
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
@@ -100,7 +102,7 @@ pub const LIBRARIES: [&str; 10] = [
 
 /// Libraries, and scripts that run outside plans.
 const SUPPORT_SCRIPTS: &[ScriptFile] = &[
-    script!("backup"),
+    script!("fetch-backup"),
     script!("describe-pool"),
     script!("fence"),
     script!("fetch-state"),

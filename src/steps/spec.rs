@@ -137,6 +137,7 @@ pub enum AppliesTo {
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum Phase {
+    Backup,
     Preflight,
     Prepare,
     Join,

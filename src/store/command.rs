@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
 use crate::{
-    model::{Diagnostic, FleetSettingsUpdate, PoolName, RunId, ServerName, power::PowerAction},
+    model::{
+        BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, RunId, ServerName, StoredBackup,
+        power::PowerAction,
+    },
     plan::Plan,
     run::AnswerRequest,
 };
@@ -126,6 +129,30 @@ pub enum CommandKind {
     },
     /// Record a change that needs no run.
     UpdateMetadata(MetadataUpdate),
+    /// Read from a backup destination. Changes nothing.
+    ReadBackups(BackupQuery),
+}
+
+impl CommandKind {
+    /// Returns how long a client waits for the result.
+    pub const fn timeout(&self) -> SignedDuration {
+        match self {
+            // An archive can have several gigabytes.
+            Self::ReadBackups(_) => SignedDuration::from_mins(45),
+            _ => COMMAND_RESULT_TIMEOUT,
+        }
+    }
+}
+
+/// A question about stored backups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupQuery {
+    /// Answered with [`CommandResult::Backups`].
+    List {
+        pool: PoolName,
+        location: BackupLocation,
+    },
 }
 
 /// The controller's response to a [`Command`].
@@ -136,6 +163,8 @@ pub enum CommandResult {
     Run(RunId),
     /// The command completed, with a message for the operator.
     Done(String),
+    /// Newest first.
+    Backups(Vec<StoredBackup>),
     Rejected(Diagnostic),
 }
 

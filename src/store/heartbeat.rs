@@ -1,13 +1,16 @@
 //! Status that the controller publishes in the cache: its heartbeat and its latest state backup.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Revision, Store, StoreError, snapshot};
 use crate::{
-    model::{Bytes, ConnectError, MachineId, ServerName},
+    model::{Bytes, ConnectError, MachineId, PoolName, ScheduleStatus, ServerName},
     plan::Site,
 };
 
@@ -40,6 +43,9 @@ pub struct ControllerStatus {
     /// Why the latest state backup failed, if it did.
     #[serde(default)]
     pub backup_error: Option<String>,
+    /// The status of each pool's backup schedule.
+    #[serde(default)]
+    pub backups: BTreeMap<PoolName, ScheduleStatus>,
     /// Why notifications are failing, if they are.
     pub notification_error: Option<String>,
     /// Free space on the store's file system.

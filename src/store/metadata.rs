@@ -47,6 +47,11 @@ pub enum MetadataUpdate {
     },
     Unacknowledge(AlertId),
     EndQuarantine(ServerName),
+    /// Replaces a pool's backup schedule, or turns it off.
+    Backups {
+        pool: PoolName,
+        settings: Option<crate::model::BackupSettings>,
+    },
     /// Replace a pool's auto-heal and autoscale settings.
     Automation {
         pool: PoolName,

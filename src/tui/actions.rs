@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, num::NonZeroUsize};
 use jiff::Timestamp;
 
 use super::{
-    Effect, automation,
+    automation, backups,
     context::Context,
     keymap::Command,
     screens::{
@@ -226,7 +226,8 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
             .open_run_of(name)
             .map(|run| Action::new(format!("Follow run {}", run.id()), RunPage::new(run.id()))),
     );
-    actions.extend([resize(status, name), backup(name)]);
+    actions.push(resize(status, name));
+    actions.extend(backups::actions(pool));
     actions.extend(reboots(name, &[]));
     actions.extend(automation::settings(pool));
     actions.extend([control_planes(pool), endpoint(pool)]);
@@ -350,24 +351,6 @@ fn fleet_settings(status: &FleetStatus) -> Action {
             .field("Reserve spares", "unchanged")
             .field("Repairs per hour", "unchanged"),
     )
-}
-
-fn backup(name: &PoolName) -> Action {
-    let pool = name.clone();
-    let text = "Downloads an etcd snapshot and the certificates to this machine. \
-                The file grants full access to the cluster, so store it securely.";
-    let dialog = Dialog::new(
-        format!("Back up {name}"),
-        text,
-        move |_, values| match values[0] {
-            "" => Err(Diagnostic::invalid_input(
-                "no destination",
-                "type a directory, or `.` for the current one",
-            )),
-            path => Ok(Outcome::Apply(Effect::Backup(pool.clone(), path.into()))),
-        },
-    );
-    Action::dialog(dialog.field("Save to", "directory or new file"))
 }
 
 /// Reboots `servers`, or the whole pool if there are none, without and with OS updates.

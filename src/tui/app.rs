@@ -356,6 +356,7 @@ impl App {
             return;
         };
         let command = self.ctx.status.snapshot.commands.get(key);
+        let timeout = command.map_or(COMMAND_RESULT_TIMEOUT, |it| it.kind.timeout());
         match command.and_then(|it| it.result.clone()) {
             Some(CommandResult::Run(id)) => {
                 self.close_dialogs();
@@ -366,11 +367,12 @@ impl App {
             }
             Some(CommandResult::Done(message)) => self.finish(&message),
             Some(CommandResult::Rejected(error)) => self.fail(error),
-            None if self.ctx.now.duration_since(*since) > COMMAND_RESULT_TIMEOUT => self.fail(
+            None if self.ctx.now.duration_since(*since) > timeout => self.fail(
                 Diagnostic::new(ErrorKind::Timeout, "no response from the captain")
                     .with_hint("check the history before you retry, and run `pooldeck doctor`"),
             ),
-            None => (),
+            // The dashboard does not list backups.
+            None | Some(CommandResult::Backups(_)) => (),
         }
     }
 

@@ -72,7 +72,7 @@ pub enum Pending {
         key: Option<String>,
         since: Timestamp,
     },
-    /// A backup or file write in this process.
+    /// A file write in this process.
     Task,
 }
 

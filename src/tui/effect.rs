@@ -1,6 +1,6 @@
 //! I/O that the dashboard asks its runtime to perform.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::collections::BTreeSet;
 
 use crate::{
     inventory::enable::EnableFile,
@@ -22,8 +22,6 @@ pub enum Effect {
     PreviewEnable(u64, BTreeSet<ServerName>),
     /// Writes the previewed file.
     Enable(BTreeSet<ServerName>, Box<EnableFile>),
-    /// Downloads a backup of the pool to this file or directory.
-    Backup(PoolName, PathBuf),
     /// Replaces the subscription.
     Subscribe(Subscription),
     /// Copies text to the terminal's clipboard.
@@ -43,11 +41,7 @@ impl Effect {
     pub const fn is_privileged(&self) -> bool {
         matches!(
             self,
-            Self::Submit(_)
-                | Self::Withdraw(_)
-                | Self::Enable(..)
-                | Self::Backup(..)
-                | Self::LaunchTool(_)
+            Self::Submit(_) | Self::Withdraw(_) | Self::Enable(..) | Self::LaunchTool(_)
         )
     }
 }

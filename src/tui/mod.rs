@@ -7,6 +7,7 @@
 mod actions;
 mod app;
 mod automation;
+mod backups;
 mod chrome;
 pub mod config;
 mod context;
@@ -25,6 +26,6 @@ pub use self::{
     context::{INPUT_GUARD, Settings},
     effect::{Effect, Subscription},
     msg::Msg,
-    runtime::{AutostartFn, BackupFn, BufferedBackend, DashboardOptions, FrameBuffer, dashboard},
+    runtime::{AutostartFn, BufferedBackend, DashboardOptions, FrameBuffer, dashboard},
     theme::{Appearance, Theme},
 };

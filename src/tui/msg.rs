@@ -44,7 +44,7 @@ pub enum Msg {
     Submitted(Result<String, Diagnostic>),
     /// `Ok(false)` if the captain had already processed the command.
     Withdrawn(Result<bool, Diagnostic>),
-    /// The result of `Effect::Enable` or `Effect::Backup`, with a message for the operator.
+    /// The result of `Effect::Enable`, with a message for the operator.
     Finished(Result<String, Diagnostic>),
     /// Text to show above the key hints.
     Notice(Result<String, Diagnostic>),

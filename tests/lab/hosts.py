@@ -10,6 +10,7 @@ import unittest
 from harness.lab import Scenario, eventually
 
 MIRROR = f"http://{os.environ.get('LAB_NET', '10.77.0')}.1:8080"
+RECIPIENT = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
 
 # Finding ID: (severity, part of the message, script that causes it, script that fixes it).
 FINDINGS = {
@@ -232,7 +233,7 @@ class Hosts(Scenario):
 
         eventually("the captain sees the node", is_ready, 60)
         self.assertTrue(self.lab.pooldeck("pool", "kubeconfig", "web").startswith("apiVersion"))
-        self.lab.pooldeck("pool", "backup", "web", "--to", self.lab.state)
+        self.lab.pooldeck("pool", "backup", "web", "--to", self.lab.state, "--recipient", RECIPIENT, "--yes", "--wait")
 
     def test_08_faults_that_pass_preflight_fail_with_their_cause(self):
         self.apply("s03", DROP_VXLAN)

@@ -308,7 +308,8 @@ impl InvariantChecker {
                 .and_then(|id| view.snapshot.runs.get(&RunId(id)));
             let number = execution.step.parse().ok();
             let is_housekeeping =
-                ["fence", "upload-manual", "upload-state"].contains(&execution.script);
+                ["fence", "upload-manual", "upload-state"].contains(&execution.script)
+                    || execution.step == "backup";
             require(
                 Invariant::Planned,
                 number.is_some() || is_housekeeping,

@@ -41,6 +41,7 @@ async fn watch_reports_closed_ssh_connection() {
         env: None,
         protected: true,
         automation: AutomationSettings::default(),
+        backups: None,
         generation: 1,
         members: std::collections::BTreeMap::new(),
     };

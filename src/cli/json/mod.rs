@@ -23,7 +23,7 @@ pub use self::{
     inventory::{CandidateListJson, InventoryJson},
     notify::{NotifyTestJson, ReceiverJson},
     plan::PlanJson,
-    pool::{BackupFileJson, PoolDetailJson, PoolListJson},
+    pool::{BackupListJson, PoolDetailJson, PoolListJson},
     power::PowerJson,
     run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
@@ -46,7 +46,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
     let documents = [
         generator.subschema_for::<PoolListJson>(),
         generator.subschema_for::<PoolDetailJson>(),
-        generator.subschema_for::<BackupFileJson>(),
+        generator.subschema_for::<BackupListJson>(),
         generator.subschema_for::<ServerListJson>(),
         generator.subschema_for::<ServerCheckJson>(),
         generator.subschema_for::<ServerDetailJson>(),

@@ -6,7 +6,10 @@ use serde::Serialize;
 
 use super::{DesiredJson, automation::AutomationJson, server::ServerJson};
 use crate::{
-    model::{BackupStatus, Cni, Pool, Repos, cluster_health::WarningEvent, usage::Ratio},
+    model::{
+        BackupFailure, BackupStatus, Cni, Pool, Repos, StoredBackup, cluster_health::WarningEvent,
+        usage::Ratio,
+    },
     status::{
         CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, certificate_expiries,
     },
@@ -142,6 +145,7 @@ pub struct PoolDetailJson {
     endpoint: String,
     protected: bool,
     automation: AutomationJson,
+    backup_schedule: Option<BackupScheduleJson>,
     /// The pool's `pooldeck_kubernetes` settings, in the inventory's syntax and without defaults.
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     settings: Repos,
@@ -173,6 +177,7 @@ impl PoolDetailJson {
             endpoint: pool.api().to_string(),
             protected: pool.protected,
             automation: AutomationJson::new(&status.snapshot, pool, now),
+            backup_schedule: BackupScheduleJson::new(status, pool),
             settings: pool.repos.clone(),
             servers: members.map(Into::into).collect(),
             last_seen: cluster.and_then(|it| it.last_seen),
@@ -209,12 +214,39 @@ impl From<&CertificateExpiry> for CertificateJson {
     }
 }
 
-/// Output of `pool backup`.
+/// A pool's backup schedule.
 #[derive(Serialize, JsonSchema)]
-pub struct BackupFileJson {
-    pub pool: String,
-    pub file: String,
-    pub bytes: u64,
-    /// The control plane that made the backup.
-    pub from: String,
+struct BackupScheduleJson {
+    destination: String,
+    /// age public keys.
+    recipients: Vec<String>,
+    interval_seconds: i64,
+    keep: u32,
+    /// The latest backup that the schedule stored at this destination.
+    last: Option<StoredBackup>,
+    /// Set if the latest attempt failed.
+    failure: Option<BackupFailure>,
+}
+
+impl BackupScheduleJson {
+    fn new(status: &FleetStatus, pool: &Pool) -> Option<Self> {
+        let settings = pool.backups.as_ref()?;
+        let schedule = crate::status::backups::schedule(&status.snapshot, pool);
+        let recipients = settings.target.recipients.iter();
+        Some(Self {
+            destination: settings.target.destination.to_string(),
+            recipients: recipients.map(ToString::to_string).collect(),
+            interval_seconds: settings.every.as_secs(),
+            keep: settings.keep,
+            last: schedule.and_then(|it| it.last.clone()),
+            failure: schedule.and_then(|it| it.failure.clone()),
+        })
+    }
+}
+
+/// Output of `pool backups`.
+#[derive(Serialize, JsonSchema)]
+pub struct BackupListJson {
+    /// Newest first.
+    pub backups: Vec<StoredBackup>,
 }

@@ -15,11 +15,10 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::{runtime::Runtime, task::JoinHandle};
 
-use super::{clock::Clock, fleet::SimFleet, simulator::Simulator};
+use super::{clock::Clock, fleet::SimFleet};
 use crate::{
     captain,
     captain::{ExitReason, InventoryProvider, captain},
-    model::{Diagnostic, ErrorKind, PoolName},
     store::{
         Commit, Store, StoreError,
         location::{DefaultLocations, StoreLocation},
@@ -50,7 +49,6 @@ pub struct Demo {
     pub store: Arc<dyn Store>,
     /// The `--store` value for other processes.
     pub location: String,
-    sim: Simulator,
     runtime: Option<Runtime>,
     captain: JoinHandle<Result<ExitReason, StoreError>>,
     _temporary: Option<TempDir>,
@@ -76,7 +74,7 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
         .enable_all()
         .build()
         .map_err(store_error)?;
-    let (sim, captain) = {
+    let captain = {
         let _guard = runtime.enter();
         let clock = Clock::starting(Timestamp::now(), 1);
         let fleet = site::build(options, clock, store.as_ref())?;
@@ -86,10 +84,7 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
             Arc::clone(&store),
             options.seed,
         ));
-        (
-            fleet.sim.clone(),
-            runtime.spawn(run_captain(fleet, Arc::clone(&store))),
-        )
+        runtime.spawn(run_captain(fleet, Arc::clone(&store)))
     };
     // Without a heartbeat, the first frame would mark everything as stale.
     while !captain.is_finished() && store.read_cache(cache_key::CAPTAIN)?.is_empty() {
@@ -98,7 +93,6 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
     Ok(Demo {
         store,
         location,
-        sim,
         runtime: Some(runtime),
         captain,
         _temporary: temporary,
@@ -106,30 +100,6 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
 }
 
 impl Demo {
-    /// Returns a function that records a backup on a pool's simulated control planes. It writes no
-    /// file, and fails if the pool's API server is unavailable.
-    pub fn backup_handle(
-        &self,
-    ) -> impl Fn(&PoolName) -> Result<(), Diagnostic> + Send + Sync + 'static + use<> {
-        let sim = self.sim.clone();
-        move |pool| {
-            let members = sim
-                .cluster(pool.as_str(), |cluster| cluster.etcd.clone())
-                .ok_or_else(|| {
-                    Diagnostic::new(
-                        ErrorKind::Unavailable,
-                        format!("failed to back up pool \"{pool}\""),
-                    )
-                    .with_cause("no control plane is available")
-                    .with_hint(format!("see `pooldeck pool show {pool}`"))
-                })?;
-            for name in members.keys() {
-                sim.machine(name, |host| host.disk.record_backup(sim.clock.now()));
-            }
-            Ok(())
-        }
-    }
-
     /// Blocks until the captain exits.
     pub fn wait(&mut self) -> Result<ExitReason, StoreError> {
         let Some(runtime) = self.runtime.take() else {

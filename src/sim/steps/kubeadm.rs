@@ -7,7 +7,7 @@ use super::{ScriptCall, ScriptExit, Shell, recovery::cluster_config};
 use crate::{
     model::{Role, STARTUP_TAINT, ScriptVerb},
     sim::{
-        host::{KubeadmState, ManualFile, SimHost},
+        host::{BackupFiles, KubeadmState, ManualFile, SimHost},
         prng::{CANARY, Prng},
         simulator::SimState,
     },
@@ -360,6 +360,7 @@ pub async fn reset(shell: &Shell) -> Result<(), ScriptExit> {
         // An undo also deletes the etcd data, since the pool was never ready.
         if undo {
             (machine.disk.etcd, machine.disk.backed_up) = (false, None);
+            machine.disk.backup = BackupFiles::default();
             machine.disk.markers.remove("kubernetes");
         }
     })?;
@@ -399,7 +400,7 @@ pub async fn clean(shell: &Shell) -> Result<(), ScriptExit> {
         reset_files(machine);
         let disk = &mut machine.disk;
         (disk.prepared, disk.etcd) = (None, false);
-        disk.backed_up = None;
+        (disk.backed_up, disk.backup) = (None, BackupFiles::default());
         disk.load_balancer = None;
         disk.images.clear();
         disk.markers.clear();

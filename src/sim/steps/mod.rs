@@ -3,6 +3,7 @@
 //! A model must reject everything that the real script rejects. A step needs a model only if it
 //! affects other steps; `generic.rs` handles the rest.
 
+pub mod backup;
 mod drain;
 mod endpoint;
 mod etcd;
@@ -42,6 +43,7 @@ enum ScriptKind {
     Step(Action),
     DescribePool,
     Fence,
+    FetchBackup,
     FetchState,
     HostHistory,
     Kubeconfig,
@@ -56,6 +58,7 @@ impl ScriptKind {
         match name {
             "describe-pool" => Self::DescribePool,
             "fence" => Self::Fence,
+            "fetch-backup" => Self::FetchBackup,
             "fetch-state" => Self::FetchState,
             "host-history" => Self::HostHistory,
             "kubeconfig" => Self::Kubeconfig,
@@ -222,6 +225,41 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
     .map_err(|error| error.text)
 }
 
+/// Runs a script that sends or receives a backup. Returns what it sends.
+///
+/// # Errors
+/// The script's exit code and stderr.
+pub async fn transfer(
+    sim: &Simulator,
+    call: &ScriptCall,
+    _received: Vec<u8>,
+) -> Result<Vec<u8>, ScriptOutput> {
+    sim.clock.sleep(Duration::from_millis(900)).await;
+    sim.with(|world| {
+        world.advance();
+        if world
+            .take_fault(&call.server, call.script, ScriptVerb::Fetch)
+            .is_some()
+        {
+            return Err(ScriptExit::unknown("injected failure"));
+        }
+        let machine = world.machines.get(&call.server);
+        shell::guard(
+            machine.ok_or_else(|| ScriptExit::unknown("no such server"))?,
+            call,
+        )?;
+        match call.kind {
+            ScriptKind::Step(Action::Backup) => backup::create_archive(world, call),
+            ScriptKind::FetchBackup => backup::kept_archive(world, call),
+            _ => Err(call.unsupported()),
+        }
+    })
+    .map_err(|error| ScriptOutput {
+        code: error.code,
+        output: error.text,
+    })
+}
+
 fn claim<'a>(machine: &'a SimHost, call: &ScriptCall) -> Option<&'a Claim> {
     machine
         .disk
@@ -245,6 +283,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     match action {
         Action::Claim => host::is_claimed(machine, call),
         Action::Release => host::is_released(machine),
+        Action::Backup => backup::is_taken(machine, call),
         Action::Preflight => preflight::check(machine),
         Action::Prepare => host::is_prepared(machine, call),
         Action::Prewarm => host::is_prewarmed(machine, call),
@@ -300,6 +339,7 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Claim, Apply) => host::claim(shell).await,
         (Action::Claim, Undo) => host::unclaim(shell).await,
         (Action::Release, Apply) => host::release(shell).await,
+        (Action::Backup, Apply) => backup::apply(shell).await,
         (Action::Preflight, Apply) => preflight::apply(shell).await,
         (Action::Prepare, Apply) => host::prepare(shell).await,
         (Action::Prewarm, Apply) => host::prewarm(shell).await,

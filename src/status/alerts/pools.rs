@@ -11,7 +11,8 @@ use crate::{
     },
     plan::{Request, control_planes},
     status::{
-        Health, PoolRow, certificate_expiries, format, runs::open_run_of, servers::is_rebooting,
+        Health, PoolRow, backups, certificate_expiries, format, runs::open_run_of,
+        servers::is_rebooting,
     },
     store::snapshot::Snapshot,
 };
@@ -50,8 +51,15 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     }
     alerts.extend(certificate(snapshot, pool, now));
     alerts.extend(end_of_life(snapshot, pool, now));
-    if let Some(message) = backup_overdue(&row.backup, now) {
-        let hint = format!("run `pooldeck pool backup {} --to DIR`", pool.name);
+    if pool.backups.is_some() {
+        let problem = backups::problem(snapshot, pool, now);
+        alerts
+            .extend(problem.map(|(message, hint)| alert(pool, AlertKind::Backup, message, &hint)));
+    } else if let Some(message) = backup_overdue(&row.backup, now) {
+        let hint = format!(
+            "run `pooldeck pool set {} --backup-to DIR --backup-recipient KEY`",
+            pool.name
+        );
         alerts.push(alert(pool, AlertKind::Backup, message, &hint));
     }
     alerts

@@ -19,8 +19,7 @@ mod worker;
 
 use std::{
     ffi::OsString,
-    io::Write,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
         mpsc::{Receiver, Sender, channel},
@@ -69,9 +68,6 @@ const MAX_OSC52_BYTES: usize = 74_994;
 /// Starts a captain and waits until it is running.
 pub type AutostartFn = Arc<dyn Fn() -> Result<(), Diagnostic> + Send + Sync>;
 
-/// Backs up a pool to a file or directory, and returns a message for the operator.
-pub type BackupFn = Arc<dyn Fn(&PoolName, &Path) -> Result<String, Diagnostic> + Send + Sync>;
-
 /// Options for [`dashboard`].
 pub struct DashboardOptions {
     /// The inventory that the operator selected. Ansible is run for no other.
@@ -86,7 +82,6 @@ pub struct DashboardOptions {
     pub now: fn() -> Timestamp,
     /// Command that prints the kubeconfig of the pool appended to it. Empty for simulated pools.
     pub kubeconfig: Vec<OsString>,
-    pub backup: Option<BackupFn>,
     /// Called after the first frame; `None` if no captain should be started.
     pub autostart: Option<AutostartFn>,
 }
@@ -106,7 +101,6 @@ impl DashboardOptions {
             slow_link: false,
             now: Timestamp::now,
             kubeconfig: Vec::new(),
-            backup: None,
             inventory: None,
             autostart: None,
         }
@@ -394,7 +388,6 @@ impl EventLoop {
                 enable_servers::write(&inventory, &env(), &names, &previewed)?;
                 Ok(format!("Wrote {}.", previewed.file.display()))
             }),
-            Effect::Backup(pool, path) => self.back_up(pool, path)?,
         }
         Ok(())
     }
@@ -430,20 +423,6 @@ impl EventLoop {
         self.run_in_foreground(move || {
             let message = external_tool::run_tool(&pool, &fetch).err()?;
             Some(Msg::Notice(Err(Diagnostic::new(ErrorKind::Io, message))))
-        })
-    }
-
-    /// Runs in the foreground, because ssh may ask for a passphrase.
-    fn back_up(&mut self, pool: PoolName, path: PathBuf) -> Result<()> {
-        let Some(backup) = self.options.backup.clone() else {
-            return self.report_unavailable("backups are not available here");
-        };
-        self.run_in_foreground(move || {
-            drop(
-                terminal::open()
-                    .and_then(|mut out| writeln!(out, "backing up {pool}; Ctrl-C cancels")),
-            );
-            Some(Msg::Finished(backup(&pool, &path)))
         })
     }
 

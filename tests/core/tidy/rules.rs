@@ -23,13 +23,14 @@ const LAYERS: &[(&str, &str)] = &[
     ("store", "model steps plan ops run"),
     ("automation", "model plan ops run store"),
     ("ssh", "model steps"),
+    ("backup", "model ssh"),
     ("k8s", "model ssh"),
     ("power", "model"),
     ("notifications", "model store status client"),
     ("recovery", "model inventory steps plan ops run store ssh"),
     (
         "captain",
-        "model inventory steps plan ops run store ssh k8s power automation notifications recovery",
+        "model inventory steps plan ops run store ssh backup k8s power automation notifications recovery",
     ),
     ("status", "model inventory steps plan ops run store"),
     ("client", "model inventory steps plan ops run store status"),
@@ -44,7 +45,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "sim",
-        "model inventory steps plan ops run store ssh k8s power captain",
+        "model inventory steps plan ops run store ssh backup k8s power captain",
     ),
 ];
 

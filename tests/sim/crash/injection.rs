@@ -197,6 +197,22 @@ impl Transport for CrashingTransport {
         self.send(async move { transport.fetch(&server, &script).await })
             .await
     }
+    async fn transfer(
+        &self,
+        server: &Server,
+        script: &Script,
+        stream: pooldeck::ssh::Stream<'_>,
+    ) -> Result<ScriptOutput, TransportError> {
+        // Unlike a command, a transfer does not outlive the controller.
+        match self.next_command() {
+            None => self.transport.transfer(server, script, stream).await,
+            Some(Disconnect::Before | Disconnect::During) => self.die().await,
+            Some(Disconnect::After) => {
+                drop(self.transport.transfer(server, script, stream).await);
+                self.die().await
+            }
+        }
+    }
     async fn start(
         &self,
         server: &Server,

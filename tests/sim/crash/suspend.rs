@@ -82,6 +82,14 @@ impl Transport for SuspendingTransport {
     ) -> Result<SecretString, TransportError> {
         self.pass(self.sim.fetch(server, script)).await
     }
+    async fn transfer(
+        &self,
+        server: &Server,
+        script: &Script,
+        stream: pooldeck::ssh::Stream<'_>,
+    ) -> Result<ScriptOutput, TransportError> {
+        self.pass(self.sim.transfer(server, script, stream)).await
+    }
     async fn start(
         &self,
         server: &Server,

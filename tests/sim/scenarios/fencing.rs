@@ -45,6 +45,14 @@ impl Transport for DelayingTransport {
     ) -> Result<SecretString, TransportError> {
         self.sim.fetch(server, script).await
     }
+    async fn transfer(
+        &self,
+        server: &Server,
+        script: &Script,
+        stream: pooldeck::ssh::Stream<'_>,
+    ) -> Result<ScriptOutput, TransportError> {
+        self.sim.transfer(server, script, stream).await
+    }
     async fn start(
         &self,
         server: &Server,

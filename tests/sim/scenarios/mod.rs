@@ -2,6 +2,7 @@
 
 mod auto_heal;
 mod autoscale;
+mod backups;
 mod blocked_drain;
 mod cleanup;
 mod commands;

@@ -1,6 +1,7 @@
 //! The simulation harness.
 
 pub mod automation;
+pub mod backups;
 pub mod control_planes;
 mod requests;
 pub mod site;

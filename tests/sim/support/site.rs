@@ -250,7 +250,7 @@ impl TestSite {
         {
             CommandResult::Run(run) => Ok(run),
             CommandResult::Rejected(reason) => Err(reason),
-            other @ CommandResult::Done(_) => panic!("unexpected result: {other:?}"),
+            other => panic!("unexpected result: {other:?}"),
         }
     }
 

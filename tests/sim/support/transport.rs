@@ -68,6 +68,17 @@ impl Transport for CheckedTransport {
         self.wait_until_resumed().await;
         secret
     }
+    async fn transfer(
+        &self,
+        server: &Server,
+        script: &Script,
+        stream: pooldeck::ssh::Stream<'_>,
+    ) -> Result<ScriptOutput, TransportError> {
+        self.before_send(script).await;
+        let output = self.sim.transfer(server, script, stream).await;
+        self.wait_until_resumed().await;
+        output
+    }
     async fn start(
         &self,
         server: &Server,

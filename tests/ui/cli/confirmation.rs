@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 44] = [
+const COMMANDS: [(&str, Requires); 45] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -35,7 +35,8 @@ const COMMANDS: [(&str, Requires); 44] = [
     ("pool list", Requires::Nothing),
     ("pool show web", Requires::Nothing),
     ("pool kubeconfig web", Requires::TestedElsewhere),
-    ("pool backup web --to /tmp", Requires::TestedElsewhere),
+    ("pool backup web", Requires::Yes),
+    ("pool backups web --from /", Requires::TestedElsewhere),
     ("pool set web --env TEST", Requires::Nothing),
     ("pool set web --unprotected", Requires::Name),
     (

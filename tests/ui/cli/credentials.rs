@@ -1,13 +1,13 @@
-//! `pool kubeconfig` and `pool backup`, with a shell script in place of `ssh`.
+//! `pool kubeconfig`, with a shell script in place of `ssh`.
 
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
 };
 
-use super::{SIZES, json::assert_matches_schema, support::CliFleet};
+use super::{SIZES, support::CliFleet};
 
-/// Replies to both commands, or fails like a step script if the file `fail` exists.
+/// Prints admin.conf, or fails like a step script if the file `fail` exists.
 const FAKE_SSH: &str = r#"#!/bin/sh
 echo "$*" >ssh-args
 if [ -e fail ]; then
@@ -20,10 +20,6 @@ case "$*" in
   echo "clusters: [{name: k, cluster: {server: 'https://web.pooldeck.internal:6443', certificate-authority-data: QUJD}}]"
   echo "users: [{name: u, user: {client-certificate-data: QUJE, client-key-data: QUJF}}]"
   printf '#pooldeck-kubeconfig\nGoodbye'
-  ;;
-*)
-  printf 'pooldeck-backup-%s\n3 ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad\nabc' "$PPID"
-  cat >/dev/null
   ;;
 esac
 "#;
@@ -50,20 +46,14 @@ fn downloads_use_strict_ssh_and_are_audited() {
     ] {
         assert!(args.contains(option), "{option}: {args}");
     }
-    assert_matches_schema(
-        &fleet.json("pool backup web --to web.tgz"),
-        "BackupFileJson",
-    );
-    assert_eq!(fs::read(dir.join("web.tgz")).unwrap(), b"abc");
     let history = fleet.run("run history").stdout;
-    for action in ["download the kubeconfig of web", "back up web"] {
-        assert!(history.contains(action), "{history}");
-    }
+    assert!(
+        history.contains("download the kubeconfig of web"),
+        "{history}"
+    );
     assert_eq!(fleet.run("pool kubeconfig web --read-only").code, 1);
 
     fs::write(dir.join("fail"), "").unwrap();
-    let failed = fleet.json("pool backup web --to failed.tgz");
-    assert_eq!(failed["errors"][0]["cause"], "s01: etcd is down");
-    assert_eq!(failed["errors"][0]["hint"], "restart etcd");
-    assert!(!dir.join("failed.tgz").exists());
+    let failed = fleet.run("pool kubeconfig web");
+    assert!(failed.stderr.contains("s01: etcd is down"), "{failed:?}");
 }

@@ -8,10 +8,7 @@ use std::{
 
 use pooldeck::{
     client,
-    model::{
-        BackupStatus,
-        usage::{HistoryRange, Resource, UsageScope},
-    },
+    model::usage::{HistoryRange, Resource, UsageScope},
     sim::demo::{Demo, DemoOptions, demo},
     status::{FleetStatus, PoolState},
     store::{Store, StoreError, location::StoreLocation, snapshot::Snapshot, sqlite::SqliteStore},
@@ -157,21 +154,4 @@ fn demo_opens_with_usage_history_and_past_runs() {
             assert!(newest.abs_diff(pool.usage.cpu.unwrap().percent()) < 15);
         }
     }
-}
-
-#[test]
-fn demo_backup_is_reported_by_the_next_probe() {
-    let demo = demo(small(), None).unwrap();
-    let has_backup = || {
-        let snapshot = Snapshot::read(&*demo.store).unwrap();
-        matches!(
-            snapshot.observed.last_backup(&snapshot.fleet.pools["lab"]),
-            BackupStatus::Taken { .. }
-        )
-    };
-    let backup = demo.backup_handle();
-    assert!(backup(&"missing".parse().unwrap()).is_err());
-    assert!(!has_backup());
-    backup(&"lab".parse().unwrap()).unwrap();
-    super::support::eventually("the backup is observed", || has_backup().then_some(()));
 }

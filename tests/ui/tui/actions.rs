@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use pooldeck::{
-    model::{Automation, AutomationMode, Diagnostic, ErrorKind, power::PowerAction},
+    model::{Automation, AutomationMode, BackupSettings, BackupTarget, power::PowerAction},
     plan::{Request, Resize},
     store::{
         command::{CommandKind, CommandResult},
@@ -18,23 +18,28 @@ use super::{
 };
 
 #[test]
-fn backup_needs_a_destination_and_reports_its_result() {
+fn backup_schedule_needs_a_recipient() {
+    const KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
     let mut ui = Driver::at("jj");
-    ui.choose("Back up web").press("Enter").wrote_nothing();
-    ui.send(Msg::Paste("/backups".to_owned()))
-        .press("Enter Enter");
+    ui.choose("Schedule backups of web")
+        .send(Msg::Paste("/backups".to_owned()))
+        .press("Enter Enter Enter Enter")
+        .shows("need a recipient")
+        .wrote_nothing();
+    ui.press("Up Up")
+        .send(Msg::Paste(KEY.to_owned()))
+        .press("Enter Enter Enter");
+    let update = MetadataUpdate::Backups {
+        pool: "web".parse().unwrap(),
+        settings: Some(BackupSettings::new(BackupTarget {
+            destination: "/backups".parse().unwrap(),
+            recipients: vec![KEY.parse().unwrap()],
+        })),
+    };
     assert_eq!(
         ui.writes(),
-        [Effect::Backup("web".parse().unwrap(), "/backups".into())]
+        [Effect::Submit(CommandKind::UpdateMetadata(update))]
     );
-    let error = Diagnostic::new(ErrorKind::Io, "the disk is full");
-    ui.send(Msg::Finished(Err(error)))
-        .shows("disk is full")
-        .shows("/backups");
-    ui.press("Enter")
-        .send(Msg::Finished(Ok("Saved".to_owned())))
-        .shows("Saved")
-        .lacks("/backups");
 }
 
 #[test]

@@ -1,0 +1,207 @@
+//! Takes each pool's scheduled backups and applies their retention.
+//!
+//! These are not runs, so they neither lock a pool nor wait for a paused run. Their status is part
+//! of the heartbeat. If it is lost, the next backup is only taken early.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use jiff::{SignedDuration, Timestamp};
+use tokio::{
+    task::{Id, JoinSet},
+    time::timeout,
+};
+
+use super::state::ControllerState;
+use crate::{
+    backup::{self, storage::Storage},
+    model::{
+        BackupFailure, BackupSettings, BackupTarget, Diagnostic, ErrorKind, Pool, PoolName, Role,
+        RunId, ScheduleStatus, Script, ScriptVerb, Server, StoredBackup,
+    },
+    plan::{self, RunsOn},
+    ssh::{Transport, UnitName, upload::run_upload},
+};
+
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+/// For the attempt on one control plane.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_hours(1);
+/// Each backup takes a CPU core and temporary disk space on the captain's host.
+const MAX_CONCURRENT_BACKUPS: usize = 2;
+
+/// The stored backup and the error. There are both if only the retention failed.
+type Outcome = (Option<StoredBackup>, Option<Diagnostic>);
+
+pub struct BackupSchedule {
+    pub status: BTreeMap<PoolName, ScheduleStatus>,
+    tasks: JoinSet<Outcome>,
+    running: BTreeMap<Id, (PoolName, BackupTarget)>,
+}
+
+impl BackupSchedule {
+    /// Continues from the status in the previous captain's heartbeat.
+    pub fn new(state: &ControllerState) -> Self {
+        let previous = state.snapshot.captain.as_ref();
+        Self {
+            status: previous.map(|it| it.backups.clone()).unwrap_or_default(),
+            tasks: JoinSet::new(),
+            running: BTreeMap::new(),
+        }
+    }
+
+    /// Collects finished backups and starts those that are due.
+    pub fn tick<T: Transport>(
+        &mut self,
+        state: &ControllerState,
+        transport: &Arc<T>,
+        holder: &str,
+        now: Timestamp,
+    ) {
+        let snapshot = &state.snapshot;
+        self.status.retain(|name, status| {
+            let pool = snapshot.fleet.pools.get(name);
+            pool.and_then(|it| it.backups.as_ref())
+                .is_some_and(|it| it.target == status.target)
+        });
+        self.collect(now);
+        for pool in snapshot.fleet.pools.values() {
+            let Some(settings) = &pool.backups else {
+                continue;
+            };
+            let status = self.status.entry(pool.name.clone());
+            let status = status.or_insert_with(|| ScheduleStatus {
+                target: settings.target.clone(),
+                since: now,
+                last: None,
+                failure: None,
+            });
+            let is_running = self.running.values().any(|(name, _)| *name == pool.name);
+            if is_running
+                || self.running.len() >= MAX_CONCURRENT_BACKUPS
+                || snapshot.stopped().is_some()
+                || !is_due(settings, status, now)
+                || is_replaced_by_run(state, pool)
+            {
+                continue;
+            }
+            let sources = sources(state, pool, holder, now);
+            // A new captain has yet to probe the control planes.
+            if sources.is_empty() && now.duration_since(state.started_at).abs().as_mins() < 1 {
+                continue;
+            }
+            let task = take(
+                Arc::clone(transport),
+                sources,
+                settings.clone(),
+                (pool.name.clone(), now),
+            );
+            let subject = (pool.name.clone(), settings.target.clone());
+            self.running.insert(self.tasks.spawn(task).id(), subject);
+        }
+    }
+
+    fn collect(&mut self, now: Timestamp) {
+        while let Some(joined) = self.tasks.try_join_next_with_id() {
+            let (id, (stored, error)) = joined.unwrap_or_else(|panic| {
+                let error = Diagnostic::new(ErrorKind::Internal, "the backup task panicked");
+                (panic.id(), (None, Some(error)))
+            });
+            let status = self.running.remove(&id).and_then(|(pool, target)| {
+                self.status.get_mut(&pool).filter(|it| it.target == target)
+            });
+            let Some(status) = status else { continue };
+            status.last = stored.or(status.last.take());
+            let count = status.failure.as_ref().map_or(0, |it| it.count) + 1;
+            status.failure = error.map(|error| BackupFailure {
+                at: now,
+                count,
+                error,
+            });
+        }
+    }
+}
+
+/// A time in the future means that the clock was set back, and does not delay a backup.
+fn is_due(settings: &BackupSettings, status: &ScheduleStatus, now: Timestamp) -> bool {
+    let has_passed =
+        |at: Timestamp, wait| !(SignedDuration::ZERO..wait).contains(&now.duration_since(at));
+    let (last, failure) = (status.last.as_ref(), status.failure.as_ref());
+    last.is_none_or(|it| has_passed(it.at, settings.every))
+        && failure.is_none_or(|it| has_passed(it.at, RETRY_INTERVAL.min(settings.every)))
+}
+
+/// Whether an open run creates, destroys or restores the cluster, which has no data worth keeping
+/// until then.
+fn is_replaced_by_run(state: &ControllerState, pool: &Pool) -> bool {
+    let mut runs = state.snapshot.runs.values().filter(|run| run.is_open());
+    runs.any(|run| {
+        let plan = run.plan();
+        plan.request.pool() == Some(&pool.name)
+            && (plan.destroys_pool() || !plan.control_planes.iter().any(|it| run.serves_api(it)))
+    })
+}
+
+/// Returns the control planes to try, each with its script and the name of its unit.
+fn sources(
+    state: &ControllerState,
+    pool: &Pool,
+    holder: &str,
+    now: Timestamp,
+) -> Vec<(Server, Script, UnitName)> {
+    let snapshot = &state.snapshot;
+    let env = state.env(RunId(0), Some(pool.name.clone()), holder, now);
+    let unit = format!("pooldeck-{}-backup-{}", env.fleet, now.as_second());
+    pool.with_role(Role::ControlPlane)
+        .filter(|(name, _)| snapshot.allows_background_work(name, now))
+        .filter_map(|(name, _)| {
+            // Like a kubectl step, it does not take the host lock.
+            let mut script = env
+                .script("backup", ScriptVerb::Fetch, name, RunsOn::ControlPlane)
+                .with("POOLDECK_STEP", &"backup")
+                .with("POOLDECK_SCHEDULED", &1);
+            script.env.extend(plan::backup::variables(pool));
+            let server = snapshot.fleet.servers.get(name)?.clone();
+            let script = state.bind_to_machine(script, name);
+            Some((server, script, UnitName(unit.clone())))
+        })
+        .collect()
+}
+
+/// Tries each control plane in turn. Old backups are deleted only once the new one is verified.
+async fn take<T: Transport>(
+    transport: Arc<T>,
+    sources: Vec<(Server, Script, UnitName)>,
+    settings: BackupSettings,
+    (pool, now): (PoolName, Timestamp),
+) -> Outcome {
+    let (transport, target) = (&*transport, &settings.target);
+    let mut error = Diagnostic::new(
+        ErrorKind::Unavailable,
+        "no control plane is enabled and reachable",
+    )
+    .with_hint(format!("see `pooldeck pool show {pool}`"));
+    for (server, mut script, unit) in sources {
+        let taken = backup::take(transport, &server, &script, target, (&pool, now));
+        let receipt = match timeout(ATTEMPT_TIMEOUT, taken).await {
+            Ok(Ok(receipt)) => receipt,
+            Ok(Err(failure)) => {
+                error = failure;
+                continue;
+            }
+            Err(_) => {
+                error = Diagnostic::new(ErrorKind::Timeout, "timed out after an hour");
+                continue;
+            }
+        };
+        script.verb = ScriptVerb::Apply;
+        receipt.attach(&mut script);
+        // The server's record only serves the display, which also uses the schedule's status.
+        drop(run_upload(transport, &server, &unit, &script, &mut |_| ()).await);
+        let pruned = async {
+            let storage = Storage::open(&target.destination)?;
+            storage.prune(&pool, &receipt.backup, settings.keep).await
+        };
+        let error = pruned.await.err();
+        return (Some(receipt.backup), error);
+    }
+    (None, Some(error))
+}

@@ -1,0 +1,42 @@
+//! The state of a pool's scheduled backups.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::format;
+use crate::{
+    model::{Pool, ScheduleStatus},
+    store::snapshot::Snapshot,
+};
+
+/// The longest time that a backup may be late before it is overdue. It covers a slow upload and a
+/// few retries.
+const MAX_GRACE: SignedDuration = SignedDuration::from_hours(1);
+
+/// Returns the status of the pool's current schedule, once a captain has reported it.
+pub fn schedule<'a>(snapshot: &'a Snapshot, pool: &Pool) -> Option<&'a ScheduleStatus> {
+    let status = snapshot.captain.as_ref()?.backups.get(&pool.name)?;
+    (status.target == pool.backups.as_ref()?.target).then_some(status)
+}
+
+/// Describes why the schedule needs attention, with a hint.
+///
+/// A single failure is tolerated once the schedule has worked, because the next attempt follows
+/// within minutes.
+pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(String, String)> {
+    let (every, status) = (pool.backups.as_ref()?.every, schedule(snapshot, pool)?);
+    let age = now.duration_since(status.last.as_ref().map_or(status.since, |it| it.at));
+    let overdue = (age > every + every.min(MAX_GRACE))
+        .then(|| format!("backup overdue: none for {}", format::age(age)));
+    let failure = status.failure.as_ref();
+    let failure = failure.filter(|it| it.count > 1 || status.last.is_none() || overdue.is_some());
+    let Some(error) = failure.map(|it| &it.error) else {
+        let hint = "check that a captain is running, and the pool's open runs";
+        return overdue.map(|message| (message, hint.to_owned()));
+    };
+    let state = overdue.as_deref().unwrap_or("scheduled backup failed");
+    let retry = || format!("run `pooldeck pool backup {}` for details", pool.name);
+    Some((
+        format!("{state}: {}", error.summary()),
+        error.hint.clone().unwrap_or_else(retry),
+    ))
+}

@@ -1,0 +1,167 @@
+//! Backups, on request and on a schedule.
+
+use std::{fs, time::Duration};
+
+use jiff::SignedDuration;
+use pooldeck::{
+    backup::{Archive, Source},
+    model::{BackupLocation, BackupSettings, BackupStatus, Role, ScriptVerb, ServerName},
+    run::Outcome,
+    sim::{ScriptFault, prng::CANARY},
+    status::{AlertKind, FleetStatus},
+    store::{
+        command::{BackupQuery, CommandKind, CommandResult},
+        metadata::MetadataUpdate,
+        snapshot::Snapshot,
+    },
+};
+
+use crate::{
+    crash::scenario::Scenario,
+    support::{
+        backups::BackupDir,
+        site::{TestSite, reboot},
+    },
+};
+
+fn control_plane(site: &TestSite) -> ServerName {
+    let pool = site.pool("web").unwrap();
+    pool.with_role(Role::ControlPlane).next().unwrap().0.clone()
+}
+
+/// Backs up `web` every minute and keeps two backups.
+async fn schedule(site: &TestSite, dir: &BackupDir) {
+    let update = MetadataUpdate::Backups {
+        pool: "web".parse().unwrap(),
+        settings: Some(BackupSettings {
+            target: dir.target.clone(),
+            every: SignedDuration::from_mins(1),
+            keep: 2,
+        }),
+    };
+    let result = site.submit(CommandKind::UpdateMetadata(update)).await;
+    assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
+}
+
+fn last_scheduled(snapshot: &Snapshot) -> Option<BackupLocation> {
+    let status = snapshot.captain.as_ref()?.backups.get("web")?;
+    Some(status.last.as_ref()?.location.clone())
+}
+
+/// Waits for a scheduled backup that is newer than the current one.
+async fn next_scheduled(site: &TestSite) -> BackupLocation {
+    let before = last_scheduled(&site.snapshot());
+    site.wait_until("scheduled backup", |snapshot| {
+        last_scheduled(snapshot).filter(|it| Some(it) != before.as_ref())
+    })
+    .await
+}
+
+fn backup_alert(site: &TestSite) -> Option<String> {
+    let alerts = FleetStatus::new(site.snapshot(), site.sim.clock.now()).alerts;
+    let alert = alerts.into_iter().find(|it| it.kind == AlertKind::Backup);
+    alert.map(|it| it.message)
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_is_encrypted_and_recorded() {
+    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let captain = site.captain();
+    let run = site.start(dir.request("web")).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+
+    let [file] = &dir.files()[..] else {
+        panic!("{:?}", dir.files())
+    };
+    let bytes = fs::read(file).unwrap();
+    assert!(!String::from_utf8_lossy(&bytes).contains(CANARY));
+    let (location, identity) = (BackupLocation::Path(file.clone()), dir.identity());
+    let archive = Archive::open(&site.sim, Source::Stored(&location, Some(&identity))).await;
+    let members = archive.unwrap().summary.pool.members;
+    assert_eq!(members, site.pool("web").unwrap().members);
+    let digest = pooldeck::backup::archive::sha256(&bytes);
+    site.wait_until("backup reported", |snapshot| {
+        let last = snapshot.observed.last_backup(&snapshot.fleet.pools["web"]);
+        matches!(last, BackupStatus::Taken { sha256, .. } if sha256 == digest).then_some(())
+    })
+    .await;
+    let host = site
+        .sim
+        .machine(&control_plane(&site), |it| it.disk.clone());
+    assert_eq!(host.unwrap().backup.latest, None);
+    site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_fails_if_its_directory_is_missing() {
+    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    fs::remove_dir(dir.path()).unwrap();
+    let captain = site.captain();
+    let run = site.start(dir.request("web")).await;
+    let outcome = site.wait_for_outcome(run).await;
+    let Outcome::Failed(error) = outcome else {
+        panic!("{outcome:?}")
+    };
+    assert!(error.to_string().contains("is not a directory"), "{error}");
+    assert!(!dir.path().exists());
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_runs_during_a_paused_run_and_prunes_only_its_own_backups() {
+    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let foreign = [
+        "notes.txt",
+        "web-20200101T000000Z-0123456789ab.tar.gz.age",
+        "web-2-20200101T000000Z-0123456789ab.tar.gz.age",
+    ]
+    .map(|name| dir.path().join(name));
+    for file in &foreign {
+        fs::write(file, "").unwrap();
+    }
+    let captain = site.captain();
+    let run = site.start(reboot("web", 1, true)).await;
+    site.submit(CommandKind::Pause(run)).await;
+    schedule(&site, &dir).await;
+    let mut taken = Vec::new();
+    for _ in 0..4 {
+        taken.push(next_scheduled(&site).await);
+    }
+
+    let query = BackupQuery::List {
+        pool: "web".parse().unwrap(),
+        location: dir.target.destination.clone(),
+    };
+    let CommandResult::Backups(listed) = site.submit(CommandKind::ReadBackups(query)).await else {
+        panic!("no list")
+    };
+    let listed: Vec<_> = listed.into_iter().map(|it| it.location).collect();
+    let other_cluster = BackupLocation::Path(foreign[1].clone());
+    assert_eq!(listed, [taken[3].clone(), taken[2].clone(), other_cluster]);
+    assert!(foreign.iter().all(|it| it.exists()));
+    assert_eq!(backup_alert(&site), None);
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_schedule_keeps_old_backups_and_raises_an_alert() {
+    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let captain = site.captain();
+    schedule(&site, &dir).await;
+    next_scheduled(&site).await;
+    next_scheduled(&site).await;
+    let (files, fault) = (dir.files(), ScriptFault::Fails(1));
+    site.sim
+        .inject_fault(&control_plane(&site), "backup", ScriptVerb::Fetch, fault, 3);
+    let alert = site.wait_until("alert", |_| backup_alert(&site)).await;
+    assert!(alert.contains("injected failure"), "{alert}");
+    assert_eq!(dir.files(), files);
+    next_scheduled(&site).await;
+    assert_eq!(backup_alert(&site), None);
+
+    captain.abort();
+    tokio::time::sleep(Duration::from_mins(3)).await;
+    let alert = backup_alert(&site).unwrap();
+    assert!(alert.starts_with("backup overdue"), "{alert}");
+}
