@@ -97,7 +97,6 @@ require_disk_space() {
     size=$(stat -c %s "$(etcd_data_dir)/member/snap/db") free=$(df -B1 --output=avail "$STATE" | tail -n 1)
     [ "$free" -gt $((size * 3)) ] || fail "a backup needs $((size * 3 / 1000000)) MB of temporary space, but only $((free / 1000000)) MB are free" 'free space on this server'
 }
-etcd_data_dir() { sed -n 's/^ *- --data-dir=//p' /etc/kubernetes/manifests/etcd.yaml | grep . || say /var/lib/etcd; }
 
 snapshot() {
     open_unlinked 8

@@ -96,6 +96,13 @@ remove_files() {
     [ ! -d /var/lib/etcd ] || ! has_marker etcd || { find /var/lib/etcd/ -mindepth 1 -delete; rmdir /var/lib/etcd 2>/dev/null || :; }
     rm -rf /run/pooldeck/init /run/pooldeck/join /run/pooldeck/prepare /run/pooldeck/kubectl /run/pooldeck/backup.*
     rm -rf "$STATE/backed-up" "$STATE/backup"
+    remembered restored-files | while read -r file; do rm -f "$file"; done
+    remove_loaded_backup
+}
+# Removes what load-backup.sh and the steps that use its files have left.
+remove_loaded_backup() {
+    rm -rf "$RESTORE" "$STATE/restore.tar.gz"
+    clear_marker 'restore-.*'
 }
 
 # Stopping keepalived hands the virtual IP to another control plane at once. Its packages stay installed.
@@ -196,7 +203,7 @@ list_leftovers() {
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
         /etc/systemd/system/kube-api-*.service /etc/keepalived/pooldeck.conf /etc/haproxy/pooldeck.cfg \
         /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up" \
-        "$STATE/backup"; do
+        "$STATE/backup" "$RESTORE" "$STATE/restore.tar.gz"; do
         [ ! -e "$file" ] || say "$file still exists"
     done
     { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'

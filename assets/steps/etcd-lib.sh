@@ -46,3 +46,8 @@ etcd_try_remove() {
     etcd_list=$(etcd_members 127.0.0.1) || return
     ! say "$etcd_list" | grep -q " $1\$" || etcd 127.0.0.1 /v3/cluster/member/remove "{\"ID\":\"$1\"}"
 }
+
+# Prints etcd's data directory: from its manifest or, while a restore has removed that, from the loaded backup.
+etcd_data_dir() {
+    sed -n 's/^ *- --data-dir=//p; s/^ *dataDir: //p' /etc/kubernetes/manifests/etcd.yaml "$RESTORE/cluster.yaml" 2>/dev/null | head -n 1 | grep . || say /var/lib/etcd
+}

@@ -9,7 +9,7 @@ set -u
 umask 022
 unset KUBECONFIG
 export LC_ALL=C DEBIAN_FRONTEND=noninteractive PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-export STATE=/var/lib/pooldeck MARK='written by pooldeck' KUBECACHEDIR=/run/pooldeck/kubectl
+export STATE=/var/lib/pooldeck RESTORE=/var/lib/pooldeck/restore MARK='written by pooldeck' KUBECACHEDIR=/run/pooldeck/kubectl
 
 say() { printf '%s\n' "$*"; }
 # report TAG TEXT: prints each line of TEXT as a record for src/model/script_output.rs.

@@ -70,7 +70,7 @@ pub enum Source<'a> {
 /// A local copy of an archive whose checksums have been verified.
 pub struct Archive {
     file: EncryptedFile,
-    pub summary: ArchiveSummary,
+    pub contents: ArchiveSummary,
 }
 
 impl Archive {
@@ -86,8 +86,8 @@ impl Archive {
                 EncryptedFile::new(storage::get(location).await?, identities)
             }
         };
-        let summary = file.inspect().await?;
-        Ok(Self { file, summary })
+        let contents = file.inspect().await?;
+        Ok(Self { file, contents })
     }
 
     /// Sends the unencrypted archive to the standard input of `script`.

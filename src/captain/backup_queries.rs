@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::{FutureExt, future::BoxFuture};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{commands::complete, state::ControllerState};
+use super::{commands::complete, state::ControllerState, transfer};
 use crate::{
-    backup::storage::Storage,
+    backup::storage::{self, Storage},
     model::{Diagnostic, ErrorKind},
     ssh::Transport,
     store::{
@@ -58,8 +58,8 @@ impl BackupQueries {
 }
 
 fn answer<T: Transport>(
-    _state: &ControllerState,
-    _transport: Arc<T>,
+    state: &ControllerState,
+    transport: Arc<T>,
     query: BackupQuery,
 ) -> BoxFuture<'static, Result<CommandResult, Diagnostic>> {
     match query {
@@ -67,5 +67,15 @@ fn answer<T: Transport>(
             let backups = Storage::open(&location)?.list(&pool).await?;
             Ok(CommandResult::Backups(backups))
         }),
+        BackupQuery::Inspect(mut request) => {
+            let holder = transfer::holder(state, &request.from);
+            Box::pin(async move {
+                request.from = storage::resolve(&request.from, &request.pool).await?;
+                let (from, identity) = (&request.from, request.identity.as_deref());
+                let archive = transfer::open(&*transport, from, identity, holder.as_ref()).await?;
+                request.archive = Some(Box::new(archive.contents));
+                Ok(CommandResult::Inspected(request))
+            })
+        }
     }
 }

@@ -726,7 +726,9 @@ fn run_control_events(
 /// Returns the audit entry for a command. Probes and commands journaled by a run have none.
 fn audit_entry(command: &Command, result: &CommandResult) -> Option<AuditEntry> {
     let rejection = match result {
-        CommandResult::Run(_) | CommandResult::Backups(_) => return None,
+        CommandResult::Run(_) | CommandResult::Backups(_) | CommandResult::Inspected(_) => {
+            return None;
+        }
         CommandResult::Done(_) => None,
         CommandResult::Rejected(reason) => Some(reason.summary()),
     };

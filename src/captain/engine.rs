@@ -19,13 +19,14 @@ use super::{
     options::{Clock, ControllerOptions},
     state::ControllerState,
     step_task::StepTask,
+    transfer,
 };
 use crate::{
     model::{
         RunId, Script, ScriptVerb, Server, ServerName,
         power::{Fencing, fencing},
     },
-    plan::{Action, RunsOn, Step, StepId, script},
+    plan::{Action, RunsOn, Step, StepId, policy::Transfer, script},
     run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepState},
     ssh::Transport,
     steps::NodeEffect,
@@ -318,6 +319,10 @@ impl<T: Transport> Engine<T> {
             script: action_script,
             secret_script: secret_script
                 .map(|(secret_script, control_plane)| bind(secret_script, control_plane)),
+            backup_holder: match step.policy.transfer.as_deref() {
+                Some(Transfer::Load(source)) => transfer::holder(state, &source.location),
+                _ => None,
+            },
             env,
             target,
             control_plane,

@@ -11,8 +11,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::{commands, fence::Unfenced};
 use crate::{
     model::{
-        Capacity, Diagnostic, Epoch, ErrorKind, MachineId, Maintenance, Note, PendingCleanup, Pool,
-        PoolName, RunId, Script, ServerName, hardware_id::HardwareId,
+        Capacity, ConnectErrorKind, Diagnostic, Epoch, ErrorKind, MachineId, Maintenance, Note,
+        PendingCleanup, Pool, PoolName, RunId, Script, ServerName, hardware_id::HardwareId,
     },
     plan::{IfBlocked, Plan, PlanContext, StateChange, script::RunEnv},
     run::{
@@ -185,7 +185,8 @@ impl ControllerState {
     /// together with the result, so withdrawing the command cancels both.
     pub fn forget(&self, server: &ServerName) -> Result<(CommandResult, Commit), StoreError> {
         let reject = |reason: Diagnostic| Ok((CommandResult::Rejected(reason), Commit::default()));
-        if let Some(pool) = self.snapshot.fleet.pool_of(server) {
+        let pool = self.snapshot.fleet.pool_of(server);
+        if let Some(pool) = pool.filter(|pool| !self.is_erased_control_plane(pool, server)) {
             let error = Diagnostic::new(
                 ErrorKind::FailedPrecondition,
                 format!("`{server}` is in pool `{}`", pool.name),
@@ -232,8 +233,32 @@ impl ControllerState {
         };
         let mut commit = Commit::default();
         commit.put(&self.snapshot, key::server(server), Some(json(&fresh)?));
+        if let Some(mut pool) = pool.cloned() {
+            pool.members.remove(server);
+            pool.generation += 1;
+            let record = (!pool.members.is_empty())
+                .then(|| json(&pool))
+                .transpose()?;
+            commit.put(&self.snapshot, key::pool(&pool.name), record);
+        }
         let text = format!("forgot the machine ID of {server}; the next probe pins a new one");
         Ok((CommandResult::Done(text), commit))
+    }
+
+    /// Whether a control plane was reinstalled while its cluster is down. No run can remove it then,
+    /// and a restore may need it as a spare.
+    fn is_erased_control_plane(&self, pool: &Pool, server: &ServerName) -> bool {
+        let observed = &self.snapshot.observed;
+        let error = observed
+            .servers
+            .get(server)
+            .and_then(|it| it.error.as_ref());
+        pool.is_control_plane(server)
+            && error.is_some_and(|it| it.kind == ConnectErrorKind::MachineIdMismatch)
+            && observed
+                .pools
+                .get(&pool.name)
+                .is_some_and(|it| it.error.is_some())
     }
 
     /// The server's pending cleanup, unless the machine was replaced or removed from the inventory.

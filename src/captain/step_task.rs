@@ -72,6 +72,8 @@ pub struct StepTask<T> {
     pub script: Script,
     /// Fetches the secret that the step needs, such as a join token.
     pub secret_script: Option<Script>,
+    /// Set if the step loads a backup that a server keeps.
+    pub backup_holder: Option<transfer::Holder>,
     pub env: RunEnv,
     /// The server that the step changes.
     pub target: Server,
@@ -195,7 +197,12 @@ impl<T: Transport> StepTask<T> {
             return Ok(());
         };
         let host = (&self.target, &mut self.script);
-        let moved = transfer::run(&*self.transport, transfer, host, (pool, self.env.now));
+        let moved = transfer::run(
+            &*self.transport,
+            (transfer, self.backup_holder.as_ref()),
+            host,
+            (pool, self.env.now),
+        );
         let line = timeout(limit, moved).await.map_err(|_| {
             Diagnostic::new(ErrorKind::Timeout, "the transfer of the backup timed out")
         })?;

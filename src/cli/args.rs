@@ -233,6 +233,10 @@ pub enum PoolCommand {
     /// Back up etcd, the cluster certificates and the configuration now
     #[command(args = flags::operation(), after_help = example("pool backup web --yes --wait"))]
     Backup(crate::ops::Backup),
+    /// Restore etcd from a backup, on the same control planes or on spares
+    #[command(args = flags::operation())]
+    #[command(after_help = example("pool restore web --from s3://backups/web --identity backup.key --plan-only"))]
+    Restore(crate::ops::Restore),
     /// List a pool's backups, newest first
     #[command(arg = flags::output(), after_help = example("pool backups web"))]
     Backups {

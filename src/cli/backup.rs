@@ -1,4 +1,4 @@
-//! The backup flags of `pool set`, and `pool backups`.
+//! The backup flags of `pool set`, `pool backups` and `pool restore`.
 
 use clap::Args;
 use jiff::SignedDuration;
@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 use super::{
     CliContext, CliError, CliResult,
     json::BackupListJson,
-    session,
+    operation, session,
     table::{
         Align::{Left, Right},
         table,
@@ -17,6 +17,7 @@ use crate::{
         BackupLocation, BackupSettings, BackupTarget, Diagnostic, PoolName, Recipient,
         automation::parse_duration,
     },
+    ops::Restore,
     status::format::exact_age,
     store::command::{BackupQuery, CommandResult},
 };
@@ -115,4 +116,16 @@ pub fn list(ctx: &mut CliContext<'_>, pool: &PoolName, from: Option<&BackupLocat
         .collect();
     let heading = [("AGE", Right), ("BYTES", Right), ("BACKUP", Left)];
     ctx.print_all(table(heading, &rows))
+}
+
+/// Has the captain verify the backup, then previews and runs the restore.
+pub fn restore(ctx: &mut CliContext<'_>, request: &Restore) -> CliResult {
+    let opened = session::open_writable(ctx)?;
+    // A captain that starts now must have probed the servers before the preview.
+    session::current_state(ctx, &opened)?;
+    let query = BackupQuery::Inspect(Box::new(request.clone()));
+    let CommandResult::Inspected(request) = session::query(ctx, &opened, query)? else {
+        return Err(session::unexpected_result());
+    };
+    operation::run(ctx, &(*request).into())
 }

@@ -55,6 +55,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::SetEndpoint(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Kubeconfig { name } => kubeconfig::kubeconfig(ctx, name),
         PoolCommand::Backup(args) => operation::run(ctx, &args.clone().into()),
+        PoolCommand::Restore(args) => backup::restore(ctx, args),
         PoolCommand::Backups { name, from } => backup::list(ctx, name, from.as_ref()),
     }
 }
@@ -332,6 +333,14 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
     let schedule = backups::schedule(&status.snapshot, pool);
     let failure = schedule.and_then(|it| it.failure.as_ref());
     lines.extend(failure.map(|it| field("Backup error", it.error.summary())));
+    if let Some((run, taken_at)) = backups::last_verification(&status, pool) {
+        let (result, id) = (or_dash(run.result_label()), run.id());
+        let (tested, taken) = (exact_age(run.last_event_at, now), exact_age(taken_at, now));
+        lines.push(field(
+            "Restore test",
+            format!("{result} {tested} ago (run {id}), with the backup from {taken} ago"),
+        ));
+    }
     lines.extend(
         automation::fields(&status.snapshot, pool, now)
             .into_iter()

@@ -372,7 +372,9 @@ fn abort(ctx: &mut CliContext<'_>, id: RunId, kind: CommandKind) -> CliResult {
             nodes.join(", ")
         ))?;
     }
-    if run.any_irreversible() {
+    if run.halts_on_cancel() {
+        ctx.warn("nothing is undone, so the pool may stay down until it is restored again")?;
+    } else if run.any_irreversible() {
         ctx.warn("evictions are not undone, and servers past their drain may be completed")?;
     }
     warn_if_stopped(ctx, &opened.snapshot()?)?;

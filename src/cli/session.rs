@@ -301,7 +301,7 @@ pub(super) fn submit(
         CommandResult::Run(id) => Ok(Accepted::Run(id)),
         CommandResult::Done(message) => Ok(Accepted::Done(message)),
         CommandResult::Rejected(error) => Err(error.into()),
-        CommandResult::Backups(_) => Err(unexpected_result()),
+        CommandResult::Backups(_) | CommandResult::Inspected(_) => Err(unexpected_result()),
     }
 }
 

@@ -15,6 +15,7 @@ pub mod repair;
 pub mod replace;
 pub mod resize;
 pub mod resize_control_planes;
+pub mod restore;
 pub mod set_endpoint;
 pub mod set_sources;
 
@@ -103,6 +104,7 @@ operations! {
     maintain::Maintain,
     maintain::Return,
     backup::Backup,
+    restore::Restore,
 }
 
 impl Request {

@@ -140,7 +140,7 @@ pub(crate) fn verify_pool(
 }
 
 /// Adds the deletion of a lost server's Node, which leaves its cleanup pending.
-fn force_remove(
+pub(crate) fn force_remove(
     builder: &mut StepBuilder,
     pool: &Pool,
     name: &ServerName,
@@ -306,7 +306,7 @@ pub(crate) fn join_servers(
     let mut gate = Vec::new();
     for (name, member) in joining(change, Role::ControlPlane) {
         let prepared = [
-            prepare(builder, change, name, member),
+            prepare(builder, change.pool, name, member),
             first_balancer.clone(),
         ]
         .concat();
@@ -356,7 +356,7 @@ pub(crate) fn join_servers(
         ready.push(node_ready);
     }
     for (name, member) in joining(change, Role::Worker) {
-        let mut needs = prepare(builder, change, name, member);
+        let mut needs = prepare(builder, change.pool, name, member);
         needs.extend(&gate);
         let env = env::join(name, member, &[], &change.pool.repos, !change.awaits_cni);
         let join = builder.add(Action::Join, name, &needs, env);
@@ -428,13 +428,13 @@ fn joining<'a>(
         .filter(move |(_, member)| member.role == role)
 }
 
-fn prepare(
+/// Adds the steps that claim, check and prepare a joining server.
+pub(crate) fn prepare(
     builder: &mut StepBuilder,
-    change: &MembershipChange<'_>,
+    pool: &Pool,
     name: &ServerName,
     member: &Member,
 ) -> Vec<StepId> {
-    let pool = change.pool;
     let claim = builder.add(Action::Claim, name, &[], Env::new());
     builder.policy(claim).on_undo.push(StateChange::Release);
     builder.chain(

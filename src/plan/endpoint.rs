@@ -268,8 +268,13 @@ pub(crate) fn update_clients(
         .filter(|(name, _)| context.can_change(name));
     let workers: Vec<_> = workers.map(|(name, _)| configure(name, &needs)).collect();
     needs.extend(workers);
-    let Some(first) = control_planes.first() else {
-        return needs;
+    publish(builder, pool, &needs)
+}
+
+/// Points the cluster's own objects at the endpoint, once the nodes use it.
+pub(crate) fn publish(builder: &mut StepBuilder, pool: &Pool, needs: &[StepId]) -> Vec<StepId> {
+    let Some((first, _)) = pool.with_role(Role::ControlPlane).next() else {
+        return needs.to_vec();
     };
     let revision = match pool.endpoint {
         Endpoint::Hosts => {
@@ -278,7 +283,7 @@ pub(crate) fn update_clients(
         _ => pool.api().to_string(),
     };
     let variables = env::env([("API", pool.api().to_string()), ("REVISION", revision)]);
-    let publish = builder.add(Action::PublishEndpoint, first, &needs, variables);
+    let publish = builder.add(Action::PublishEndpoint, first, needs, variables);
     builder.policy(publish).scope = StepScope::Pool;
     vec![publish]
 }

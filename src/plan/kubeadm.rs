@@ -6,7 +6,9 @@
 use serde_json::{Value, json};
 
 use super::{repos::ResolvedRepos, reservation::Reservation};
-use crate::model::{Member, Pool, Repos, Role, STARTUP_TAINT, ServerName, endpoint::API_PORT};
+use crate::model::{
+    Endpoint, Member, Pool, Repos, Role, STARTUP_TAINT, ServerName, endpoint::API_PORT,
+};
 
 const API: &str = "kubeadm.k8s.io/v1beta4";
 const SOCKET: &str = "unix:///run/containerd/containerd.sock";
@@ -19,6 +21,33 @@ pub(crate) fn init(
     member: &Member,
     repos: &ResolvedRepos,
 ) -> String {
+    join_documents(&init_documents(pool, name, member, repos))
+}
+
+/// Returns the `InitConfiguration` of a restored control plane, and a merge patch for the backup's
+/// `ClusterConfiguration`. An adopted cluster keeps all settings that the pool does not record.
+pub(crate) fn restore(
+    pool: &Pool,
+    name: &ServerName,
+    member: &Member,
+    repos: &ResolvedRepos,
+) -> (String, String) {
+    let [init, mut cluster, ..] = init_documents(pool, name, member, repos);
+    if pool.adopted {
+        cluster = json!({"kubernetesVersion": pool.version});
+    }
+    let is_direct = matches!(pool.endpoint, Endpoint::Direct(_));
+    cluster["controlPlaneEndpoint"] = json!((!is_direct).then(|| pool.api()));
+    cluster["imageRepository"] = json!(repos.images);
+    (init.to_string(), cluster.to_string())
+}
+
+fn init_documents(
+    pool: &Pool,
+    name: &ServerName,
+    member: &Member,
+    repos: &ResolvedRepos,
+) -> [Value; 4] {
     let init = json!({
         "apiVersion": API,
         "kind": "InitConfiguration",
@@ -72,7 +101,7 @@ pub(crate) fn init(
         "kind": "KubeProxyConfiguration",
     }));
     let cluster = pool.repos.cluster_configuration.apply(cluster);
-    join_documents(&[init, cluster, kubelet, kube_proxy])
+    [init, cluster, kubelet, kube_proxy]
 }
 
 /// Returns a node's reservations and the operator's overrides, for the kubelet's `--config-dir`.

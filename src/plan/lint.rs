@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Confirmation, Plan, Step, StepId, pods::ANY_WORKLOAD};
+use super::{Confirmation, OnCancel, Plan, Step, StepId, pods::ANY_WORKLOAD};
 use crate::{
     model::{Capacity, Pool, Role, ServerName},
     steps::{Action, AppliesTo, RunsOn},
@@ -32,7 +32,11 @@ pub fn lint(plan: &Plan) -> Vec<String> {
         linter.check_members(pool);
         linter.check_confirmation(pool);
         if !plan.destroys_pool() {
-            linter.check_control_planes(pool);
+            if linter.restores() {
+                linter.check_restore(pool);
+            } else {
+                linter.check_control_planes(pool);
+            }
             linter.check_capacity(pool);
         }
     }
@@ -78,6 +82,11 @@ impl<'a> Linter<'a> {
         &(&self.targets(Action::Cordon) - &self.targets(Action::Uncordon)) - &self.leaving
     }
 
+    /// Returns whether the plan replaces the whole etcd cluster.
+    fn restores(&self) -> bool {
+        self.steps(Action::RestoreControlPlane).next().is_some()
+    }
+
     fn changes_membership(&self) -> bool {
         !self.joining.is_empty() || !self.leaving.is_empty()
     }
@@ -119,8 +128,12 @@ impl<'a> Linter<'a> {
 
     fn check_targets(&mut self) {
         let plan = self.plan;
+        let restores = self.restores();
         for step in &plan.steps {
             let allowed = match (&plan.pool, step.action.spec().applies_to) {
+                (Some(pool), _) if restores && step.action == Action::SmokeTest => {
+                    pool.members.contains_key(&step.target)
+                }
                 (Some(_), AppliesTo::Joining) => self.joining.contains(&step.target),
                 (Some(_), AppliesTo::Leaving) => self.leaving.contains(&step.target),
                 (Some(pool), AppliesTo::AnyMember) => pool.members.contains_key(&step.target),
@@ -183,10 +196,10 @@ impl<'a> Linter<'a> {
             }
         }
         if let Some(verify) = self.steps(Action::VerifyPool).last() {
-            self.require_after(
-                verify,
-                plan.steps.iter().filter(|step| step.id != verify.id),
-            );
+            // A restore deletes the old cluster only after the verification.
+            let restores = self.restores();
+            let is_earlier = |step: &&Step| step.id < verify.id || step.id > verify.id && !restores;
+            self.require_after(verify, plan.steps.iter().filter(is_earlier));
         } else if self.changes_membership() && !plan.destroys_pool() {
             self.report("the membership changes but the pool is not verified");
         }
@@ -200,7 +213,9 @@ impl<'a> Linter<'a> {
         {
             self.report("the preview and the policy list different servers");
         }
-        if !policy.awaits_cni {
+        // The test needs a second node, which a restored pool may lack.
+        let is_alone = self.restores() && self.targets(Action::AwaitReady).len() == 1;
+        if !policy.awaits_cni && !is_alone {
             for server in &self.joining - &self.targets(Action::SmokeTest) {
                 self.report(format!("{server} joins without a smoke test"));
             }
@@ -321,6 +336,48 @@ impl<'a> Linter<'a> {
         }
     }
 
+    /// Protects the data: the backup is verified before anything stops, the old cluster has stopped
+    /// before the new one starts, and nothing is deleted before the new one is verified.
+    fn check_restore(&mut self, pool: &Pool) {
+        let mut remaining: BTreeSet<_> = pool
+            .with_role(Role::ControlPlane)
+            .map(|(name, _)| name)
+            .collect();
+        remaining.retain(|name| !self.leaving.contains(name));
+        if remaining.len().is_multiple_of(2)
+            || remaining != self.targets(Action::RestoreControlPlane)
+        {
+            self.report(
+                "the restore does not start an odd number of control planes, and only those",
+            );
+        }
+        for server in &(&remaining - &self.joining) - &self.targets(Action::StopControlPlane) {
+            self.report(format!("control plane {server} is not stopped"));
+        }
+        for step in &self.plan.steps {
+            let earlier: &[Action] = match step.action {
+                Action::StopControlPlane => &[Action::LoadBackup, Action::ConfirmStopped],
+                Action::RestoreControlPlane => &[
+                    Action::LoadBackup,
+                    Action::ConfirmStopped,
+                    Action::StopControlPlane,
+                ],
+                Action::FinishRestore | Action::StopKubelet | Action::RemoveNode => {
+                    &[Action::VerifyPool]
+                }
+                _ => continue,
+            };
+            for action in earlier {
+                self.require_after(step, self.steps(*action));
+            }
+        }
+        if self.plan.policy.on_cancel != OnCancel::Halt
+            || self.plan.summary.confirm == Confirmation::Yes
+        {
+            self.report("a restore must need typed confirmation and halt when cancelled");
+        }
+    }
+
     fn check_capacity(&mut self, pool: &Pool) {
         let summary = &self.plan.summary;
         let workers_except = |absent: BTreeSet<&ServerName>| -> Vec<Capacity> {
@@ -331,7 +388,8 @@ impl<'a> Linter<'a> {
         let returning = &self.targets(Action::Uncordon) - &self.targets(Action::Cordon);
         let before = workers_except(&self.joining | &returning);
         let after = workers_except(&self.leaving | &self.left_cordoned());
-        if after.is_empty() {
+        // A pool that was restored without its workers has none until it is resized.
+        if after.is_empty() && (!before.is_empty() || self.steps(Action::Init).next().is_some()) {
             self.report("no worker remains in service");
         }
         let [before, after]: [Capacity; 2] = [before, after].map(|all| all.into_iter().sum());

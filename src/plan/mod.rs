@@ -43,7 +43,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::context::PlanContext;
 pub use self::{
     error::PlanError,
-    policy::{OnFailure, RunPolicy, ServerGroup, StateChange, StepPolicy, StepScope, UndoRule},
+    policy::{
+        OnCancel, OnFailure, RunPolicy, ServerGroup, StateChange, StepPolicy, StepScope, UndoRule,
+    },
     site::Site,
     step::{Step, StepId},
     summary::{

@@ -82,7 +82,9 @@ pub(crate) fn describe_mismatch(first: &Candidate<'_>, other: &Candidate<'_>) ->
 /// Excludes candidates whose architecture, network or runtime is incompatible with an existing
 /// pool.
 pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Survey<'_>) {
-    let Some((name, _)) = pool.with_role(Role::ControlPlane).next() else {
+    // A pool that is being restored may have only workers.
+    let control_plane = pool.with_role(Role::ControlPlane).next();
+    let Some((name, _)) = control_plane.or(pool.members.first_key_value()) else {
         return;
     };
     let facts = context

@@ -3,14 +3,14 @@
 //! Operations set these values. The engine only interprets them, so it does not need to know which
 //! operation created a plan.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{IfBlocked, Plan, StepId};
-use crate::model::{BackupTarget, Capacity, Endpoint, Pool, ServerName};
+use crate::model::{BackupLocation, BackupTarget, Capacity, Endpoint, Pool, ServerName};
 
 /// Rules that apply to a whole run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,8 @@ pub struct RunPolicy {
     pub groups: Vec<ServerGroup>,
     /// Once one of these servers is past its point of no return, all servers are.
     pub decisive: BTreeSet<ServerName>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub on_cancel: OnCancel,
     /// What happens when a drain times out.
     pub if_blocked: IfBlocked,
     /// Whether another server could be removed in place of one that cannot be drained.
@@ -46,6 +48,18 @@ pub struct RunPolicy {
     pub node_networks: Vec<Ipv4Net>,
     /// The pool's desired capacity before the run, restored if the run changes no member.
     pub desired_before: Capacity,
+}
+
+/// What a cancellation or rollback does once any irreversible step has started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnCancel {
+    /// Finishes each server that is past its point of no return, and undoes the others.
+    #[default]
+    FinishOrUndo,
+    /// Neither applies nor undoes any further step. Joining and leaving servers stay members,
+    /// because any of them may hold the only copy of the cluster's data.
+    Halt,
 }
 
 /// Servers of which a minimum number must succeed.
@@ -107,6 +121,18 @@ pub struct StepPolicy {
 pub enum Transfer {
     /// Downloads a new archive from the step's server, and stores it encrypted.
     Store(BackupTarget),
+    /// Uploads a backup to the step's server, decrypted.
+    Load(ArchiveSource),
+}
+
+/// The backup that a restore uses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveSource {
+    pub location: BackupLocation,
+    /// The file with the age private key, on the captain's host.
+    pub identity: Option<PathBuf>,
+    /// Hex SHA-256 of the unencrypted archive that was previewed.
+    pub sha256: String,
 }
 
 /// What a step acts on.

@@ -245,6 +245,15 @@ impl<'a> PoolEvidence<'a> {
                 let network = (backup.pod_cidr, backup.service_cidr, backup.cni);
                 (EvidenceSource::Backup, &backup.version, network, members)
             }
+            // Cleaning these nodes would stop the pods that a restore can still take over.
+            ControlPlaneState::Gone if self.claimed.iter().any(|it| it.facts.runs_kubelet()) => {
+                let finding = format!(
+                    "has no control plane left (see `pooldeck pool restore {}`)",
+                    self.name
+                );
+                self.leave_to_operator(&finding, recovery);
+                return Ok(());
+            }
             ControlPlaneState::Gone => {
                 self.dissolve(recovery);
                 return Ok(());

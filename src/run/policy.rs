@@ -11,8 +11,8 @@ use jiff::Timestamp;
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::{
     model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, Quarantine, ServerName},
-    plan::{IfBlocked, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
-    steps::NodeEffect,
+    plan::{IfBlocked, OnCancel, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
+    steps::{AppliesTo, NodeEffect},
 };
 
 /// Recorded as the author of automatic pauses and rollbacks.
@@ -201,7 +201,9 @@ impl Run {
     pub fn direction(&self, server: &ServerName) -> Direction {
         // Lazy, because this function runs for every step and rarely needs the scan.
         let exempt = || self.rollback.is_none() || self.survives_rollback(server);
-        if self.reverted.contains_key(server) {
+        if self.is_halted() {
+            Direction::Halted
+        } else if self.reverted.contains_key(server) {
             Direction::Back
         } else if self.skipped.contains_key(server) {
             if self.is_irreversible(server) || exempt() && self.has_joined(server) {
@@ -214,6 +216,15 @@ impl Run {
         } else {
             Direction::Back
         }
+    }
+
+    /// Returns whether cancelling would now leave every server as it is. See [`OnCancel::Halt`].
+    pub fn halts_on_cancel(&self) -> bool {
+        self.plan().policy.on_cancel == OnCancel::Halt && self.any_irreversible()
+    }
+
+    fn is_halted(&self) -> bool {
+        self.rollback.is_some() && self.halts_on_cancel()
     }
 
     pub(super) fn step_direction(&self, step: &Step) -> Direction {
@@ -284,7 +295,7 @@ impl Run {
     /// Returns the new Ready nodes that a rollback would now reset without a drain, losing their
     /// pods' local data.
     pub fn nodes_lost_on_rollback(&self) -> Vec<&ServerName> {
-        if self.has_irreversible_removal() {
+        if self.has_irreversible_removal() || self.halts_on_cancel() {
             return Vec::new();
         }
         let joining = self.plan().policy.joining.iter();
@@ -344,6 +355,12 @@ impl Run {
                 .then(|| format!("to finish the move, run `{}`", next.request));
         }
 
+        if self.is_halted() {
+            let request = &self.plan().request;
+            return Some(format!(
+                "the servers were left as they were; to start again, run `{request}`"
+            ));
+        }
         let pool = self.plan().pool.as_ref()?;
         let succeeded = matches!(
             self.outcome,
@@ -615,6 +632,14 @@ impl Run {
         if self.has_recorded(server, &StateChange::Release) || self.is_force_removed(server) {
             return None;
         }
+        // Stopping a control plane removes nothing. It leaves only once its cleanup has begun.
+        if self.plan().policy.on_cancel == OnCancel::Halt {
+            let mut steps = self.steps_on(server);
+            let is_cleanup = |step: &Step| step.action.spec().applies_to == AppliesTo::Leaving;
+            let has_begun =
+                steps.any(|(step, it)| is_cleanup(step) && it.state != StepState::Pending);
+            return has_begun.then(|| self.needs_cleanup(server));
+        }
         let gone =
             self.has_left(server) || self.skipped.contains_key(server) && self.must_leave(server);
         gone.then(|| self.needs_cleanup(server))
@@ -628,7 +653,8 @@ impl Run {
             return Some(Departure::Free(server.clone()));
         };
         let failed = self.skipped.contains_key(server) && !self.has_joined(server);
-        let stays = !failed && (self.rollback.is_none() || self.survives_rollback(server));
+        let stays = self.is_halted()
+            || !failed && (self.rollback.is_none() || self.survives_rollback(server));
         (!stays && claim.state != StepState::Undone).then(|| self.needs_cleanup(server))
     }
 

@@ -97,6 +97,8 @@ pub struct SimCluster {
     pub endpoint: String,
     /// The annotation with which kube-proxy was last restarted.
     pub endpoint_revision: String,
+    /// The run that last replaced the data with a snapshot, if any.
+    pub restored_by: String,
     /// etcd members: `true` for voters, `false` for learners.
     pub etcd: BTreeMap<ServerName, bool>,
     pub nodes: BTreeMap<String, SimNode>,
@@ -123,6 +125,7 @@ impl SimCluster {
         Self {
             endpoint: format!("{pool}.pooldeck.internal:6443"),
             endpoint_revision: String::new(),
+            restored_by: String::new(),
             pool,
             config: BTreeMap::new(),
             cni: None,

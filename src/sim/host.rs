@@ -109,13 +109,19 @@ impl SimDisk {
     }
 }
 
-/// The files of the backup steps, which cleanup removes.
+/// The files of the backup and restore steps, which cleanup removes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupFiles {
     /// `/var/lib/pooldeck/backup/latest.tar.gz`.
     pub latest: Option<Vec<u8>>,
     /// `/var/lib/pooldeck/backup/step`: `RUN STEP`.
     pub step: Option<String>,
+    /// `/var/lib/pooldeck/restore.tar.gz`.
+    pub received: Option<Vec<u8>>,
+    /// `/var/lib/pooldeck/restore`: the run that loaded it, and the index of its snapshot.
+    pub loaded: Option<(String, usize)>,
+    /// `/var/lib/etcd/before-restore-*`.
+    pub old_etcd_data: bool,
 }
 
 /// The manual procedure stored on a host.

@@ -227,6 +227,8 @@ pub struct SimState {
     pub clusters: BTreeMap<u64, SimCluster>,
     /// The etcd snapshots that were taken, each with the ID of its cluster.
     pub snapshots: Vec<(u64, SimCluster)>,
+    /// Old etcd members that were still running when a restored cluster started.
+    pub split_brains: Vec<ServerName>,
     pub prng: Prng,
     /// Number of commands sent. Probes are excluded because their timing varies.
     pub commands: u64,
@@ -268,6 +270,7 @@ impl SimState {
             machines: BTreeMap::new(),
             clusters: BTreeMap::new(),
             snapshots: Vec::new(),
+            split_brains: Vec::new(),
             prng: Prng::new(seed),
             commands: 0,
             disconnects: BTreeMap::new(),

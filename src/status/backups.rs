@@ -2,9 +2,11 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::format;
+use super::{FleetStatus, format};
 use crate::{
     model::{Pool, ScheduleStatus},
+    plan::Request,
+    run::Run,
     store::snapshot::Snapshot,
 };
 
@@ -16,6 +18,20 @@ const MAX_GRACE: SignedDuration = SignedDuration::from_hours(1);
 pub fn schedule<'a>(snapshot: &'a Snapshot, pool: &Pool) -> Option<&'a ScheduleStatus> {
     let status = snapshot.captain.as_ref()?.backups.get(&pool.name)?;
     (status.target == pool.backups.as_ref()?.target).then_some(status)
+}
+
+/// Returns the pool's latest finished `pool restore --verify-only`, and when its backup was taken.
+pub fn last_verification<'a>(
+    status: &'a FleetStatus,
+    pool: &'a Pool,
+) -> Option<(&'a Run, Timestamp)> {
+    let mut finished = status.runs_of(&pool.name).filter(|run| !run.is_open());
+    finished.find_map(|run| match &run.plan().request {
+        Request::Restore(request) if request.verify_only => {
+            Some((run, request.archive.as_ref()?.taken_at))
+        }
+        _ => None,
+    })
 }
 
 /// Describes why the schedule needs attention, with a hint.

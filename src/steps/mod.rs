@@ -84,6 +84,13 @@ registry! {
     PublishEndpoint => control_plane::PUBLISH_ENDPOINT,
     VerifyPool => node::VERIFY_POOL,
     Backup => backup::BACKUP,
+    LoadBackup => backup::LOAD_BACKUP,
+    ConfirmStopped => backup::CONFIRM_STOPPED,
+    StopControlPlane => backup::STOP_CONTROL_PLANE,
+    RestoreControlPlane => backup::RESTORE_CONTROL_PLANE,
+    ReconcileCluster => backup::RECONCILE_CLUSTER,
+    ReconnectNode => backup::RECONNECT_NODE,
+    FinishRestore => backup::FINISH_RESTORE,
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.

@@ -140,6 +140,8 @@ pub enum Phase {
     Backup,
     Preflight,
     Prepare,
+    Load,
+    Restore,
     Join,
     Ready,
     Test,

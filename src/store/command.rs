@@ -15,6 +15,7 @@ use crate::{
         BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, RunId, ServerName, StoredBackup,
         power::PowerAction,
     },
+    ops::Restore,
     plan::Plan,
     run::AnswerRequest,
 };
@@ -153,6 +154,8 @@ pub enum BackupQuery {
         pool: PoolName,
         location: BackupLocation,
     },
+    /// Reads and verifies the request's backup. Answered with [`CommandResult::Inspected`].
+    Inspect(Box<Restore>),
 }
 
 /// The controller's response to a [`Command`].
@@ -165,6 +168,8 @@ pub enum CommandResult {
     Done(String),
     /// Newest first.
     Backups(Vec<StoredBackup>),
+    /// The request, completed with the summary of its archive and ready to be planned.
+    Inspected(Box<Restore>),
     Rejected(Diagnostic),
 }
 

@@ -768,6 +768,10 @@ fn cancel(run: &Run) -> Action {
 }
 
 fn describe_cancel(run: &Run) -> String {
+    if run.halts_on_cancel() {
+        return "Nothing is undone, so the pool may stay down until it is restored again."
+            .to_owned();
+    }
     let text = "Each server is rolled back, or completed if it is past its point of no return.";
     match run.nodes_lost_on_rollback()[..] {
         [] => text.to_owned(),

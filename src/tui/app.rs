@@ -17,7 +17,7 @@ use super::{
     keymap::Command,
     screens::{
         Screen, ScreenKind, alerts::AlertList, help, history::HistoryList, menu::Menu,
-        overview::Overview, run::RunPage, runs::RunList, servers::ServerList,
+        overview::Overview, review::Review, run::RunPage, runs::RunList, servers::ServerList,
     },
     theme::to_ascii,
 };
@@ -364,6 +364,10 @@ impl App {
                 if !matches!(shown, Some(Target::Run(run, _)) if run == id) {
                     self.ctx.push(RunPage::new(id));
                 }
+            }
+            Some(CommandResult::Inspected(request)) => {
+                self.close_dialogs();
+                self.ctx.push(Review::new(*request));
             }
             Some(CommandResult::Done(message)) => self.finish(&message),
             Some(CommandResult::Rejected(error)) => self.fail(error),

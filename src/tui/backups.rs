@@ -1,4 +1,4 @@
-//! Menu actions that back up a pool and schedule its backups.
+//! Menu actions that back up a pool, schedule its backups and restore it.
 
 use super::{
     actions::Action,
@@ -9,16 +9,24 @@ use super::{
 };
 use crate::{
     model::{
-        BackupSettings, BackupTarget, Diagnostic, Pool, Recipient, automation::parse_duration,
+        BackupSettings, BackupTarget, Diagnostic, Pool, Recipient, Role, automation::parse_duration,
     },
-    ops::Backup,
-    store::{command::CommandKind, metadata::MetadataUpdate},
+    ops::{Backup, Restore},
+    store::{
+        command::{BackupQuery, CommandKind},
+        metadata::MetadataUpdate,
+    },
 };
 
 const DESTINATION: &str = "/directory or s3://bucket/prefix";
 
-pub fn actions(pool: &Pool) -> [Action; 2] {
-    [back_up(pool), schedule(pool)]
+pub fn actions(pool: &Pool) -> [Action; 4] {
+    [
+        back_up(pool),
+        schedule(pool),
+        restore(pool, true),
+        restore(pool, false),
+    ]
 }
 
 fn back_up(pool: &Pool) -> Action {
@@ -73,6 +81,42 @@ fn schedule(pool: &Pool) -> Action {
             .value(format!("{every:#}"))
             .field("Keep", "number of backups")
             .value(keep.to_string()),
+    )
+}
+
+fn restore(pool: &Pool, verify_only: bool) -> Action {
+    let name = pool.name.clone();
+    let title = if verify_only {
+        format!("Test a backup of {name}")
+    } else {
+        format!("Restore {name}")
+    };
+    let text = "The captain reads and verifies the backup, and you then review the plan. A directory or prefix means its newest backup.";
+    let dialog = Dialog::new(title, text, move |_, values| {
+        let request = Restore {
+            pool: name.clone(),
+            from: values[0].parse()?,
+            identity: std::path::absolute(values[1]).ok(),
+            verify_only,
+            control_planes: None,
+            control_plane_servers: Vec::new(),
+            archive: None,
+        };
+        Ok(CommandKind::ReadBackups(BackupQuery::Inspect(Box::new(request))).into())
+    });
+    let configured = pool
+        .backups
+        .as_ref()
+        .map(|it| it.target.destination.to_string());
+    let mut control_planes = pool.with_role(Role::ControlPlane);
+    let local = control_planes
+        .next()
+        .map(|(name, _)| format!("server:{name}"));
+    Action::dialog(
+        dialog
+            .field("Backup", DESTINATION)
+            .value(configured.or(local).unwrap_or_default())
+            .field("Key file", "age private key, if it is encrypted"),
     )
 }
 

@@ -112,44 +112,17 @@ class HighAvailability(Scenario):
         self.lab.ctl("on", self.lost)
         eventually("three control planes are Ready", lambda: self.ready() == 3, 240)
 
-    def test_05_restore_requires_all_control_planes_stopped(self):
-        directory, planes = self.lab.dir / "backups", self.planes()
-        directory.mkdir()
-        self.lab.kubectl(planes[0], "create", "configmap", "kept", "--from-literal=word=before")
-        self.lab.pooldeck("pool", "backup", "web", "--to", directory)
-        self.lab.kubectl(planes[0], "delete", "configmap", "kept")
-        (backup,) = directory.iterdir()
-        run_readme = lambda plane, arg, code=0: self.lab.sh(
-            plane, f"cd /root/web && sh -e README {arg} 2>&1", code=code
-        )
-        for plane in planes:
-            self.lab.unpack_backup(backup, plane)
-            self.assertIn("read README", run_readme(plane, "", code=1))
-        run_readme(planes[0], "stop")
-        self.assertIn(f"etcd still runs on {planes[1]}", run_readme(planes[0], "restore", code=1))
-        for arg in ("stop", "restore", "start"):
-            for plane in planes:
-                run_readme(plane, arg)
-        eventually(
-            "the ConfigMap is restored",
-            lambda: "before" in self.lab.kubectl(planes[0], "get", "configmap", "kept", "-o", "yaml"),
-            240,
-        )
-        eventually("three control planes are Ready", lambda: self.ready() == 3, 240)
-        for plane in planes:
-            self.lab.sh(plane, "rm -r /root/web /var/lib/etcd/before-* /etc/kubernetes/stopped")
-
     def assert_all_clean(self):
         self.assertEqual([self.lab.leftovers(server) for server in self.lab.servers()], [[]] * 5)
         self.assertEqual(self.lab.claims(), {})
 
-    def test_06_destroy_cleans_servers(self):
+    def test_05_destroy_cleans_servers(self):
         # Delete the pods that have no controller, which a drain does not evict.
         self.lab.kubectl("s01", "delete", "pod", "first", "second", "--ignore-not-found", "--timeout=60s")
         self.lab.pooldeck("pool", "destroy", "web", "--confirm", "web", "--yes", "--wait")
         self.assert_all_clean()
 
-    def test_07_cancel_during_third_join_cleans_servers(self):
+    def test_06_cancel_during_third_join_cleans_servers(self):
         run = str(
             self.lab.json(
                 "pool", "create", "web", "--control-planes", 3, "--cores", 1, "--memory", "7GiB", "--yes", "--no-wait"

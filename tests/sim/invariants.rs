@@ -172,10 +172,13 @@ impl InvariantChecker {
                     );
                 }
             }
-            let is_destroy = matches!(run.plan().request, Request::Destroy(_));
+            let ends_cluster = matches!(
+                run.plan().request,
+                Request::Destroy(_) | Request::Restore(_)
+            );
             require(
                 Invariant::OneControlPlane,
-                control_planes < 2 || is_destroy,
+                control_planes < 2 || ends_cluster,
                 &|| {
                     format!(
                         "{control_planes} control planes of run {} at once",
@@ -307,9 +310,9 @@ impl InvariantChecker {
                 .ok()
                 .and_then(|id| view.snapshot.runs.get(&RunId(id)));
             let number = execution.step.parse().ok();
-            let is_housekeeping =
-                ["fence", "upload-manual", "upload-state"].contains(&execution.script)
-                    || execution.step == "backup";
+            let is_housekeeping = ["fence", "upload-manual", "upload-state"]
+                .contains(&execution.script)
+                || execution.step == "backup";
             require(
                 Invariant::Planned,
                 number.is_some() || is_housekeeping,
@@ -691,6 +694,9 @@ pub fn may_leave(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
             nodes.iter().all(|node| may_remain(node))
         }
         Request::Clean(_) => true,
+        Request::Restore(_) => run
+            .progress()
+            .any(|(step, it)| step.action == Action::VerifyPool && it.state == StepState::Verified),
         _ => false,
     }
 }
@@ -703,6 +709,12 @@ pub fn quorum_losses(view: &CheckContext<'_>) -> Vec<(String, Vec<ServerName>)> 
         runs.any(|run| {
             matches!(&run.plan().request, Request::Destroy(params) if params.pool.as_str() == pool)
         })
+    };
+    let is_restoring = |pool: &str| {
+        let mut runs = view.snapshot.runs.values().filter(|run| run.is_open());
+        runs.any(
+            |run| matches!(&run.plan().request, Request::Restore(it) if it.pool.as_str() == pool),
+        )
     };
     // A pool being created is unrelated to an earlier cluster of the same name.
     let is_creating = |pool: &str| {
@@ -725,14 +737,20 @@ pub fn quorum_losses(view: &CheckContext<'_>) -> Vec<(String, Vec<ServerName>)> 
         };
         let live = clusters.filter(|(id, it)| {
             let known = view.snapshot.fleet.pools.contains_key(it.pool.as_str());
-            known && newest(id, &it.pool) && !is_destroying(&it.pool) && !is_creating(&it.pool)
+            known
+                && newest(id, &it.pool)
+                && !is_destroying(&it.pool)
+                && !is_creating(&it.pool)
+                && !is_restoring(&it.pool)
         });
         live.map(|(id, cluster)| {
             let stopped = |name: &&ServerName| {
                 let machine = world.machines.get(*name);
                 machine.is_none_or(|it| {
                     let own = it.disk.kubernetes.as_ref();
-                    !it.disk.kubelet || own.is_none_or(|own| own.cluster != *id)
+                    // A test that erases a disk also removes the packages, which no run does.
+                    let is_erased = it.disk.packages.is_none();
+                    !is_erased && (!it.disk.kubelet || own.is_none_or(|own| own.cluster != *id))
                 })
             };
             let voters = cluster.etcd.iter().filter(|(_, votes)| **votes);

@@ -11,7 +11,8 @@ use crate::{
         usage::Ratio,
     },
     status::{
-        CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, certificate_expiries,
+        CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, backups,
+        certificate_expiries,
     },
 };
 
@@ -146,6 +147,8 @@ pub struct PoolDetailJson {
     protected: bool,
     automation: AutomationJson,
     backup_schedule: Option<BackupScheduleJson>,
+    /// The latest `pool restore --verify-only`.
+    restore_test: Option<RestoreTestJson>,
     /// The pool's `pooldeck_kubernetes` settings, in the inventory's syntax and without defaults.
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     settings: Repos,
@@ -178,6 +181,14 @@ impl PoolDetailJson {
             protected: pool.protected,
             automation: AutomationJson::new(&status.snapshot, pool, now),
             backup_schedule: BackupScheduleJson::new(status, pool),
+            restore_test: backups::last_verification(status, pool).map(|(run, backup_at)| {
+                RestoreTestJson {
+                    run: run.id().0,
+                    at: run.last_event_at,
+                    backup_at,
+                    succeeded: run.outcome == Some(crate::run::Outcome::Succeeded),
+                }
+            }),
             settings: pool.repos.clone(),
             servers: members.map(Into::into).collect(),
             last_seen: cluster.and_then(|it| it.last_seen),
@@ -231,7 +242,7 @@ struct BackupScheduleJson {
 impl BackupScheduleJson {
     fn new(status: &FleetStatus, pool: &Pool) -> Option<Self> {
         let settings = pool.backups.as_ref()?;
-        let schedule = crate::status::backups::schedule(&status.snapshot, pool);
+        let schedule = backups::schedule(&status.snapshot, pool);
         let recipients = settings.target.recipients.iter();
         Some(Self {
             destination: settings.target.destination.to_string(),
@@ -242,6 +253,15 @@ impl BackupScheduleJson {
             failure: schedule.and_then(|it| it.failure.clone()),
         })
     }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RestoreTestJson {
+    run: u64,
+    at: Timestamp,
+    /// When the tested backup was taken.
+    backup_at: Timestamp,
+    succeeded: bool,
 }
 
 /// Output of `pool backups`.

@@ -14,6 +14,7 @@ mod network;
 mod node;
 pub mod preflight;
 mod recovery;
+mod restore;
 mod shell;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -232,7 +233,7 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
 pub async fn transfer(
     sim: &Simulator,
     call: &ScriptCall,
-    _received: Vec<u8>,
+    received: Vec<u8>,
 ) -> Result<Vec<u8>, ScriptOutput> {
     sim.clock.sleep(Duration::from_millis(900)).await;
     sim.with(|world| {
@@ -250,6 +251,10 @@ pub async fn transfer(
         )?;
         match call.kind {
             ScriptKind::Step(Action::Backup) => backup::create_archive(world, call),
+            ScriptKind::Step(Action::LoadBackup) => {
+                restore::receive(world, call, received);
+                Ok(Vec::new())
+            }
             ScriptKind::FetchBackup => backup::kept_archive(world, call),
             _ => Err(call.unsupported()),
         }
@@ -284,6 +289,12 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Claim => host::is_claimed(machine, call),
         Action::Release => host::is_released(machine),
         Action::Backup => backup::is_taken(machine, call),
+        Action::LoadBackup => restore::is_loaded(machine, call),
+        Action::ConfirmStopped => restore::none_answers(world, call),
+        Action::StopControlPlane => restore::is_stopped(machine),
+        Action::RestoreControlPlane => restore::is_restored(world, call),
+        Action::ReconcileCluster | Action::ReconnectNode => restore::is_done(world, call),
+        Action::FinishRestore => restore::is_finished(machine, call),
         Action::Preflight => preflight::check(machine),
         Action::Prepare => host::is_prepared(machine, call),
         Action::Prewarm => host::is_prewarmed(machine, call),
@@ -340,6 +351,13 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Claim, Undo) => host::unclaim(shell).await,
         (Action::Release, Apply) => host::release(shell).await,
         (Action::Backup, Apply) => backup::apply(shell).await,
+        (Action::LoadBackup, _) => restore::load(shell).await,
+        (Action::ConfirmStopped, Apply) => restore::confirm_stopped(shell),
+        (Action::StopControlPlane, Apply) => restore::stop(shell).await,
+        (Action::RestoreControlPlane, Apply) => restore::restore(shell).await,
+        (Action::ReconcileCluster, Apply) => restore::reconcile(shell).await,
+        (Action::ReconnectNode, Apply) => restore::reconnect(shell).await,
+        (Action::FinishRestore, Apply) => restore::finish(shell).await,
         (Action::Preflight, Apply) => preflight::apply(shell).await,
         (Action::Prepare, Apply) => host::prepare(shell).await,
         (Action::Prewarm, Apply) => host::prewarm(shell).await,

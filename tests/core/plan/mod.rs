@@ -12,6 +12,7 @@ mod preview;
 mod properties;
 mod reboot;
 mod resize;
+mod restore;
 mod scripts;
 mod settings;
 mod size;

@@ -5,7 +5,6 @@ LAB_NET. With POOLDECK_LAB_SHARED=DIR, a scenario that names its servers reinsta
 and leaves the lab running.
 """
 
-import base64
 import json
 import os
 import pathlib
@@ -127,17 +126,6 @@ class Lab:
 
     def sh(self, server: str, script: str, code=0) -> str:
         return self.ctl("exec", server, "sh", "-c", script, code=code).strip()
-
-    def unpack_backup(self, backup: pathlib.Path, server: str):
-        """Extracts a pool backup into /root on the server."""
-        self.ctl(
-            "exec",
-            server,
-            "sh",
-            "-c",
-            "umask 077; base64 -d | tar -C /root -xzf -",
-            stdin=base64.b64encode(backup.read_bytes()).decode(),
-        )
 
     def kubectl(self, server: str, *args, stdin=None, code=0) -> str:
         return self.ctl("exec", server, *KUBECTL, *args, stdin=stdin, code=code)

@@ -8,6 +8,7 @@
 mod control_planes;
 pub mod final_state;
 mod injection;
+mod restore;
 pub mod runner;
 pub mod scenario;
 mod suspend;
@@ -144,6 +145,23 @@ fn crash_during_control_plane_change_reaches_baseline_state() {
         println!("{:?}: {:?}", baseline.scenario, baseline.counts);
         trials.extend(single_crashes(baseline, limits));
         trials.extend(double_crashes(baseline, pairs, seed));
+    }
+    CrashReport::run(&trials, baselines.len()).assert_passed();
+}
+
+#[test]
+fn crash_during_backup_or_restore_reaches_baseline_state() {
+    let baselines = record_baselines(&restore::Recovery::ALL.map(Scenario::Recovery));
+    let (limits, pairs) = if is_exhaustive() {
+        ([usize::MAX; 4], 30)
+    } else {
+        ([3, 4, 2, 1], 1)
+    };
+    let mut trials = Vec::new();
+    for (number, baseline) in baselines.iter().enumerate() {
+        println!("{:?}: {:?}", baseline.scenario, baseline.counts);
+        trials.extend(single_crashes(baseline, limits));
+        trials.extend(double_crashes(baseline, pairs, number as u64));
     }
     CrashReport::run(&trials, baselines.len()).assert_passed();
 }

@@ -16,7 +16,7 @@ use pooldeck::{
 };
 use tokio::time::sleep;
 
-use super::{control_planes::Change, remove_worker};
+use super::{control_planes::Change, remove_worker, restore::Recovery};
 use crate::{
     scenarios::{control_planes::create_ha, maintenance::maintenance_request},
     support::site::{TestSite, create, describe_run, destroy, joining_server, reboot, resize},
@@ -56,6 +56,7 @@ pub enum Scenario {
     /// Creates a pool of about 60 servers.
     Large,
     ControlPlanes(Change),
+    Recovery(Recovery),
 }
 
 /// Scenarios without operator intervention.
@@ -167,6 +168,7 @@ impl Scenario {
             Self::HaCreate | Self::HaCancelled | Self::HaDestroy => build_site(12, 3, 1, false),
             Self::HaGrow | Self::HaShrink | Self::HaReboot => build_site(12, 3, 2, false),
             Self::ControlPlanes(change) => change.setup().await,
+            Self::Recovery(recovery) => recovery.setup().await,
             Self::Large => build_site(120, 10, 90, false),
             _ => build_site(12, 0, 0, true),
         };
@@ -254,6 +256,7 @@ impl Scenario {
                 Request::Return(Return { pool, server })
             }
             Self::ControlPlanes(change) => change.request(site),
+            Self::Recovery(_) => Recovery::request(site),
             Self::Large => create("fast", 1_400, 2_000),
             Self::HaCreate | Self::HaCancelled => create_ha("fast", 4, 4),
             Self::HaGrow => resize("fast", "+4"),
@@ -285,6 +288,9 @@ impl Scenario {
         assert_eq!(outcome, expected, "{}", describe_run(&site.run(run)));
         if let Self::ControlPlanes(change) = self {
             change.verify(site);
+        }
+        if let Self::Recovery(recovery) = self {
+            recovery.verify(site);
         }
         if self == Self::Move {
             let next = site.run(run).next.unwrap();

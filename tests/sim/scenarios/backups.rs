@@ -77,7 +77,7 @@ async fn backup_is_encrypted_and_recorded() {
     assert!(!String::from_utf8_lossy(&bytes).contains(CANARY));
     let (location, identity) = (BackupLocation::Path(file.clone()), dir.identity());
     let archive = Archive::open(&site.sim, Source::Stored(&location, Some(&identity))).await;
-    let members = archive.unwrap().summary.pool.members;
+    let members = archive.unwrap().contents.pool.members;
     assert_eq!(members, site.pool("web").unwrap().members);
     let digest = pooldeck::backup::archive::sha256(&bytes);
     site.wait_until("backup reported", |snapshot| {

@@ -23,6 +23,7 @@ mod power;
 mod preflight;
 mod reboot;
 mod recovery;
+mod restore;
 mod simulator;
 mod sources;
 mod spares;

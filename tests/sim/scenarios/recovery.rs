@@ -104,7 +104,7 @@ async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
 }
 
 /// Rebuilds the store into the site's empty one.
-async fn recover_store(site: &TestSite) -> (Evidence, Recovery) {
+pub async fn recover_store(site: &TestSite) -> (Evidence, Recovery) {
     require_empty(&site.snapshot()).unwrap();
     let (evidence, rebuilt) = loop {
         let (evidence, rebuilt) = collect_and_rebuild(site).await;

@@ -39,6 +39,7 @@ fn second_site(first: &TestSite) -> TestSite {
         retention: first.retention,
         fleet: first.fleet.clone(),
         gateway_off: std::sync::Arc::default(),
+        prepared: None,
     }
 }
 

@@ -1,14 +1,24 @@
-//! A backup directory with its key.
+//! A backup directory with its key, and the loss of control planes.
 
 use std::{fs, path::PathBuf};
 
 use age::{secrecy::ExposeSecret, x25519::Identity};
 use pooldeck::{
-    model::{BackupLocation, BackupTarget},
-    ops::Backup,
+    model::{
+        BackupLocation, BackupTarget, Diagnostic, ServerName,
+        power::{Fencing, fencing},
+    },
+    ops::{Backup, Restore},
     plan::Request,
+    sim::host::SimDisk,
+    store::command::{BackupQuery, CommandKind, CommandResult},
 };
 use tempfile::TempDir;
+
+use super::site::TestSite;
+
+/// The pool of the restore scenarios.
+pub const POOL: &str = "ha";
 
 pub struct BackupDir {
     root: TempDir,
@@ -53,5 +63,64 @@ impl BackupDir {
             to: Some(self.target.destination.clone()),
             recipients: self.target.recipients.clone(),
         })
+    }
+
+    /// Returns a request, not yet inspected, that restores the newest backup of `pool`.
+    pub fn restore(&self, pool: &str) -> Restore {
+        Restore {
+            pool: pool.parse().unwrap(),
+            from: self.target.destination.clone(),
+            identity: Some(self.identity()),
+            verify_only: false,
+            control_planes: None,
+            control_plane_servers: Vec::new(),
+            archive: None,
+        }
+    }
+}
+
+impl TestSite {
+    /// Has the captain read the request's backup.
+    pub async fn inspect(&self, request: Restore) -> Result<Restore, Diagnostic> {
+        let query = BackupQuery::Inspect(Box::new(request));
+        match self.submit(CommandKind::ReadBackups(query)).await {
+            CommandResult::Inspected(request) => Ok(*request),
+            CommandResult::Rejected(error) => Err(error),
+            other => panic!("unexpected result: {other:?}"),
+        }
+    }
+
+    /// Powers off some servers and erases the disks of others, and waits until the captain knows.
+    pub async fn lose(&self, off: &[ServerName], erased: &[ServerName]) {
+        for name in off {
+            self.sim.power_off(name);
+        }
+        for name in erased {
+            self.sim.machine(name, |host| {
+                host.disk = SimDisk {
+                    free: host.disk.free,
+                    ..SimDisk::default()
+                };
+            });
+            self.sim.reboot(name);
+        }
+        self.wait_until("the loss is observed", |it| {
+            let is_off = |name: &ServerName| {
+                fencing(&it.fleet, &it.observed, name, self.sim.clock.now()) == Fencing::Off
+            };
+            let is_erased = |name: &ServerName| {
+                it.observed.servers[name]
+                    .facts
+                    .as_ref()
+                    .unwrap()
+                    .claim
+                    .is_none()
+            };
+            (off.iter().all(is_off)
+                && erased.iter().all(is_erased)
+                && it.captain.as_ref()?.partition.is_none())
+            .then_some(())
+        })
+        .await;
     }
 }

@@ -44,6 +44,8 @@ pub struct TestSite {
     pub fleet: fleet::SimFleet,
     /// Set to make the default gateway of the controller's host unreachable.
     pub gateway_off: Arc<AtomicBool>,
+    /// A request that a scenario's setup has prepared, and the directory that it uses.
+    pub prepared: Option<(Request, super::backups::BackupDir)>,
 }
 
 impl TestSite {
@@ -88,6 +90,7 @@ impl TestSite {
             retention: Retention::default(),
             fleet,
             gateway_off: Arc::default(),
+            prepared: None,
         }
     }
 
@@ -107,6 +110,7 @@ impl TestSite {
             retention: other.retention,
             fleet: other.fleet.clone(),
             gateway_off: Arc::default(),
+            prepared: None,
         }
     }
 
@@ -218,8 +222,9 @@ impl TestSite {
 
     /// Plans a request once every server and pool has been observed.
     pub async fn plan(&self, request: &Request) -> Result<Plan, PlanError> {
-        // Destroying a pool without a drain does not need its API server.
-        let needs_api = !matches!(request, Request::Destroy(end) if end.without_drain);
+        // A restore, or destroying a pool without a drain, does not need its API server.
+        let needs_api = !matches!(request, Request::Destroy(end) if end.without_drain)
+            && !matches!(request, Request::Restore(_));
         let ready = self.wait_until("all servers and pools observed", |snapshot| {
             let pools = snapshot.fleet.pools.keys();
             let is_observed = |pool: &&PoolName| {

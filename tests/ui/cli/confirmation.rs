@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 45] = [
+const COMMANDS: [(&str, Requires); 46] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -37,6 +37,10 @@ const COMMANDS: [(&str, Requires); 45] = [
     ("pool kubeconfig web", Requires::TestedElsewhere),
     ("pool backup web", Requires::Yes),
     ("pool backups web --from /", Requires::TestedElsewhere),
+    (
+        "pool restore web --from server:s01",
+        Requires::TestedElsewhere,
+    ),
     ("pool set web --env TEST", Requires::Nothing),
     ("pool set web --unprotected", Requires::Name),
     (

@@ -1,0 +1,62 @@
+# shellcheck shell=sh
+# Brings a restored cluster in line with the pool as it is now. Runs on a restored control plane.
+# Deletes the Nodes that are not in POOLDECK_NODES or are no longer in POOLDECK_CONTROL_PLANES, with their pods. Leaves only
+# the cordons in POOLDECK_CORDONS (`NODE=RUN` words) of those that pooldeck had set. Updates kubeadm's configuration and,
+# with POOLDECK_UPGRADED, what `kubeadm upgrade` changed after the backup.
+check() {
+    has_marker "restore-reconciled-$POOLDECK_RUN" || { unsatisfied 'the cluster is not reconciled'; return; }
+    nodes=$(list_nodes 2>&1) || inconclusive "$nodes"
+    # A force-removed server may register again before it is cleaned.
+    left=$(say "$nodes" | obsolete_nodes "$POOLDECK_NODES ${POOLDECK_NODES_LOST:-}")
+    [ -z "$left" ] || unsatisfied "these Nodes are not members: $(say "$left" | xargs)"
+}
+
+# Prints `NAME control-plane|worker CORDON_RUN`.
+list_nodes() {
+    k_local get nodes -o go-template='{{range .items}}{{.metadata.name}} {{$role := "worker"}}{{range $key, $value := .metadata.labels}}{{if eq $key "node-role.kubernetes.io/control-plane"}}{{$role = "control-plane"}}{{end}}{{end}}{{$role}} {{with .metadata.annotations}}{{or (index . "pooldeck/cordoned") ""}}{{end}}{{"\n"}}{{end}}'
+}
+# obsolete_nodes MEMBERS: filters the output of list_nodes.
+obsolete_nodes() {
+    awk -v members=" $1 " -v control_planes=" $POOLDECK_CONTROL_PLANES " \
+        'NF && (!index(members, " " $1 " ") || $2 == "control-plane" && !index(control_planes, " " $1 " ")) { print $1 }'
+}
+
+apply() {
+    nodes=$(list_nodes) || keep_waiting 'the API server is unreachable'
+    for node in $(say "$nodes" | obsolete_nodes "$POOLDECK_NODES"); do
+        k_local delete node "$node" --ignore-not-found || retry_later 'failed to delete a Node'
+        # The pod garbage collector would take a minute.
+        k_local delete pods -A --field-selector "spec.nodeName=$node" --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
+    done
+    reconcile_cordons
+    store_cluster_configuration <"$RESTORE/cluster.yaml" || retry_later 'failed to update kubeadm-config'
+    [ -z "${POOLDECK_UPGRADED:-}" ] || repeat_upgrade
+    # A join may have been in progress during the backup.
+    k_local -n kube-system delete secrets -l pooldeck/joins >/dev/null || retry_later 'failed to delete old bootstrap tokens'
+    set_marker "restore-reconciled-$POOLDECK_RUN"
+}
+
+reconcile_cordons() {
+    nodes=$(list_nodes) || keep_waiting 'the API server is unreachable'
+    say "$nodes" | while read -r node _ restored; do
+        current=$(for cordon in ${POOLDECK_CORDONS:-}; do [ "${cordon%=*}" != "$node" ] || say "${cordon#*=}"; done)
+        case $current in
+            "$restored") continue ;;
+            '') patch='{"spec":{"unschedulable":null},"metadata":{"annotations":{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}' ;;
+            *) patch="{\"spec\":{\"unschedulable\":true},\"metadata\":{\"annotations\":{\"pooldeck/cordoned\":\"$current\"}}}" ;;
+        esac
+        k_local patch node "$node" --type=merge -p "$patch" || retry_later 'failed to update a cordon'
+    done
+}
+
+# CoreDNS keeps its version, because a newer one may need another Corefile.
+repeat_upgrade() {
+    mkdir -p /run/pooldeck/init
+    # This phase updates kubeadm's RBAC rules. The token that it also creates is deleted unused.
+    kubeadm_run /run/pooldeck/init init phase bootstrap-token --skip-token-print --config "$RESTORE/init.yaml" || kubeadm_failed 'init phase bootstrap-token' retry_later
+    rm -rf /run/pooldeck/init
+    k_local -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null &&
+        proxy=$(k_local -n kube-system get daemonset kube-proxy --ignore-not-found -o name) &&
+        { [ -z "$proxy" ] || k_local -n kube-system set image "$proxy" "kube-proxy=$POOLDECK_IMAGES/kube-proxy:$POOLDECK_VERSION"; } ||
+        retry_later 'failed to update kube-proxy'
+}

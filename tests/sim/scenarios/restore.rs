@@ -1,0 +1,343 @@
+//! Restoring a pool from a backup.
+
+use std::{fs, sync::atomic::Ordering};
+
+use pooldeck::{
+    captain::ExitReason,
+    model::{BackupLocation, Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName},
+    ops::{Backup, Request, Restore},
+    plan::{Action, Confirmation},
+    run::{Outcome, StepState},
+    sim::ScriptFault,
+    store::{StoreError, command::CommandKind},
+};
+use tokio::task::JoinHandle;
+
+use super::recovery::recover_store;
+use crate::{
+    crash::{
+        remove_worker,
+        scenario::{build_site, start_with_retry},
+    },
+    support::{
+        backups::{BackupDir, POOL},
+        control_planes::{VIP, create_with},
+        site::{TestSite, create, destroy, resize, step_state},
+    },
+};
+
+/// A pool that has been backed up with the workload `shop/old`, and has since gained `shop/new`.
+struct Fixture {
+    site: TestSite,
+    dir: BackupDir,
+    captain: JoinHandle<Result<ExitReason, StoreError>>,
+    old: Vec<ServerName>,
+}
+
+impl Fixture {
+    async fn new(control_planes: u8, spares: usize) -> Self {
+        let site = build_site(21, usize::from(control_planes) + spares, 3, false);
+        let (captain, dir) = (site.captain(), BackupDir::new());
+        let request = create_with(POOL, control_planes, (control_planes > 1).then_some(VIP));
+        site.expect_success(start_with_retry(&site, &request).await)
+            .await;
+        site.sim.deploy(POOL, "shop/old", 1, None, (10, Bytes(1)));
+        site.expect_success(site.start(dir.request(POOL)).await)
+            .await;
+        site.sim.deploy(POOL, "shop/new", 1, None, (10, Bytes(1)));
+        let old = site.control_planes(POOL);
+        Self {
+            site,
+            dir,
+            captain,
+            old,
+        }
+    }
+
+    async fn request(&self) -> Request {
+        self.site
+            .inspect(self.dir.restore(POOL))
+            .await
+            .unwrap()
+            .into()
+    }
+
+    async fn start(&self) -> RunId {
+        self.site.start(self.request().await).await
+    }
+
+    fn workloads(&self) -> Option<[bool; 2]> {
+        self.site.sim.cluster(POOL, |cluster| {
+            ["shop/old", "shop/new"].map(|name| cluster.pods.iter().any(|it| it.workload == name))
+        })
+    }
+
+    fn has_old_data(&self, name: &ServerName) -> bool {
+        self.site
+            .sim
+            .machine(name, |it| it.disk.backup.old_etcd_data)
+            .unwrap()
+    }
+
+    async fn wait_for_pause(&self, run: RunId) -> String {
+        let paused = self
+            .site
+            .wait_until("paused", |it| it.runs[&run].paused.clone());
+        format!("{:?}", paused.await)
+    }
+
+    fn assert_restored(&self, control_planes: usize) {
+        assert_eq!(self.workloads(), Some([true, false]));
+        assert!(self.site.sim.with(|world| world.split_brains.is_empty()));
+        self.site.assert_control_planes(POOL, control_planes);
+        self.site.assert_consistent();
+        assert!(
+            !self
+                .site
+                .control_planes(POOL)
+                .iter()
+                .any(|it| self.has_old_data(it))
+        );
+        self.captain.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_onto_a_spare_reconciles_the_workers_and_cleans_the_old_control_plane() {
+    let it = Fixture::new(1, 1).await;
+    let site = &it.site;
+    let shrink = remove_worker(site, POOL);
+    site.expect_success(site.start(resize(POOL, "+16")).await)
+        .await;
+    site.expect_success(site.start(shrink).await).await;
+    site.lose(&it.old, &[]).await;
+
+    site.expect_success(it.start().await).await;
+    assert_ne!(site.control_planes(POOL), it.old);
+    let tainted = site.sim.cluster(POOL, |cluster| {
+        cluster.nodes.values().any(|it| it.startup_taint)
+    });
+    assert_eq!(tainted, Some(false));
+    site.sim.power_on(&it.old[0]);
+    site.wait_for_cleanup(&it.old[0]).await;
+    it.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_on_a_control_plane_restores_onto_fewer_of_them() {
+    let it = Fixture::new(3, 0).await;
+    let site = &it.site;
+    site.sim.cluster(POOL, |cluster| {
+        cluster.pods.retain(|it| it.workload != "shop/new")
+    });
+    let backup = Backup {
+        pool: POOL.parse().unwrap(),
+        to: None,
+        recipients: Vec::new(),
+    };
+    site.expect_success(site.start(backup.into()).await).await;
+    site.sim.deploy(POOL, "shop/new", 1, None, (10, Bytes(1)));
+    let request = Restore {
+        from: BackupLocation::Server(it.old[0].clone()),
+        identity: None,
+        control_planes: Some(1),
+        ..it.dir.restore(POOL)
+    };
+    let request = site.inspect(request).await.unwrap();
+    site.expect_success(site.start(request.into()).await).await;
+    it.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_backups_are_rejected_before_a_run_starts() {
+    let it = Fixture::new(1, 0).await;
+    let (site, other) = (&it.site, BackupDir::new());
+    let bytes = fs::read(&it.dir.files()[0]).unwrap();
+    let mut flipped = bytes.clone();
+    flipped[bytes.len() - 100] ^= 1;
+    for damaged in [&bytes[..bytes.len() - 1], &bytes[..100], &flipped] {
+        let file = other.path().join("damaged");
+        fs::write(&file, damaged).unwrap();
+        let from = BackupLocation::Path(file);
+        let error = site
+            .inspect(Restore {
+                from,
+                ..it.dir.restore(POOL)
+            })
+            .await;
+        assert_eq!(
+            error.unwrap_err().message,
+            "the backup is truncated or corrupt"
+        );
+    }
+    let identity = Some(other.identity());
+    let error = site
+        .inspect(Restore {
+            identity,
+            ..it.dir.restore(POOL)
+        })
+        .await;
+    assert_eq!(
+        error.unwrap_err().message,
+        "the backup is not encrypted to this key"
+    );
+
+    // The new pool has the same name, servers and CIDRs.
+    let request = it.request().await;
+    site.sim.cluster(POOL, |cluster| cluster.budgets.clear());
+    site.expect_success(site.start(destroy(POOL)).await).await;
+    site.expect_success(start_with_retry(site, &create(POOL, 4, 4)).await)
+        .await;
+    site.submit(CommandKind::Check(Vec::new())).await;
+    let error = site.try_start(&request).await.unwrap_err();
+    assert!(error.message.contains("its CA differs"), "{error}");
+    it.captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_before_the_old_cluster_stops_changes_nothing() {
+    let it = Fixture::new(3, 0).await;
+    let site = &it.site;
+    site.sim.inject_fault(
+        &it.old[2],
+        "load-backup",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(1),
+        1,
+    );
+    let outcome = site.wait_for_outcome(it.start().await).await;
+    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
+    assert_eq!(it.workloads(), Some([true, true]));
+    for name in &it.old {
+        assert_eq!(
+            site.sim.machine(name, |it| it.disk.backup.loaded.clone()),
+            Some(None)
+        );
+    }
+    site.assert_control_planes(POOL, 3);
+    site.assert_consistent();
+    it.captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn control_plane_that_only_lost_ssh_pauses_the_restore() {
+    let it = Fixture::new(1, 1).await;
+    let (site, old) = (&it.site, &it.old[0]);
+    site.sim
+        .set_connect_error(old, Some(ConnectErrorKind::Refused));
+    site.submit(CommandKind::Check(it.old.clone())).await;
+    let plan = site.plan(&it.request().await).await.unwrap();
+    assert!(
+        matches!(&plan.summary.confirm, Confirmation::TypeName { name, .. } if name == old.as_str())
+    );
+
+    let run = it.start().await;
+    assert!(it.wait_for_pause(run).await.contains("still answers"));
+    site.sim.power_off(old);
+    site.submit(CommandKind::Resume(run)).await;
+    site.expect_success(run).await;
+    it.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelling_a_failed_restore_keeps_all_data_and_a_second_restore_finishes() {
+    let it = Fixture::new(3, 1).await;
+    let site = &it.site;
+    site.lose(&it.old[..1], &[]).await;
+    site.sim.inject_fault(
+        &it.old[1],
+        "restore-control-plane",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(1),
+        1,
+    );
+    let run = it.start().await;
+    it.wait_for_pause(run).await;
+    let members = site.pool(POOL).unwrap().members;
+    site.submit(CommandKind::Cancel(run)).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
+
+    assert!(
+        site.run(run)
+            .progress()
+            .all(|(_, it)| it.undo_started_at.is_none())
+    );
+    assert_eq!(site.pool(POOL).unwrap().members, members);
+    assert!(site.snapshot().fleet.pending_cleanups.is_empty());
+    assert!(it.old[1..].iter().all(|name| it.has_old_data(name)));
+    site.expect_success(it.start().await).await;
+    it.assert_restored(3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_does_not_reconnect_stays_a_member() {
+    let it = Fixture::new(1, 0).await;
+    let site = &it.site;
+    let pool = site.pool(POOL).unwrap();
+    let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
+    site.sim.inject_fault(
+        worker,
+        "reconnect-node",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(1),
+        1,
+    );
+    let run = it.start().await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, Outcome::SucceededWithout([worker.clone()].into()));
+    assert_eq!(
+        step_state(&site.run(run), Action::FinishRestore, &it.old[0]),
+        StepState::Verified
+    );
+    it.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn archive_key_and_inventory_are_enough() {
+    let mut it = Fixture::new(3, 0).await;
+    it.site.lose(&[], &it.old).await;
+    it.captain.abort();
+    it.site.sim.with(|world| {
+        world
+            .machines
+            .values_mut()
+            .for_each(|it| it.disk.copy = None)
+    });
+    it.site.lose_store();
+    it.site.store.full_backups.store(false, Ordering::SeqCst);
+    let (_, recovered) = recover_store(&it.site).await;
+    assert!(
+        recovered.pools.is_empty() && recovered.cleanups.is_empty(),
+        "the workers must not be cleaned"
+    );
+
+    it.captain = it.site.captain();
+    let request = it.request().await;
+    it.site
+        .expect_success(start_with_retry(&it.site, &request).await)
+        .await;
+    assert_eq!(
+        it.site.pool(POOL).unwrap().with_role(Role::Worker).count(),
+        1
+    );
+    it.assert_restored(3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reinstalled_control_plane_can_be_forgotten_and_reused() {
+    let it = Fixture::new(1, 0).await;
+    let (site, old) = (&it.site, &it.old[0]);
+    site.sim
+        .machine(old, |host| host.hardware.machine.0 = "f".repeat(32));
+    site.lose(&[], &it.old).await;
+    site.submit(CommandKind::Forget(old.clone())).await;
+    site.submit(CommandKind::Check(it.old.clone())).await;
+    let request = Restore {
+        control_plane_servers: it.old.clone(),
+        ..it.dir.restore(POOL)
+    };
+    let request = site.inspect(request).await.unwrap();
+    site.expect_success(site.start(request.into()).await).await;
+    assert_eq!(site.control_planes(POOL), it.old);
+    it.assert_restored(1);
+}
