@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod backup_archive;
 mod drain_script;
 mod fuzz_corpus;
 mod inventory;

@@ -128,7 +128,7 @@ pub async fn restore(shell: &Shell) -> Result<(), ScriptExit> {
         shell.sleep(1_000).await;
         if shell.world(|world| world.api_on(&call.server).is_some()) {
             shell.world(|world| {
-                world.register(&call.server);
+                report_status(world, call);
                 mark_done(world, call);
             });
             return Ok(());
@@ -195,6 +195,19 @@ fn install(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     Ok(())
 }
 
+/// A kubelet that starts registers its Node, or overwrites the status of one with its name.
+fn report_status(world: &mut SimState, call: &ScriptCall) {
+    world.register(&call.server);
+    let host = &world.machines[&call.server];
+    let id = host.disk.kubernetes.as_ref().map(|it| it.cluster);
+    let cluster = id.and_then(|id| world.clusters.get_mut(&id));
+    if let Some(node) = cluster.and_then(|it| it.nodes.get_mut(call.server.as_str())) {
+        node.machine = host.hardware.machine.to_string();
+        node.address = host.hardware.address.to_string();
+        node.version = host.disk.packages.clone().unwrap_or_default();
+    }
+}
+
 fn step_key(call: &ScriptCall) -> [String; 3] {
     ["POOLDECK_FLEET", "POOLDECK_RUN", "POOLDECK_STEP"].map(|name| call.env(name).to_owned())
 }
@@ -252,7 +265,7 @@ pub async fn reconnect(shell: &Shell) -> Result<(), ScriptExit> {
                 "the kubelet has not reported to the restored cluster",
             ));
         }
-        world.register(&call.server);
+        report_status(world, call);
         mark_done(world, call);
         Ok(())
     })

@@ -1,0 +1,43 @@
+//! Verification of unencrypted archives. Anyone with the public key can forge one.
+
+use flate2::{Compression, write::GzEncoder};
+use pooldeck::backup::archive::{inspect, sha256};
+use tar::{Builder, EntryType, Header};
+
+/// Returns why an archive with these entries and this `SHA256SUMS` is rejected.
+fn rejection(entries: &[(&str, EntryType)], sums: &str) -> String {
+    let mut archive = Builder::new(GzEncoder::new(Vec::new(), Compression::none()));
+    let files = entries.iter().map(|(name, kind)| (*name, *kind, ""));
+    for (name, kind, data) in files.chain([("web/SHA256SUMS", EntryType::Regular, sums)]) {
+        let mut header = Header::new_gnu();
+        // `set_path` refuses unsafe names.
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_entry_type(kind);
+        header.set_size(data.len() as u64);
+        header.set_cksum();
+        archive.append(&header, data.as_bytes()).unwrap();
+    }
+    let bytes = archive.into_inner().unwrap().finish().unwrap();
+    inspect(&bytes[..]).unwrap_err().cause.unwrap()
+}
+
+#[test]
+fn backup_with_unsafe_unlisted_altered_or_missing_files_is_rejected() {
+    let (snapshot, empty) = ([("web/etcd.db", EntryType::Regular)], sha256(b""));
+    for entry in [
+        ("web/../../etc/passwd", EntryType::Regular),
+        ("/etc/passwd", EntryType::Regular),
+        ("web/pki", EntryType::Symlink),
+    ] {
+        assert_eq!(rejection(&[entry], ""), format!("unsafe entry {}", entry.0));
+    }
+    let (right, wrong) = (format!("{empty}  ./etcd.db"), "00  ./etcd.db");
+    for (entries, sums) in [
+        (&snapshot[..], ""),
+        (&snapshot[..], wrong),
+        (&[][..], right.as_str()),
+    ] {
+        assert_eq!(rejection(entries, sums), "checksum mismatch for etcd.db");
+    }
+    assert_eq!(rejection(&snapshot, &right), "pool.json is missing");
+}

@@ -1,0 +1,45 @@
+//! Scheduling, listing, verifying and restoring backups from the command line.
+
+use std::fs;
+
+use age::{pq::Identity, secrecy::ExposeSecret};
+
+use super::{
+    json::assert_matches_schema,
+    support::{CliFleet, eventually},
+};
+
+#[test]
+fn scheduled_backup_is_listed_verified_and_restored() {
+    let (fleet, key) = (CliFleet::new(&super::SIZES).probed(), Identity::generate());
+    fs::create_dir(fleet.dir.path().join("backups")).unwrap();
+    let file = fleet.dir.path().join("key");
+    fs::write(file, key.to_string().expose_secret()).unwrap();
+    assert_eq!(fleet.run("pool create web --cores 8 --yes --wait").code, 0);
+    let schedule = format!("--backup-to backups --backup-recipient {}", key.to_public());
+    for (options, code) in [
+        ("--backup-every 1h", 2),
+        ("--backup-to backups", 2),
+        ("--backup-to backups --backup-recipient age1no", 2),
+        (&format!("{schedule} --backup-keep 0"), 2),
+        (&schedule, 0),
+    ] {
+        assert_eq!(fleet.run(&format!("pool set web {options}")).code, code);
+    }
+    let listed = eventually("a backup is listed", || {
+        Some(fleet.json("pool backups web")).filter(|it| it["backups"][0].is_object())
+    });
+    assert_matches_schema(&listed, "BackupListJson");
+
+    let restore = |options: &str| fleet.run(&format!("pool restore web --from backups {options}"));
+    assert!(restore("--yes").stderr.contains("--identity"));
+    let verified = restore("--identity key --verify-only --yes --wait");
+    assert_eq!(verified.code, 0, "{verified:?}");
+    assert_eq!(
+        fleet.json("pool show web")["restore_test"]["succeeded"],
+        true
+    );
+    assert_ne!(restore("--identity key --yes").code, 0);
+    let restored = restore("--identity key --confirm web --wait");
+    assert_eq!(restored.code, 0, "{restored:?}");
+}
