@@ -113,15 +113,23 @@ add_configuration() {
     # A backup must work while the API server is down.
     if ! cluster_configuration >"$folder/kubeadm.yaml" ||
         ! k_local -n kube-system get configmap kubelet-config -o 'jsonpath={.data.kubelet}' >"$folder/kubelet.yaml"; then
+        # Another control plane can take a complete one, and retention must not replace those with this.
+        [ -z "${POOLDECK_SCHEDULED:-}" ] || retry_later 'the API server is unreachable' 'check kube-apiserver on this server'
         say 'the API server is unreachable: kubeadm.yaml is empty in this backup'
         : >"$folder/kubeadm.yaml"
         cat /var/lib/kubelet/config.yaml >"$folder/kubelet.yaml"
     fi
     # Files such as the EncryptionConfiguration, without which the snapshot's Secrets cannot be read.
-    sed -n 's|^ *- --[a-z0-9-]*=\(/[A-Za-z0-9_./-]*\)$|\1|p' /etc/kubernetes/manifests/kube-*.yaml | sort -u | while read -r file; do
+    for manifest in /etc/kubernetes/manifests/kube-*.yaml; do
+        sed -nE '/--(audit-log-path|log-file)=/d; s|^ *- --[a-z0-9-]*=(/[A-Za-z0-9_./-]*)$|\1|p' "$manifest" | host_paths "$manifest"
+    done | { cat; find /etc/kubernetes/patches -type f 2>/dev/null || :; } | sort -u | while read -r file; do
         case $file in /etc/kubernetes/pki/* | /etc/kubernetes/controller-manager.conf | /etc/kubernetes/scheduler.conf | *.log | /var/log/*) continue ;; esac
-        [ -f "$file" ] && ! grep -qE -e "--(audit-log-path|log-file)=$file\$" /etc/kubernetes/manifests/kube-*.yaml || continue
+        [ -f "$file" ] || continue
         mkdir -p "$folder/files${file%/*}"
         ln -s "$file" "$folder/files$file"
     done
+    manifest=/etc/kubernetes/manifests/kube-apiserver.yaml
+    key=$(encryption_config "$manifest" | host_paths "$manifest")
+    [ -z "$(encryption_config "$manifest")" ] || [ -f "$folder/files$key" ] || [ -f "$folder/pki/${key#/etc/kubernetes/pki/}" ] ||
+        fail "cannot back up the EncryptionConfiguration $(encryption_config "$manifest")" 'mount it from a hostPath volume; without it, no Secret can be restored'
 }

@@ -7,9 +7,19 @@
 # etcd_healthy ADDRESS: whether that member serves linearizable reads.
 etcd_healthy() { etcd "$1" /v3/kv/range '{"key":"aGVhbHRo","count_only":true}' >/dev/null 2>&1; }
 
+# Like etcd_members, but fails unless all of POOLDECK_ETCD are voters. Members are identified by their peer address, so
+# nothing can be concluded about a cluster that uses other addresses than its nodes.
+etcd_known_members() {
+    etcd_list=$(etcd_members 127.0.0.1) || { say "$etcd_list"; return 1; }
+    for etcd_address in $POOLDECK_ETCD; do
+        say "$etcd_list" | awk -v address="$etcd_address" '$1 == address && $2 == "voter" { found = 1 } END { exit !found }' ||
+            { say "etcd has no voter with the peer address $etcd_address"; return 1; }
+    done
+    say "$etcd_list"
+}
 # Prints `ADDRESS voter|learner ID` for each member that is in neither list.
 etcd_unexpected() {
-    etcd_list=$(etcd_members 127.0.0.1) || return
+    etcd_list=$(etcd_known_members) || { say "$etcd_list"; return 1; }
     say "$etcd_list" | awk -v known=" $POOLDECK_ETCD ${POOLDECK_ETCD_OPTIONAL:-} " '!index(known, " " $1 " ")'
 }
 
@@ -24,14 +34,18 @@ etcd_health() {
 }
 
 # Ends the step unless it is safe to add or remove a member now. A member that is not in the pool and does not respond is
-# left from a join that could not be undone, and is removed because etcd accepts no new member beside it.
+# left from a join that could not be undone, and is removed because etcd accepts no new member beside it. During a
+# cleanup (POOLDECK_CLEANUP=1), one that responds stays: it is waiting for its own cleanup.
 require_healthy_etcd() {
     wait_until "${POOLDECK_DEADLINE:-30}" etcd_health || etcd_reason=$(etcd_health) ||
         fail "refusing to change etcd membership: $etcd_reason" 'repair that control plane first; etcd could lose quorum otherwise'
-    etcd_others=$(etcd_unexpected) || retry_later 'failed to list the etcd members'
+    etcd_others=$(etcd_unexpected) || retry_later "cannot verify etcd's membership
+$etcd_others" 'compare `etcdctl member list` with the node addresses'
     [ -z "$etcd_others" ] || say "$etcd_others" | while read -r etcd_address _ etcd_id; do
-        ! etcd_healthy "$etcd_address" ||
+        if etcd_healthy "$etcd_address"; then
+            [ -z "${POOLDECK_CLEANUP:-}" ] || continue
             fail "etcd has a member at $etcd_address that the plan does not expect" 'create a new plan, or remove it with `etcdctl member remove`'
+        fi
         etcd_remove "$etcd_id"
         say "removed the abandoned etcd member $etcd_address"
     done

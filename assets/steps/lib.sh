@@ -247,6 +247,23 @@ store_cluster_configuration() {
 patch_yaml() { kubectl --kubeconfig=/dev/null patch --local -f - --type=merge -p "$1" -o yaml; }
 # yaml_query JSONPATH: prints values of the document on stdin.
 yaml_query() { kubectl --kubeconfig=/dev/null patch --local -f - --type=merge -p '{}' -o "jsonpath=$1"; }
+# encryption_config MANIFEST: prints the path, in its container, of the API server's EncryptionConfiguration, if it has one.
+encryption_config() { [ ! -e "$1" ] || sed -n 's/^ *- "\{0,1\}--encryption-provider-config=\([^"]*\).*/\1/p' "$1"; }
+# host_paths MANIFEST: translates the paths on stdin through the static pod's hostPath volumes. Omits those that have none.
+host_paths() {
+    {
+        yaml_query '{range .spec.volumes[*]}volume {.name} {.hostPath.path}{"\n"}{end}{range .spec.containers[*].volumeMounts[*]}mount {.name} {.mountPath}{"\n"}{end}' <"$1"
+        sed 's/^/path /'
+    } | awk '
+        { sub(/\/$/, "") }
+        $1 == "volume" { host[$2] = $3 }
+        $1 == "mount" && host[$2] != "" { mounts[$3] = host[$2] }
+        $1 == "path" {
+            best = ""
+            for (mount in mounts) if (index($2 "/", mount "/") == 1 && length(mount) > length(best)) best = mount
+            if (best != "") print mounts[best] substr($2, length(best) + 1)
+        }'
+}
 is_own_address() { [ -n "$(ip -o addr show to "$1")" ]; }
 without_proxy() { env -u http_proxy -u https_proxy -u HTTP_PROXY -u HTTPS_PROXY "$@"; }
 # Whether this server's Node is Ready in the current boot.

@@ -53,7 +53,8 @@ unpack() {
     mkdir -m 700 "$RESTORE"
     tar -C "$RESTORE" --strip-components=1 --no-same-owner -xzf "$archive" && (cd "$RESTORE" && sha256sum --quiet -c SHA256SUMS) ||
         fail 'failed to unpack the backup' 'check the disk of this server'
-    rm -f "$archive"
+    # Only this script may write the marker.
+    rm -rf "$archive" "$RESTORE/loaded"
 }
 
 # The cluster's own configuration may have manual changes, such as an encryption provider. The pool's version, endpoint and
@@ -61,17 +62,36 @@ unpack() {
 write_configuration() {
     if [ ! -s "$RESTORE/kubeadm.yaml" ]; then
         [ -z "${POOLDECK_ADOPTED:-}" ] || fail 'the backup was taken without an API server, so it has no kubeadm configuration' 'choose another backup'
-        say '{"apiVersion":"kubeadm.k8s.io/v1beta4","kind":"ClusterConfiguration"}' >"$RESTORE/kubeadm.yaml"
+        say "$POOLDECK_CLUSTER_FALLBACK" >"$RESTORE/kubeadm.yaml"
     fi
     [ -z "$(yaml_query '{.etcd.external}' <"$RESTORE/kubeadm.yaml")" ] || fail 'the cluster uses an external etcd' 'restore it with the tools of that etcd'
     cluster=$(patch_yaml '{"etcd":{"local":{"imageRepository":null,"imageTag":null}}}' <"$RESTORE/kubeadm.yaml" | patch_yaml "$POOLDECK_CLUSTER_PATCH") ||
         fail "cannot read the backup's kubeadm configuration" 'choose another backup'
+    keep_encryption
     write_file "$RESTORE/cluster.yaml" 600 "$cluster"
     write_file "$RESTORE/init.yaml" 600 "$POOLDECK_INIT
 ---
 $cluster
 ---
 $(cat "$RESTORE/kubelet.yaml")"
+}
+
+# The Kubernetes documentation enables encryption at rest by editing the manifest, which kubeadm generates again.
+keep_encryption() {
+    manifest=$RESTORE/manifests/kube-apiserver.yaml
+    key=$(encryption_config "$manifest")
+    [ -n "$key" ] && ! say "$cluster" | grep -q 'name: encryption-provider-config$' || return 0
+    host_key=$(say "$key" | host_paths "$manifest")
+    arguments=$(appended extraArgs "{\"name\":\"encryption-provider-config\",\"value\":\"$key\"}")
+    volumes=$(appended extraVolumes "{\"name\":\"encryption-config\",\"hostPath\":\"$host_key\",\"mountPath\":\"$key\",\"readOnly\":true,\"pathType\":\"File\"}")
+    cluster=$(say "$cluster" | patch_yaml "{\"apiServer\":{\"extraArgs\":$arguments,\"extraVolumes\":$volumes}}") ||
+        fail 'cannot add the EncryptionConfiguration to the kubeadm configuration' 'restore this cluster manually; see the backup guide'
+    say "added --encryption-provider-config=$key, which was only in the manifest"
+}
+# appended LIST JSON: prints that list of the API server's settings with one more element.
+appended() {
+    elements=$(say "$cluster" | yaml_query "{.apiServer.$1}") elements=${elements#[} elements=${elements%]}
+    say "[${elements:+$elements,}$2]"
 }
 
 find_etcd_image() {

@@ -1,12 +1,17 @@
 # shellcheck shell=sh
-# Runs keepalived for the addresses in POOLDECK_VIP, and HAProxy in front of the API servers in POOLDECK_ENDPOINT_IP.
+# Runs keepalived for the address POOLDECK_VIP, and HAProxy in front of the API servers in POOLDECK_ENDPOINT_IP.
 # Removes both if POOLDECK_VIP is empty. They have their own units and files, so a site's configuration is not touched.
+# Earlier addresses stay, because nodes may still use them, unless POOLDECK_RELEASE=1.
 # POOLDECK_NEW_VIP: an address that no host may answer on yet.
 # Facts: a VRRP backup takes over after three missed advertisements (RFC 3768), so in under four seconds. Every HAProxy
 # forwards to all healthy API servers, so the address need not follow them.
 needs_proxy() { true; }
 
 interface=$(ip -o addr show to "$POOLDECK_NODE_IP" | awk '{ print $2; exit }')
+addresses=$({
+    say "$POOLDECK_VIP"
+    [ -n "${POOLDECK_RELEASE:-}" ] || sed -n 's|^ *\([0-9.]*\)/32$|\1|p' /etc/keepalived/pooldeck.conf 2>/dev/null
+} | sort -u)
 
 # A 401 or 403 comes from a running API server that does not allow anonymous requests. A slow etcd makes every API
 # server unready at once. Connections must then neither be cut nor refused, because clients that list everything again
@@ -66,7 +71,7 @@ vrrp_instance kube_api {
         haproxy
     }
     virtual_ipaddress {
-$(for address in $POOLDECK_VIP; do say "        $address/32"; done)
+$(for address in $addresses; do say "        $address/32"; done)
     }
 }
 END

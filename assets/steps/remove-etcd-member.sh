@@ -6,7 +6,22 @@ member_id() { say "$members" | awk -v address="$1" '$1 == address { print $3 }';
 
 check() {
     members=$(etcd_members 127.0.0.1) || inconclusive "$members"
-    [ -z "$(member_id "$POOLDECK_NODE_IP")" ] || unsatisfied "$POOLDECK_NODE_IP is still an etcd member"
+    [ -z "$(member_id "$POOLDECK_NODE_IP")" ] || { unsatisfied "$POOLDECK_NODE_IP is still an etcd member"; return; }
+    # The server could be a member under another address.
+    others=$(etcd_unexpected) || { unsatisfied "$others"; return; }
+    [ -z "$others" ] || [ -n "${POOLDECK_CLEANUP:-}" ] || unsatisfied "etcd has unexpected members: $others"
+}
+
+# The endpoint of an adopted cluster can be a DNS name for this server, or an address that only its kube-vip holds.
+require_other_endpoint() {
+    host=$(local_api_url) host=${host#https://} host=${host%:*}
+    hint="cancel the run, then run \`pooldeck pool set-endpoint $POOLDECK_POOL --vip ADDRESS\`"
+    [ "$(getent ahostsv4 "$host" | cut -d ' ' -f 1 | sort -u)" != "$POOLDECK_NODE_IP" ] ||
+        fail "the API endpoint $host leads only to $POOLDECK_NODE" "$hint"
+    holders=$(k_local -n kube-system get pods -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName}{"\n"}{end}') ||
+        retry_later 'the API server is unreachable'
+    [ "$(say "$holders" | awk '$1 ~ /^kube-vip/ { print $2 }' | sort -u)" != "$POOLDECK_NODE" ] ||
+        fail "kube-vip runs only on $POOLDECK_NODE" 'copy its manifest to a control plane that stays, then resume the run'
 }
 
 apply() {
@@ -15,6 +30,8 @@ apply() {
         ready=$(k_local get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') ||
             retry_later 'the API server is unreachable'
         [ "$ready" != True ] || fail "node \`$POOLDECK_NODE\` is Ready again" 'nothing needs to be replaced'
+    elif [ -z "${POOLDECK_CLEANUP:-}" ]; then
+        require_other_endpoint
     fi
     require_healthy_etcd
     members=$(etcd_members 127.0.0.1) || retry_later 'failed to list the etcd members'

@@ -7,13 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::{
-    model::{Facts, PendingCleanup, Pool, PoolName, Role, ServerName, ServerState, server_state},
+    model::{
+        Facts, PendingCleanup, Pool, PoolName, Role, Server, ServerName, ServerState, server_state,
+    },
     plan::{
         Action, PlanContext, PlanError, PlanSummary, Request, RunPolicy, Step, WarningKind,
         builder,
         command::CommandLine,
         draft::Draft,
-        env::{Env, env},
+        env::{Env, env, space_separated},
     },
 };
 
@@ -53,7 +55,7 @@ pub fn cleanup_steps(
         ("ROLE", role.as_str().to_owned()),
         ("MACHINE_ID", pending.machine.to_string()),
     ]);
-    builder::clean(name, pool_exists, true, &identity)
+    builder::clean(name, pool_exists, true, None, &identity)
 }
 
 const FOREIGN_HINT: &str =
@@ -141,6 +143,7 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
             name,
             live_pool.is_some(),
             facts.claim.is_some(),
+            live_pool.and_then(|pool| leave_etcd(pool, server, facts)),
             &identity_env(facts, former_pool.as_ref()),
         ),
         summary: summary(name, former_pool.as_ref()),
@@ -151,6 +154,24 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
     }
     warn_foreign_workloads(&mut draft, name, facts);
     Ok(draft)
+}
+
+/// Returns the variables for removing the server from etcd, if it has etcd data. After a rollback
+/// that failed, it can still be a voter that the pool's quorum depends on.
+fn leave_etcd(pool: &Pool, server: &Server, facts: &Facts) -> Option<Env> {
+    let has_data = facts.kubernetes.iter().any(|mark| mark == "etcd-data");
+    let address = server
+        .node_address
+        .or(facts.ssh_address)
+        .filter(|_| has_data)?;
+    let voters = pool.with_role(Role::ControlPlane).map(|(_, it)| it.address);
+    Some(env([
+        ("NODE", server.name.to_string()),
+        ("NODE_IP", address.to_string()),
+        ("ETCD", space_separated(voters)),
+        ("ETCD_OPTIONAL", address.to_string()),
+        ("CLEANUP", "1".to_owned()),
+    ]))
 }
 
 /// Warns that the server may belong to a live pool: a lost store cannot be told apart from a stale

@@ -110,10 +110,6 @@ impl Operation for SetEndpoint {
 
 fn steps(context: &PlanContext<'_>, old: &Pool, new: &Pool) -> Vec<Step> {
     let mut builder = StepBuilder::new(OnFailure::Pause);
-    let retired_vip = old
-        .endpoint
-        .vip()
-        .filter(|it| Some(*it) != new.endpoint.vip());
     let mut needs = Vec::new();
     if let Some(vip) = new.endpoint.vip() {
         needs = endpoint::update_load_balancers(&mut builder, new, &needs);
@@ -122,12 +118,6 @@ fn steps(context: &PlanContext<'_>, old: &Pool, new: &Pool) -> Vec<Step> {
             endpoint::require_unused(&mut builder, first, vip);
             // Nothing depends on the address yet, so there is no reason to hold the pool.
             builder.policy(first).on_failure = OnFailure::RollBack;
-        }
-        if let Some(retired) = retired_vip {
-            for step in &mut builder.steps {
-                step.env
-                    .extend(env::env([("VIP", format!("{retired} {vip}"))]));
-            }
         }
     }
     for (name, _) in new.with_role(Role::ControlPlane) {
@@ -139,9 +129,13 @@ fn steps(context: &PlanContext<'_>, old: &Pool, new: &Pool) -> Vec<Step> {
     needs = endpoint::update_clients(&mut builder, context, new, &needs);
     let on_success = &mut builder.steps[first_client].policy.on_success;
     on_success.push(StateChange::SetEndpoint(new.endpoint.clone()));
-    // Without a virtual IP, this also removes what a cancelled run has left.
-    if retired_vip.is_some() || new.endpoint.vip().is_none() {
+    // Also releases the addresses that a cancelled run has left, once no worker can need them.
+    if endpoint::skipped_workers(context, new).is_empty() {
+        let first = builder.steps.len();
         endpoint::update_load_balancers(&mut builder, new, &needs);
+        for step in &mut builder.steps[first..] {
+            step.env.extend(env::env([("RELEASE", "1".to_owned())]));
+        }
     }
     builder.steps
 }

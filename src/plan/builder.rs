@@ -266,18 +266,28 @@ pub(crate) fn control_planes(pool: &Pool) -> Vec<ServerName> {
 }
 
 /// Returns the steps that clean up a server, deleting its Node if `delete_node` is set. Scripts
-/// require a claim, so a server without one is claimed first.
+/// require a claim, so a server without one is claimed first. `leave_etcd` has the variables for
+/// removing its etcd member.
 pub(crate) fn clean(
     name: &ServerName,
     delete_node: bool,
     claimed: bool,
+    leave_etcd: Option<Env>,
     identity: &Env,
 ) -> Vec<Step> {
     let mut builder = StepBuilder::default();
     let claim = (!claimed).then(|| (Action::Claim, Env::new()));
     let stop = (Action::StopKubelet, Env::new());
     let remove = delete_node.then(|| (Action::RemoveNode, env::node_name(name)));
-    let stopped = builder.chain(name, &[], claim.into_iter().chain([stop]).chain(remove));
+    let stopped = builder.chain(
+        name,
+        &[],
+        claim
+            .into_iter()
+            .chain(leave_etcd.map(|it| (Action::RemoveEtcdMember, it)))
+            .chain([stop])
+            .chain(remove),
+    );
     wipe(&mut builder, name, &stopped);
     for step in &mut builder.steps {
         step.env.extend(identity.clone());

@@ -133,8 +133,15 @@ impl<'a> PlanContext<'a> {
     /// Fails unless the API answers and a majority of the control planes is Ready.
     pub fn require_quorum(&self, pool: &Pool) -> Result<(), PlanError> {
         let (ready, total) = self.healthy(pool);
+        let registered = |cluster: &ClusterStatus| {
+            let names = pool.with_role(Role::ControlPlane);
+            names
+                .filter(|(name, _)| cluster.nodes.contains_key(name.as_str()))
+                .count()
+        };
         let cause = match self.cluster(pool) {
-            Ok(_) if ready > total / 2 => return Ok(()),
+            // A control plane without a Node, as a cancelled restore leaves, is not an etcd member.
+            Ok(cluster) if usize::from(ready) > registered(cluster) / 2 => return Ok(()),
             Ok(_) => format!("only {ready} of {total} control planes are Ready"),
             Err(error) => Diagnostic::from(error).summary(),
         };

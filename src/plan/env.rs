@@ -89,10 +89,11 @@ pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &Reso
 
 /// Returns what `load-backup.sh` needs to adapt a backup's kubeadm configuration to a control plane.
 pub(crate) fn restore_configuration(pool: &Pool, name: &ServerName, repos: &ResolvedRepos) -> Env {
-    let (init, cluster) = kubeadm::restore(pool, name, &pool.members[name], repos);
+    let [init, patch, fallback] = kubeadm::restore(pool, name, &pool.members[name], repos);
     env([
         ("INIT", init),
-        ("CLUSTER_PATCH", cluster),
+        ("CLUSTER_PATCH", patch),
+        ("CLUSTER_FALLBACK", fallback),
         ("ADOPTED", if pool.adopted { "1" } else { "" }.to_owned()),
     ])
 }

@@ -24,22 +24,22 @@ pub(crate) fn init(
     join_documents(&init_documents(pool, name, member, repos))
 }
 
-/// Returns the `InitConfiguration` of a restored control plane, and a merge patch for the backup's
-/// `ClusterConfiguration`. An adopted cluster keeps all settings that the pool does not record.
+/// Returns the `InitConfiguration` of a restored control plane, a merge patch for the backup's
+/// `ClusterConfiguration`, and the `ClusterConfiguration` to use if the backup has none.
 pub(crate) fn restore(
     pool: &Pool,
     name: &ServerName,
     member: &Member,
     repos: &ResolvedRepos,
-) -> (String, String) {
-    let [init, mut cluster, ..] = init_documents(pool, name, member, repos);
-    if pool.adopted {
-        cluster = json!({"kubernetesVersion": pool.version});
-    }
+) -> [String; 3] {
+    let [init, fallback, ..] = init_documents(pool, name, member, repos);
     let is_direct = matches!(pool.endpoint, Endpoint::Direct(_));
-    cluster["controlPlaneEndpoint"] = json!((!is_direct).then(|| pool.api()));
-    cluster["imageRepository"] = json!(repos.images);
-    (init.to_string(), cluster.to_string())
+    let patch = json!({
+        "kubernetesVersion": pool.version,
+        "controlPlaneEndpoint": (!is_direct).then(|| pool.api()),
+        "imageRepository": repos.images,
+    });
+    [init, patch, fallback].map(|it| it.to_string())
 }
 
 fn init_documents(

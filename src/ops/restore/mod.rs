@@ -379,7 +379,7 @@ fn confirm(draft: &mut Draft, old: &OldCluster) {
         draft.summary.warn(WarningKind::Disruption, server, message);
     }
     if !unverified.is_empty() {
-        let reason = "you confirm that these control planes are off and stay off until they are erased or the run has ended";
+        let reason = "you confirm that these control planes are off and stay off until they are erased, or pooldeck can clean them";
         draft.require_name(&unverified.join(","), reason.to_owned());
     }
 }

@@ -17,8 +17,18 @@ fn words(call: &ScriptCall, name: &str) -> Vec<String> {
         .collect()
 }
 
-fn desired_balancer(call: &ScriptCall) -> Option<LoadBalancer> {
-    let addresses = words(call, "POOLDECK_VIP");
+fn desired_balancer(host: &SimHost, call: &ScriptCall) -> Option<LoadBalancer> {
+    let mut addresses = words(call, "POOLDECK_VIP");
+    if !addresses.is_empty() && call.env("POOLDECK_RELEASE").is_empty() {
+        addresses.extend(
+            host.disk
+                .load_balancer
+                .iter()
+                .flat_map(|it| it.addresses.clone()),
+        );
+        addresses.sort();
+        addresses.dedup();
+    }
     (!addresses.is_empty()).then(|| LoadBalancer {
         addresses,
         backends: words(call, "POOLDECK_ENDPOINT_IP"),
@@ -41,14 +51,17 @@ fn change(shell: &Shell, change: impl FnOnce(&mut SimHost)) -> Result<(), Script
 
 pub fn is_balancing(host: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     ScriptExit::require(
-        host.disk.load_balancer == desired_balancer(call),
+        host.disk.load_balancer == desired_balancer(host, call),
         "keepalived and HAProxy are not configured",
     )
 }
 
 pub async fn load_balancer(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
-    let desired = desired_balancer(call).filter(|_| call.verb == ScriptVerb::Apply);
+    let desired = shell
+        .machine(|host| desired_balancer(host, call))
+        .flatten()
+        .filter(|_| call.verb == ScriptVerb::Apply);
     shell.sleep(1_500).await;
     let vip = call.env("POOLDECK_NEW_VIP");
     let is_taken = shell.world(|world| {

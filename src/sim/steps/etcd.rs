@@ -75,6 +75,9 @@ fn require_healthy(world: &mut SimState, call: &ScriptCall) -> Result<u64, Scrip
     let id = cluster_id(world, call).map_err(node::retryable)?;
     for (address, name) in unexpected(world, call, id) {
         if world.api_on(&name).is_some() {
+            if !call.env("POOLDECK_CLEANUP").is_empty() {
+                continue;
+            }
             let message = format!("etcd has a member at {address} that the plan does not expect");
             return Err(ScriptExit::fail(&message, "create a new plan"));
         }

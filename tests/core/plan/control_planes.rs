@@ -163,15 +163,15 @@ fn old_virtual_ip_is_released_last() {
             to: vip("10.77.0.210"),
         },
     );
-    let addresses: Vec<_> = plan
+    let releases: Vec<_> = plan
         .steps
         .iter()
-        .map(|it| it.env.get("POOLDECK_VIP").map_or("-", String::as_str))
+        .map(|it| it.env.contains_key("POOLDECK_RELEASE"))
         .collect();
-    assert_eq!(addresses[..3], ["10.77.0.200 10.77.0.210"; 3]);
-    assert_eq!(
-        addresses[addresses.len() - 4..],
-        ["-", "10.77.0.210", "10.77.0.210", "10.77.0.210"]
+    let (earlier, last) = releases.split_at(releases.len() - 3);
+    assert!(
+        !earlier.contains(&true) && last == [true; 3],
+        "{releases:?}"
     );
 }
 

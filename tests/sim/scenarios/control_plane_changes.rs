@@ -150,6 +150,28 @@ async fn failed_join_rolls_back_to_the_original_control_plane() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cleanup_after_a_failed_rollback_keeps_quorum() {
+    let site = start(1, Some(VIP)).await;
+    let plan = site.plan(&resize_to("web", 3)).await.unwrap();
+    let (voter, last) = (
+        plan.policy.joining.first().unwrap(),
+        plan.policy.joining.last().unwrap(),
+    );
+    for verb in [ScriptVerb::Apply, ScriptVerb::Undo] {
+        site.sim
+            .inject_fault(last, "join", verb, ScriptFault::Fails(1), 1);
+    }
+    let outcome = site
+        .wait_for_outcome(site.start(plan.request.clone()).await)
+        .await;
+    assert!(matches!(outcome, Outcome::Stuck(_)), "{outcome:?}");
+    site.wait_for_cleanup(voter).await;
+    site.wait_for_cleanup(last).await;
+    site.assert_control_planes("web", 1);
+    site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelling_a_refused_removal_keeps_the_member() {
     let site = start(3, Some(VIP)).await;
     site.delay_next_cordon("web");
