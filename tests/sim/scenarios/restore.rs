@@ -128,7 +128,7 @@ async fn backup_on_a_control_plane_restores_onto_fewer_of_them() {
     let it = Fixture::new(3, 0).await;
     let site = &it.site;
     site.sim.cluster(POOL, |cluster| {
-        cluster.pods.retain(|it| it.workload != "shop/new")
+        cluster.pods.retain(|it| it.workload != "shop/new");
     });
     let backup = Backup {
         pool: POOL.parse().unwrap(),
@@ -301,7 +301,7 @@ async fn archive_key_and_inventory_are_enough() {
         world
             .machines
             .values_mut()
-            .for_each(|it| it.disk.copy = None)
+            .for_each(|it| it.disk.copy = None);
     });
     it.site.lose_store();
     it.site.store.full_backups.store(false, Ordering::SeqCst);
