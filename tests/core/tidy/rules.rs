@@ -316,6 +316,8 @@ pub fn stale_patches(patches: &Files, sources: &Files) -> Vec<String> {
     let mut violations = Vec::new();
     for (path, patch) in patches {
         let mut file = "";
+        // A header may name the test that catches the mutant.
+        let patch = &patch[patch.find("diff ").unwrap_or(0)..];
         for part in patch.split("\n@@ ").flat_map(|part| part.split("\ndiff ")) {
             if let Some((_, name)) = part.split_once("\n+++ b/") {
                 file = name.trim();
