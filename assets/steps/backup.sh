@@ -41,6 +41,7 @@ create_archive() {
     work=$(mktemp -d /run/pooldeck/backup.XXXXXX) || fail "\`/run\` cannot be written" 'free space on this server'
     trap 'rm -rf "$work"' EXIT
     trap 'exit 1' HUP INT TERM PIPE
+    ! has_external_etcd || fail 'the pool uses external etcd' "back it up with etcd's own tools"
     etcd=$(etcd_process)
     [ -n "$etcd" ] || retry_later 'etcd is not running on this server' 'check `journalctl -u kubelet`'
     require_cluster_data

@@ -15,19 +15,7 @@ apply() {
     pool=$(claim_value pool)
     [ "${pool:-$POOLDECK_POOL}" = "$POOLDECK_POOL" ] ||
         fail "this server is in pool \`$pool\` of this fleet (run $(claim_value run))" "remove it from \`$pool\` first"
-    write_file "$STATE/claim" 644 "fleet=$POOLDECK_FLEET
-epoch=$POOLDECK_EPOCH
-store=$POOLDECK_STORE
-holder=$POOLDECK_HOLDER
-pool=$POOLDECK_POOL
-role=$POOLDECK_ROLE
-run=$POOLDECK_RUN
-server=$POOLDECK_SERVER
-at=$POOLDECK_AT"
-    record_epoch
-    rm -f "$STATE/cleaned"
-    sync "$STATE/claim" "$STATE/epoch"
-    update_motd
+    write_claim
     say "claimed for pool $POOLDECK_POOL"
 }
 

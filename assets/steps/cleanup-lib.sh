@@ -31,6 +31,8 @@ remove_kubernetes() {
     remove_interfaces
     remove_chains 'KUBE-|CNI-|FLANNEL-'
     for family in ip ip6; do ! has nft || nft delete table "$family" kube-proxy 2>/dev/null || :; done
+    # kube-proxy enables this, and its firewall rule that protects loopback services is now gone. An adopted node has no saved value.
+    [ "$(claim_value origin)" != adopted ] || echo 0 >/proc/sys/net/ipv4/conf/all/route_localnet
     remove_files
     clear_marker kubernetes
     clear_marker etcd
@@ -197,7 +199,8 @@ remove_state_copies() {
 
 # Prints one line per remaining pooldeck or Kubernetes artifact. Fails if the list may be incomplete.
 list_leftovers() {
-    for name in kubelet kube-proxy kube-apiserver etcd kube-controller kube-scheduler; do ! is_running "$name" || say "$name is running"; done
+    for name in kubelet kube-proxy kube-apiserver kube-controller kube-scheduler; do ! is_running "$name" || say "$name is running"; done
+    has_external_etcd || ! is_running etcd || say 'etcd is running'
     for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-flannel.conflist /run/flannel /sys/class/net/flannel.1 \
         "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" /etc/modules-load.d/pooldeck.conf \
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
@@ -206,7 +209,7 @@ list_leftovers() {
         "$STATE/backup" "$RESTORE" "$STATE/restore.tar.gz"; do
         [ ! -e "$file" ] || say "$file still exists"
     done
-    { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'
+    { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || has_external_etcd || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'
     grep -lsE "$MARK|pooldeck-begin|pooldeck-swap|held-by-pooldeck" /etc/dnf/dnf.conf /etc/hosts /etc/fstab /etc/containerd/config.toml | sed 's/.*/& still has pooldeck entries/'
     awk '$2 ~ "^/var/lib/kubelet/." {print "`" $2 "` is mounted"}' /proc/mounts
     for tool in $(iptables_tools); do

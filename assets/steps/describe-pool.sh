@@ -3,6 +3,7 @@
 # Facts: kubeadm stores its configuration as YAML in a ConfigMap. The UID of kube-system is stable for the cluster's lifetime.
 fetch() {
     [ -r /etc/kubernetes/admin.conf ] || { say 'no admin.conf on this server' >&2; return 1; }
+    require_our_cluster >&2
     uid=$(k get namespace kube-system -o 'jsonpath={.metadata.uid}') || return
     config=$(k -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}') || return
     nodes=$(nodes) || return
@@ -10,6 +11,10 @@ fetch() {
     [ -z "$flannel" ] || say 'cni flannel'
     printf 'cluster %s\n' "$uid"
     printf '%s\n' "$config" | sed -n 's/^ *\(controlPlaneEndpoint\|kubernetesVersion\|podSubnet\|serviceSubnet\): *"\{0,1\}\([^"]*\)"\{0,1\}$/config \1 \2/p'
+    # A cluster that pooldeck created has its internal name among the certSANs, whatever its endpoint.
+    printf '%s\n' "$config" | sed -n 's/^ *- \([a-z0-9-]*\.pooldeck\.internal\)$/san \1/p'
+    ! has_external_etcd || say 'etcd external'
+    sed -n 's/^ *virtual_router_id /vrrp /p' /etc/keepalived/pooldeck.conf 2>/dev/null
     printf '%s\n' "$nodes"
 }
 # Prints `node NAME MACHINE_ID joined|joining ADDRESS ROLE CPUS MEMORY` per node, with `-` for a missing value.

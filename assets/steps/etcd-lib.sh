@@ -4,8 +4,8 @@
 # Facts: a linearizable read succeeds only on a member that is in contact with a quorum. A learner rejects it. etcd
 # refuses writes while an alarm, such as NOSPACE, is active.
 
-# etcd_healthy ADDRESS: whether that member serves linearizable reads.
-etcd_healthy() { etcd "$1" /v3/kv/range '{"key":"aGVhbHRo","count_only":true}' >/dev/null 2>&1; }
+# etcd_healthy ADDRESS: whether that member serves linearizable reads. External etcd is left to the API server's /readyz.
+etcd_healthy() { has_external_etcd || etcd "$1" /v3/kv/range '{"key":"aGVhbHRo","count_only":true}' >/dev/null 2>&1; }
 
 # Like etcd_members, but fails unless all of POOLDECK_ETCD are voters. Members are identified by their peer address, so
 # nothing can be concluded about a cluster that uses other addresses than its nodes.
@@ -25,6 +25,7 @@ etcd_unexpected() {
 
 # Succeeds if the members of POOLDECK_ETCD are healthy and no alarm is active. Otherwise prints the reason.
 etcd_health() {
+    ! has_external_etcd || return 0
     for etcd_address in $POOLDECK_ETCD; do
         etcd_healthy "$etcd_address" || { say "etcd on $etcd_address is down or has no quorum"; return 1; }
     done

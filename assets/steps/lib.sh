@@ -41,6 +41,26 @@ is_running() { cat /proc/[0-9]*/comm 2>/dev/null | grep -qx "$1"; }
 
 # The claim file has one `key=value` per line.
 claim_value() { sed -n "s/^$1=//p" "$STATE/claim" 2>/dev/null | head -n 1; }
+# Whether the pool's etcd is not pooldeck's to manage, even if it runs on this server.
+has_external_etcd() { [ "$(claim_value etcd)" = external ]; }
+# write_claim [LINES]: claims this server for the run's pool.
+# shellcheck disable=SC2120 # only adopt.sh adds lines
+write_claim() {
+    write_file "$STATE/claim" 644 "fleet=$POOLDECK_FLEET
+epoch=$POOLDECK_EPOCH
+store=$POOLDECK_STORE
+holder=$POOLDECK_HOLDER
+pool=$POOLDECK_POOL
+role=$POOLDECK_ROLE
+run=$POOLDECK_RUN
+server=$POOLDECK_SERVER
+at=$POOLDECK_AT${1:+
+$1}"
+    record_epoch
+    rm -f "$STATE/cleaned"
+    sync "$STATE/claim" "$STATE/epoch"
+    update_motd
+}
 # Overridden by steps that can run without a claim.
 may_run_unclaimed() { false; }
 require_claim() {

@@ -204,6 +204,10 @@ installed_state() {
 # searches the DER encoding for the validity: two adjacent times, with two-digit years until 2049 (RFC 5280, 4.1.2.5).
 certificates() {
     [ -e /etc/kubernetes/pki/apiserver.crt ] || return 0
+    for ca in ca front-proxy-ca etcd/ca; do
+        [ "$ca" != etcd/ca ] || [ -e /etc/kubernetes/manifests/etcd.yaml ] || continue
+        [ ! -e "/etc/kubernetes/pki/$ca.crt" ] || [ -e "/etc/kubernetes/pki/$ca.key" ] || emit external_ca 1
+    done
     for file in /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt; do
         printf '\nfile %s\n' "${file#/etc/kubernetes/pki/}"
         sed '0,/^-----BEGIN/d; /^-----END/,$d' "$file" | base64 -di

@@ -222,6 +222,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         control_planes: 1,
         endpoint: pooldeck::model::Endpoint::Hosts,
         adopted: false,
+        external_etcd: false,
         version: "v1.37.3".to_owned(),
         pod_cidr: "10.16.0.0/16".parse().unwrap(),
         service_cidr: "10.17.0.0/16".parse().unwrap(),

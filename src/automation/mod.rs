@@ -1,8 +1,9 @@
-//! Decides when to heal and scale pools. Performs no I/O; the captain submits the actions.
+//! Decides when to heal and scale pools and to renew their certificates. Performs no I/O; the captain submits the actions.
 //!
 //! Cooldowns and rate limits are derived from the run history, so they survive a restart. Grace
 //! periods are timed in memory, so they cover only time during which the cluster was observed.
 
+mod certificates;
 mod heal;
 mod scale;
 mod scan;
@@ -92,6 +93,18 @@ impl Scanner {
                 server: None,
                 verdict: scan.check(verdict),
             });
+        }
+        for pool in pools
+            .iter()
+            .filter(|it| it.automation.renew_certs != AutomationMode::Off)
+        {
+            let verdict = certificates::decide(&scan, pool);
+            self.decisions.extend(verdict.map(|verdict| Decision {
+                automation: Automation::AutoRenew,
+                pool: pool.name.clone(),
+                server: None,
+                verdict: scan.check(verdict),
+            }));
         }
         self.timers.end_scan();
     }

@@ -174,6 +174,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         } else {
             for server in names.iter().filter_map(|name| listed.get(name)) {
                 self.prober.expire_preflight(&server.name);
+                self.prober.request_discovery(&server.name);
                 self.prober.probe_now(&self.state, server, now);
             }
         }

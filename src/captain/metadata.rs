@@ -154,6 +154,9 @@ fn prepare_write(
                 backups: settings.clone(),
                 ..find_pool(state, pool)?
             };
+            if record.backups.is_some() {
+                record.require_stacked_etcd()?;
+            }
             Ok((key::pool(pool), Some(json(&record)?), done))
         }
         MetadataUpdate::Unacknowledge(alert) => {

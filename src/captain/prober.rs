@@ -1,6 +1,7 @@
 //! Probes servers over SSH, at an interval that grows with the size of the fleet.
 //!
 //! Some probes of an enabled server outside pools also run preflight, and report both together.
+//! One that an operator requests by name also describes the cluster of a control plane.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,16 +11,18 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
+use secrecy::ExposeSecret;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 use super::{channel::ControllerInput, options::Clock, state::ControllerState};
 use crate::{
     model,
     model::{
-        ConnectErrorKind, Diagnostic, ErrorKind, MachineId, PreflightReport, Repos, Script, Server,
-        ServerName, ServerStatus, SshAccess,
+        ConnectErrorKind, Diagnostic, ErrorKind, MachineId, PreflightReport, Repos, RunId, Script,
+        ScriptVerb, Server, ServerName, ServerStatus, SshAccess,
+        discovery::{DiscoveredCluster, Discovery},
     },
-    plan::preflight,
+    plan::{RunsOn, preflight},
     ssh::{ProbeOutput, Transport, TransportError, probe},
     store::Revision,
 };
@@ -48,6 +51,8 @@ pub struct ProbeResult {
     allowed_services: Vec<String>,
     /// `None` if preflight was not due.
     preflight: Option<PreflightReport>,
+    /// `None` unless it was requested and the server is a control plane.
+    discovery: Option<Box<Discovery>>,
 }
 
 /// Schedules probes, at most one per server at a time.
@@ -58,6 +63,8 @@ pub struct Prober<T> {
     clock: Clock,
     /// The time and settings of each server's last preflight.
     preflights: BTreeMap<ServerName, (Timestamp, Repos)>,
+    /// Servers whose next probe includes a discovery.
+    discoveries: BTreeSet<ServerName>,
     in_flight: BTreeSet<ServerName>,
     /// The time and connection settings of each server's last probe.
     last: BTreeMap<ServerName, (Timestamp, SshAccess)>,
@@ -75,6 +82,7 @@ impl<T: Transport> Prober<T> {
             tasks: JoinSet::new(),
             clock,
             preflights: BTreeMap::new(),
+            discoveries: BTreeSet::new(),
             in_flight: BTreeSet::new(),
             last: BTreeMap::new(),
             refresh_requested: None,
@@ -147,6 +155,27 @@ impl<T: Transport> Prober<T> {
         self.preflights.remove(server);
     }
 
+    /// Makes the server's next probe describe its cluster. This uses the admin credentials of a
+    /// cluster that is not ours, so it never happens periodically.
+    pub fn request_discovery(&mut self, server: &ServerName) {
+        self.discoveries.insert(server.clone());
+    }
+
+    fn take_discovery(
+        &mut self,
+        state: &ControllerState,
+        server: &Server,
+        now: Timestamp,
+    ) -> Option<Script> {
+        const SCRIPT: &str = "discover-cluster";
+        let name = &server.name;
+        (self.discoveries.remove(name) && server.enabled && is_unused(state, name)).then(|| {
+            let env = state.env(RunId(0), None, "", now);
+            let script = env.script(SCRIPT, ScriptVerb::Fetch, name, RunsOn::ControlPlane);
+            state.bind_to_machine(script.with("POOLDECK_STEP", &SCRIPT), name)
+        })
+    }
+
     /// Returns the preflight script if it is due, and records it as sent.
     fn take_preflight(
         &mut self,
@@ -196,9 +225,10 @@ impl<T: Transport> Prober<T> {
             server.clone(),
         );
         let preflight = self.take_preflight(state, &server, now);
+        let discovery = self.take_discovery(state, &server, now);
         let clock = Arc::clone(&self.clock);
         self.tasks.spawn(async move {
-            let result = run_probe(&*transport, &server, preflight, &clock).await;
+            let result = run_probe(&*transport, &server, preflight, discovery, &clock).await;
             drop(
                 sender
                     .send(ControllerInput::Probed {
@@ -221,6 +251,7 @@ async fn run_probe(
     transport: &impl Transport,
     server: &Server,
     preflight: Option<Script>,
+    discovery: Option<Script>,
     clock: &Clock,
 ) -> Result<ProbeResult, TransportError> {
     let output = timeout(PROBE_TIMEOUT, transport.probe(server))
@@ -238,12 +269,35 @@ async fn run_probe(
             },
         ),
     };
+    let is_control_plane = || {
+        probe::parse(&output.text, received).is_ok_and(|(facts, _)| facts.has_admin_kubeconfig())
+    };
+    let discovery = match discovery.filter(|_| is_control_plane()) {
+        None => None,
+        Some(script) => Some(Box::new(Discovery {
+            at: received,
+            result: discover(transport, server, &script).await,
+        })),
+    };
     Ok(ProbeResult {
+        discovery,
         output,
         received,
         allowed_services: server.allowed_services.clone(),
         preflight,
     })
+}
+
+async fn discover(
+    transport: &impl Transport,
+    server: &Server,
+    script: &Script,
+) -> Result<DiscoveredCluster, String> {
+    match timeout(PROBE_TIMEOUT, transport.fetch(server, script)).await {
+        Ok(Ok(output)) => DiscoveredCluster::parse(output.expose_secret()),
+        Ok(Err(error)) => Err(error.summary()),
+        Err(_) => Err(format!("timed out after {}s", PROBE_TIMEOUT.as_secs())),
+    }
 }
 
 fn awaits_cpu_sample(state: &ControllerState, server: &ServerName) -> bool {
@@ -306,6 +360,11 @@ pub fn merge_probe(
             match probe::parse(&probed.output.text, probed.received) {
                 Ok((mut facts, mut usage)) => {
                     facts.ignore_services(&probed.allowed_services);
+                    let earlier = status
+                        .discovery
+                        .take()
+                        .filter(|_| facts.has_admin_kubeconfig());
+                    status.discovery = probed.discovery.or(earlier);
                     let same_boot = status
                         .facts
                         .as_ref()

@@ -196,6 +196,9 @@ pub enum PoolCommand {
     #[command(args = flags::operation())]
     #[command(after_help = example("pool create web --cores 48 --memory 192GiB"))]
     Create(CreateArgs),
+    /// Take over an existing kubeadm cluster without restarting anything
+    #[command(args = flags::operation(), after_help = example("pool adopt legacy --from s01 --plan-only"))]
+    Adopt(crate::ops::Adopt),
     /// Resize a pool by cores, memory, control planes or specific servers
     #[command(args = flags::operation())]
     #[command(after_help = example("pool resize web --cores +16 --plan-only"))]
@@ -203,6 +206,9 @@ pub enum PoolCommand {
     /// Drain, reboot and uncordon a pool's servers in turn
     #[command(args = flags::operation(), after_help = example("pool reboot web --update-os"))]
     Reboot(crate::ops::Reboot),
+    /// Renew the control planes' certificates, even if they have expired
+    #[command(args = flags::operation(), after_help = example("pool renew-certs web"))]
+    RenewCerts(crate::ops::RenewCerts),
     /// Delete a pool's cluster and return its servers to the spares
     #[command(args = flags::operation(), after_help = example("pool destroy web --confirm web"))]
     Destroy {

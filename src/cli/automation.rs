@@ -1,4 +1,4 @@
-//! The auto-heal and autoscale flags of `pool set`.
+//! The automation flags of `pool set`.
 
 use clap::Args;
 use jiff::SignedDuration;
@@ -44,6 +44,9 @@ pub struct AutomationArgs {
     /// How long after adding a worker none is removed (initially 10m)
     #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
     scale_down_delay_after_add: Option<SignedDuration>,
+    /// Renew certificates 30 days before they expire: off, propose (initially) or auto
+    #[arg(long, group = "change", value_name = "MODE")]
+    renew_certs: Option<AutomationMode>,
     /// The pool with the higher priority gets the last spare (initially 0)
     #[arg(
         long,
@@ -79,6 +82,7 @@ impl AutomationArgs {
             scale_down_delay_after_add: self
                 .scale_down_delay_after_add
                 .unwrap_or(old.scale_down_delay_after_add),
+            renew_certs: self.renew_certs.unwrap_or(old.renew_certs),
             priority: self.priority.unwrap_or(old.priority),
         }
     }

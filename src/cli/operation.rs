@@ -35,7 +35,10 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
         return Err(CliError::Usage(error));
     }
     let mut plan = client::preview(snapshot, request, ctx.now());
-    let stale = stale_preflights(snapshot, plan.as_ref().ok(), ctx.now());
+    let stale = match request.inspects() {
+        Some(server) => vec![server.clone()],
+        None => stale_preflights(snapshot, plan.as_ref().ok(), ctx.now()),
+    };
     if !stale.is_empty() && !ctx.global.read_only {
         // A preview must work on a full disk, and the captain checks again on confirmation.
         if let Err(error) = session::submit(ctx, &opened, CommandKind::Check(stale)) {

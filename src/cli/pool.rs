@@ -38,8 +38,10 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::List => list(ctx),
         PoolCommand::Show { name } => show(ctx, name),
         PoolCommand::Create(args) => create(ctx, args),
+        PoolCommand::Adopt(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Resize(args) => resize(ctx, args),
         PoolCommand::Reboot(args) => operation::run(ctx, &Request::Reboot(args.clone())),
+        PoolCommand::RenewCerts(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Destroy {
             name,
             without_drain,
@@ -134,6 +136,9 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
     pool.automation = args.automation.apply(pool.automation);
     pool.automation.validate().map_err(CliError::Usage)?;
     pool.backups = args.backups.apply(pool.backups).map_err(CliError::Usage)?;
+    if pool.backups.is_some() {
+        pool.require_stacked_etcd().map_err(CliError::Usage)?;
+    }
     if args.unprotected && pool.protected {
         let reason = "removing less than a quarter of the pool will no longer require its name";
         confirm::name(ctx, name.as_str(), reason)?;
@@ -340,6 +345,14 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
             "Restore test",
             format!("{result} {tested} ago (run {id}), with the backup from {taken} ago"),
         ));
+    }
+    if pool.adopted {
+        let etcd = if pool.external_etcd {
+            ", with external etcd"
+        } else {
+            ""
+        };
+        lines.push(field("Adopted", format!("yes{etcd}")));
     }
     lines.extend(
         automation::fields(&status.snapshot, pool, now)

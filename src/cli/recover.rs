@@ -138,6 +138,10 @@ struct UsedBackup {
 struct RecoveredPoolOutput {
     name: String,
     version: String,
+    /// The API endpoint, as `HOST:PORT`.
+    endpoint: String,
+    adopted: bool,
+    desired_control_planes: u8,
     source: EvidenceSource,
     desired_cores: u32,
     desired_memory_bytes: u64,
@@ -290,6 +294,9 @@ impl RecoveredPoolOutput {
         Self {
             name: pool.name.to_string(),
             version: pool.version.clone(),
+            endpoint: pool.api().to_string(),
+            adopted: pool.adopted,
+            desired_control_planes: pool.control_planes,
             source: recovered.source,
             desired_cores: pool.desired.cores,
             desired_memory_bytes: pool.desired.memory.0,
@@ -356,6 +363,11 @@ fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> 
                 "  Desired size: {}, {} GiB ({origin})",
                 desired.cpus(),
                 gib(desired.memory)
+            ),
+            format!(
+                "  API endpoint: {} ({})",
+                pool.endpoint,
+                recovered.pool.endpoint.label()
             ),
         ]);
         for (label, repo) in [("Packages", &pool.packages), ("Images", &pool.images)] {

@@ -1,4 +1,4 @@
-//! A pool's auto-heal and autoscale settings.
+//! A pool's auto-heal, autoscale and certificate renewal settings.
 
 use std::str::FromStr;
 
@@ -18,6 +18,8 @@ pub const WARM_SPARES: &str = "captain (warm spares)";
 pub enum Automation {
     AutoHeal,
     Autoscale,
+    /// Renews control-plane certificates.
+    AutoRenew,
 }
 
 impl Automation {
@@ -27,12 +29,13 @@ impl Automation {
         match self {
             Self::AutoHeal => "captain (auto-heal)",
             Self::Autoscale => "captain (autoscale)",
+            Self::AutoRenew => "captain (auto-renew)",
         }
     }
 
     /// The inverse of [`Self::actor`].
     pub fn from_actor(actor: &str) -> Option<Self> {
-        [Self::AutoHeal, Self::Autoscale]
+        [Self::AutoHeal, Self::Autoscale, Self::AutoRenew]
             .into_iter()
             .find(|it| it.actor() == actor)
     }
@@ -83,6 +86,12 @@ pub struct AutomationSettings {
     pub scale_down_delay_after_add: SignedDuration,
     /// The pool with the higher value gets a spare that two pools need.
     pub priority: i32,
+    #[serde(default = "default_renewal")]
+    pub renew_certs: AutomationMode,
+}
+
+const fn default_renewal() -> AutomationMode {
+    AutomationMode::Propose
 }
 
 impl Default for AutomationSettings {
@@ -98,11 +107,24 @@ impl Default for AutomationSettings {
             scale_down_unneeded_time: SignedDuration::from_mins(10),
             scale_down_delay_after_add: SignedDuration::from_mins(10),
             priority: 0,
+            renew_certs: default_renewal(),
         }
     }
 }
 
 impl AutomationSettings {
+    /// Returns the settings that a pool starts with. In an adopted one, nothing is proposed or run.
+    pub fn initial(adopted: bool) -> Self {
+        if !adopted {
+            return Self::default();
+        }
+        Self {
+            auto_heal: AutomationMode::Off,
+            renew_certs: AutomationMode::Off,
+            ..Self::default()
+        }
+    }
+
     /// Checks the ranges of the values.
     ///
     /// # Errors
@@ -161,7 +183,9 @@ impl AutomationSettings {
     /// Returns whether the pool must be observed continuously. A heal proposal does not need that,
     /// because the Node records when it became NotReady.
     pub fn needs_captain(&self) -> bool {
-        self.auto_heal == AutomationMode::Auto || self.autoscale != AutomationMode::Off
+        self.auto_heal == AutomationMode::Auto
+            || self.renew_certs == AutomationMode::Auto
+            || self.autoscale != AutomationMode::Off
     }
 
     /// Formats the settings of one controller: `auto, after 5m`.
@@ -184,6 +208,7 @@ impl AutomationSettings {
                         .then(|| format!("after {:#}", self.heal_after)),
                 );
             }
+            Automation::AutoRenew => parts.push(self.renew_certs.to_string()),
             Automation::Autoscale => {
                 parts.push(self.autoscale.to_string());
                 parts.extend(limit("min", self.min));
@@ -205,9 +230,10 @@ impl AutomationSettings {
     /// Formats all settings on one line, for the audit log.
     pub fn summary(&self) -> String {
         format!(
-            "auto-heal {}; autoscale {}; priority {}",
+            "auto-heal {}; autoscale {}; renew-certs {}; priority {}",
             self.describe(Automation::AutoHeal),
             self.describe(Automation::Autoscale),
+            self.renew_certs,
             self.priority
         )
     }

@@ -66,6 +66,11 @@ impl Claim {
         self.fleet == fleet.0
     }
 
+    /// Returns whether the server was already a node when `pool adopt` claimed it.
+    pub fn is_adopted(&self) -> bool {
+        self.extra.get("origin").is_some_and(|it| it == "adopted")
+    }
+
     /// Returns whether a run newer than `run` claimed the server. Always false for run 0, which
     /// means unknown.
     pub fn is_later_than(&self, run: RunId) -> bool {

@@ -1,6 +1,6 @@
 //! Cluster health signals: node pressure conditions, warning events and certificate expiry.
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +74,9 @@ pub struct WarningEvent {
     pub last: Timestamp,
 }
 
+/// How long before its expiry a certificate is reported and renewed.
+pub const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
+
 /// A control-plane certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
@@ -83,6 +86,26 @@ pub struct Certificate {
 }
 
 impl Certificate {
+    /// Returns whether this is one of kubeadm's three CAs.
+    pub fn is_ca(&self) -> bool {
+        matches!(
+            self.file.as_str(),
+            "ca.crt" | "front-proxy-ca.crt" | "etcd/ca.crt"
+        )
+    }
+
+    /// Returns whether `pool renew-certs` replaces this certificate.
+    pub fn is_renewable(&self, external_etcd: bool) -> bool {
+        match self.file.as_str() {
+            "apiserver.crt" | "apiserver-kubelet-client.crt" | "front-proxy-client.crt" => true,
+            "apiserver-etcd-client.crt"
+            | "etcd/server.crt"
+            | "etcd/peer.crt"
+            | "etcd/healthcheck-client.crt" => !external_etcd,
+            _ => false,
+        }
+    }
+
     /// Parses the probe's value: `20271122022017 apiserver.crt` (expiry in UTC).
     pub fn parse(line: &str) -> Option<Self> {
         let (expires, file) = line.split_once(' ')?;

@@ -64,6 +64,14 @@ pub struct HostPort {
     pub port: u16,
 }
 
+impl HostPort {
+    /// Parses a `controlPlaneEndpoint`, in which the port is optional.
+    pub fn from_kubeadm(text: &str) -> Result<Self, Diagnostic> {
+        text.parse()
+            .or_else(|_| format!("{text}:{API_PORT}").parse())
+    }
+}
+
 impl FromStr for HostPort {
     type Err = Diagnostic;
 

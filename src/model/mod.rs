@@ -13,6 +13,7 @@ pub mod cluster_health;
 pub mod cni;
 pub mod connect;
 pub mod credentials;
+pub mod discovery;
 pub mod endpoint;
 pub mod error;
 pub mod hardware_id;

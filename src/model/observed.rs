@@ -15,6 +15,7 @@ use super::{
     cluster_health::{Certificate, Pressure, PressureKind, WarningEvent},
     cni::Cni,
     connect::ConnectError,
+    discovery::Discovery,
     hardware_id::HardwareId,
     id::{BootId, MachineId},
     name::{PoolName, ServerName},
@@ -97,6 +98,28 @@ impl Observed {
         BackupStatus::newest(control_planes.map(|(name, _)| backup_of(name)).collect())
     }
 
+    /// Returns the certificates that the last successful probe found on a control plane.
+    pub fn certificates(&self, server: &ServerName) -> &[Certificate] {
+        let facts = self.servers.get(server).and_then(|it| it.facts.as_ref());
+        facts.map_or(&[], |it| &it.certificates)
+    }
+
+    /// Returns when the first of a control plane's renewable certificates expires.
+    pub fn renewal_deadline(&self, pool: &Pool, server: &ServerName) -> Option<Timestamp> {
+        let certificates = self.certificates(server).iter();
+        let renewable = certificates.filter(|it| it.is_renewable(pool.external_etcd));
+        renewable.map(|it| it.expires).min()
+    }
+
+    /// Returns a control plane that lacks the key of one of the pool's CAs.
+    pub fn external_ca<'a>(&self, pool: &'a Pool) -> Option<&'a ServerName> {
+        let mut names = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+        names.find(|name| {
+            let facts = self.servers.get(*name).and_then(|it| it.facts.as_ref());
+            facts.is_some_and(|it| it.external_ca)
+        })
+    }
+
     fn reachable_cluster(&self, pool: &PoolName) -> Option<&ClusterStatus> {
         let cluster = self.pools.get(pool);
         cluster.filter(|it| it.error.is_none() && it.last_seen.is_some())
@@ -119,6 +142,9 @@ pub struct ServerStatus {
     pub usage: Option<Usage>,
     /// Only refreshed while the server is enabled and in no pool.
     pub preflight: Option<PreflightReport>,
+    /// Only for a control plane that is enabled, in no pool, and was probed on request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discovery: Option<Box<Discovery>>,
 }
 
 impl ServerStatus {
@@ -142,6 +168,10 @@ impl ServerStatus {
 /// Host properties reported by `assets/steps/probe.sh`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a host"
+)]
 pub struct Facts {
     pub hostname: String,
     pub machine: Option<MachineId>,
@@ -207,6 +237,9 @@ pub struct Facts {
     pub reboot_required: bool,
     /// Only reported by control planes.
     pub certificates: Vec<Certificate>,
+    /// A control plane has the certificate of a CA, but not its key.
+    #[serde(skip_serializing_if = "is_default")]
+    pub external_ca: bool,
     /// Only reported by control planes.
     pub backup: BackupStatus,
 }
@@ -234,6 +267,10 @@ impl Facts {
                     .is_ok_and(|net| pool.pod_cidr.contains(&net))
             });
         }
+    }
+
+    pub fn has_admin_kubeconfig(&self) -> bool {
+        self.kubernetes.iter().any(|mark| mark == "admin.conf")
     }
 
     pub fn runs_kubelet(&self) -> bool {

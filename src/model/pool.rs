@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AutomationSettings, BackupSettings,
+    AutomationSettings, BackupSettings, Diagnostic, ErrorKind,
     capacity::Capacity,
     cni::Cni,
     endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
@@ -56,6 +56,9 @@ pub struct Pool {
     pub endpoint: Endpoint,
     /// Whether the cluster was created outside pooldeck.
     pub adopted: bool,
+    /// Whether an adopted cluster uses an etcd that its control planes do not run as static pods.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub external_etcd: bool,
     /// Kubernetes version, such as `v1.37.3`.
     pub version: String,
     pub pod_cidr: Ipv4Net,
@@ -101,6 +104,26 @@ impl Pool {
             Endpoint::Direct(address) => (address.to_string(), API_PORT),
         };
         HostPort { host, port }
+    }
+
+    /// Checks that pooldeck can back up and restore the pool.
+    ///
+    /// # Errors
+    /// Fails if the pool uses external etcd.
+    pub fn require_stacked_etcd(&self) -> Result<(), Diagnostic> {
+        if self.external_etcd {
+            let message = format!("pool \"{}\" uses external etcd", self.name);
+            return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
+                .with_hint("back it up and restore it with etcd's own tools"));
+        }
+        Ok(())
+    }
+
+    /// Returns the member whose own address is the endpoint. Only an adopted cluster can have one.
+    pub fn endpoint_owner(&self) -> Option<&ServerName> {
+        let address: IpAddr = self.api().host.parse().ok()?;
+        let mut members = self.members.iter();
+        members.find_map(|(name, it)| (it.address == address).then_some(name))
     }
 
     /// Returns a name that is in the certificate of each API server, whatever the endpoint.

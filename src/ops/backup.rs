@@ -56,6 +56,7 @@ impl Backup {
 impl Operation for Backup {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let pool = context.pool(&self.pool)?;
+        pool.require_stacked_etcd()?;
         let source = source(context, pool)?;
         let with_target = Pool {
             backups: self.target(pool)?.map(BackupSettings::new),

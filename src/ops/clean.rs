@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 use super::Operation;
 use crate::{
     model::{
-        Facts, PendingCleanup, Pool, PoolName, Role, Server, ServerName, ServerState, server_state,
+        Claim, Facts, PendingCleanup, Pool, PoolName, Role, Server, ServerName, ServerState,
+        server_state,
     },
     plan::{
-        Action, PlanContext, PlanError, PlanSummary, Request, RunPolicy, Step, WarningKind,
-        builder,
+        Action, PlanContext, PlanError, PlanSummary, Request, RunPolicy, StateChange, Step,
+        WarningKind,
+        builder::{self, StepBuilder},
         command::CommandLine,
         draft::Draft,
         env::{Env, env, space_separated},
@@ -118,6 +120,9 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
         .filter(|claim| !claim.belongs_to(&context.fleet.id))
     {
         return Err(reject(claim.describe(), FOREIGN_HINT));
+    }
+    if pending.is_none() && facts.claim.as_ref().is_some_and(Claim::is_adopted) {
+        return Ok(release_adopted(request));
     }
     let former_pool = pending.map(|pending| pending.pool.clone()).or_else(|| {
         let claim = facts.claim.as_ref()?;
@@ -252,6 +257,25 @@ fn summary(name: &ServerName, pool: Option<&PoolName>) -> PlanSummary {
     let message = format!("Kubernetes state and local pod data on {name}");
     summary.warn(WarningKind::DataLoss, name, message);
     summary
+}
+
+/// Removes only the claim. Nothing shows that the node has left the cluster it was adopted with.
+fn release_adopted(request: &Clean) -> Draft {
+    let name = &request.server;
+    let mut builder = StepBuilder::default();
+    let release = builder.add(Action::Release, name, &[], Env::new());
+    builder
+        .policy(release)
+        .on_success
+        .push(StateChange::Release);
+    let mut draft = empty_plan(request);
+    draft.steps = builder.steps;
+    draft.policy.must_be_enabled.insert(name.clone());
+    draft.summary.title = format!("remove the claim from {name}");
+    draft.summary.cautions.push(format!(
+        "{name} was adopted, so Kubernetes stays on it; to reuse the server, reset it manually"
+    ));
+    draft
 }
 
 fn empty_plan(request: &Clean) -> Draft {

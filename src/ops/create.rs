@@ -283,6 +283,7 @@ fn new_pool(
             .endpoint
             .resolve(context, &request.pool, &Endpoint::Hosts)?,
         adopted: false,
+        external_etcd: false,
         version: format!("v{}", placement.version),
         pod_cidr,
         service_cidr,

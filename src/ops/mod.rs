@@ -3,6 +3,7 @@
 //! To add an operation, write a module whose argument struct implements `Operation`, list it in
 //! `operations!` below, and add its subcommand to the CLI.
 
+pub mod adopt;
 pub mod backup;
 pub mod clean;
 pub mod create;
@@ -11,6 +12,7 @@ pub mod maintain;
 pub mod move_server;
 pub mod prewarm;
 pub mod reboot;
+pub mod renew_certs;
 pub mod repair;
 pub mod replace;
 pub mod resize;
@@ -42,6 +44,11 @@ pub(crate) trait Operation {
 
     /// Returns the only server that the run may change, if it is limited to one.
     fn server(&self) -> Option<&ServerName> {
+        None
+    }
+
+    /// Returns the server whose cluster the captain must inspect before the request can be planned.
+    fn inspects(&self) -> Option<&ServerName> {
         None
     }
 
@@ -90,11 +97,13 @@ macro_rules! operations {
 
 operations! {
     create::Create,
+    adopt::Adopt,
     resize::Resize,
     resize_control_planes::ResizeControlPlanes,
     set_endpoint::SetEndpoint,
     destroy::Destroy,
     reboot::Reboot,
+    renew_certs::RenewCerts,
     repair::Repair,
     replace::Replace,
     set_sources::SetSources,
@@ -116,6 +125,11 @@ impl Request {
     /// Returns the server of a request that concerns only one.
     pub fn server(&self) -> Option<&ServerName> {
         self.operation().server()
+    }
+
+    /// Returns the server that the captain must check by name before the request can be planned.
+    pub fn inspects(&self) -> Option<&ServerName> {
+        self.operation().inspects()
     }
 
     /// Returns the pool's status during the run, such as `creating`.

@@ -60,12 +60,8 @@ impl Operation for SetSources {
         let members = pool
             .with_role(Role::Worker)
             .chain(pool.with_role(Role::ControlPlane));
-        let (targets, skipped): (Vec<_>, Vec<_>) = members.partition(|(name, _)| {
-            let status = context.observed.servers.get(*name);
-            is_enabled(name)
-                && status.is_some_and(|it| it.error.is_none())
-                && !context.fleet.maintenance_windows.contains_key(*name)
-        });
+        let (targets, skipped): (Vec<_>, Vec<_>) =
+            members.partition(|(name, _)| context.can_change(name));
         let mut builder = StepBuilder::new(OnFailure::Pause);
         let mut previous = Vec::new();
         for (name, member) in &targets {

@@ -159,6 +159,12 @@ impl<'a> PlanContext<'a> {
     /// Fails if pooldeck cannot add or remove control planes of this pool.
     #[expect(clippy::unused_self, reason = "grouped with the other preconditions")]
     pub fn require_managed_control_plane(&self, pool: &Pool) -> Result<(), PlanError> {
+        if pool.external_etcd {
+            return Err(PlanError::precondition(
+                format!("pool \"{}\" uses external etcd", pool.name),
+                "pooldeck adds and removes control planes only with stacked etcd",
+            ));
+        }
         if matches!(pool.endpoint, Endpoint::Direct(_)) {
             return Err(PlanError::precondition(
                 format!("pool \"{}\" has no controlPlaneEndpoint", pool.name),

@@ -13,9 +13,11 @@ use crate::{
 
 /// Describes every violated invariant. Empty for a valid plan.
 pub fn lint(plan: &Plan) -> Vec<String> {
+    // Adopted nodes are previewed as incoming, but nothing joins the cluster.
+    let joining = plan.summary.incoming.iter().filter(|_| !plan.policy.adopts);
     let mut linter = Linter {
         plan,
-        joining: plan.summary.incoming.iter().map(|it| &it.server).collect(),
+        joining: joining.map(|it| &it.server).collect(),
         leaving: plan.summary.outgoing.iter().map(|it| &it.server).collect(),
         violations: Vec::new(),
     };
@@ -147,7 +149,8 @@ impl<'a> Linter<'a> {
                 }
             };
             let requested = plan.request.server().is_none_or(|it| *it == step.target);
-            if !allowed || !requested {
+            let adopts = matches!(step.action, Action::Adopt | Action::VerifyPool);
+            if !allowed || !requested || plan.policy.adopts && !adopts {
                 self.report(format!("{} is not allowed on that server", name(step)));
             }
         }
@@ -388,7 +391,7 @@ impl<'a> Linter<'a> {
         let returning = &self.targets(Action::Uncordon) - &self.targets(Action::Cordon);
         let before = workers_except(&self.joining | &returning);
         let after = workers_except(&self.leaving | &self.left_cordoned());
-        // A pool that was restored without its workers has none until it is resized.
+        // A pool that was adopted or restored without workers has none until it is resized.
         if after.is_empty() && (!before.is_empty() || self.steps(Action::Init).next().is_some()) {
             self.report("no worker remains in service");
         }

@@ -15,11 +15,15 @@ use crate::model::{BackupLocation, BackupTarget, Capacity, Endpoint, Pool, Serve
 /// Rules that apply to a whole run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent rules")]
 pub struct RunPolicy {
     /// Servers that the run adds to the pool.
     pub joining: BTreeSet<ServerName>,
     /// Servers that the run removes from the pool.
     pub leaving: BTreeSet<ServerName>,
+    /// The members were nodes before the pool existed. A rollback forgets them without any cleanup.
+    #[serde(skip_serializing_if = "is_default")]
+    pub adopts: bool,
     /// The server that is quarantined once it has left or another has joined in its place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ServerName>,

@@ -26,7 +26,7 @@ pub fn script(repos: &Repos) -> Script {
 /// Adds the warnings of joining servers, and the servers that only the script's findings exclude.
 pub(super) fn add_cautions(draft: &mut Draft, context: &PlanContext<'_>) {
     let summary = &mut draft.summary;
-    if summary.incoming.is_empty() {
+    if draft.policy.joining.is_empty() {
         return;
     }
     let statuses = &context.observed.servers;

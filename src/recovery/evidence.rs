@@ -7,8 +7,9 @@ use jiff::Timestamp;
 
 use crate::{
     model::{
-        Bytes, Capacity, Claim, Cni, Epoch, Facts, FleetId, MachineId, Maintenance, Member,
-        PoolName, Quarantine, Role, RunId, Server, ServerName,
+        Bytes, Capacity, Claim, Cni, Endpoint, Epoch, Facts, FleetId, HostPort, MachineId,
+        Maintenance, Member, PoolName, Quarantine, Role, RunId, Server, ServerName,
+        endpoint::VIP_PORT,
         error::{Diagnostic, ErrorKind},
         plural::count,
     },
@@ -88,11 +89,9 @@ pub struct FetchedBackup {
 #[derive(Debug, Clone)]
 pub struct BackupPool {
     pub desired: Capacity,
+    pub control_planes: u8,
     pub env: Option<String>,
-    pub version: String,
-    pub pod_cidr: Ipv4Net,
-    pub service_cidr: Ipv4Net,
-    pub cni: Cni,
+    pub settings: PoolSettings,
     pub members: BTreeMap<ServerName, Member>,
     /// Members that an open run had reserved. They may not have finished joining.
     pub changing: BTreeSet<ServerName>,
@@ -114,12 +113,21 @@ pub(super) struct ClaimedHost<'a> {
 pub struct ClusterDescription {
     /// A UID that is stable for the cluster's lifetime.
     pub uid: String,
+    pub settings: PoolSettings,
+    pub nodes: Vec<NodeDescription>,
+}
+
+/// The part of a pool's record that its cluster also knows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PoolSettings {
     /// Kubernetes version, such as `v1.37.3`.
     pub version: String,
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
     pub cni: Cni,
-    pub nodes: Vec<NodeDescription>,
+    pub endpoint: Endpoint,
+    pub adopted: bool,
+    pub external_etcd: bool,
 }
 
 /// A Node object as reported by the API server.
@@ -263,10 +271,16 @@ impl FetchedBackup {
                 changing: changing.cloned().collect(),
                 desired: pool.desired,
                 env: pool.env,
-                version: pool.version,
-                pod_cidr: pool.pod_cidr,
-                service_cidr: pool.service_cidr,
-                cni: pool.cni,
+                control_planes: pool.control_planes,
+                settings: PoolSettings {
+                    version: pool.version,
+                    pod_cidr: pool.pod_cidr,
+                    service_cidr: pool.service_cidr,
+                    cni: pool.cni,
+                    endpoint: pool.endpoint,
+                    adopted: pool.adopted,
+                    external_etcd: pool.external_etcd,
+                },
                 members: pool.members,
             };
             pools.insert(name, pool);
@@ -387,36 +401,72 @@ impl ClusterDescription {
             let cidr = text.parse();
             cidr.map_err(|_| format!("invalid {key} CIDR `{text}`"))
         };
-        let endpoint = field(&["config", "controlPlaneEndpoint"])?;
-        if !endpoint.starts_with(&format!("{pool}.pooldeck.internal:")) {
-            return Err(format!(
-                "endpoint `{endpoint}` does not belong to pool `{pool}`"
-            ));
-        }
+        let nodes = lines
+            .iter()
+            .filter(|line| line[..].first() == Some(&"node"))
+            .map(|line| {
+                parse_node(line).ok_or_else(|| format!("invalid node entry `{}`", line.join(" ")))
+            })
+            .collect::<Result<Vec<_>, _>>()?;
+        let internal_name = format!("{pool}.pooldeck.internal");
+        let endpoint = field(&["config", "controlPlaneEndpoint"]).ok();
+        let endpoint = match endpoint {
+            Some(text) => parse_endpoint(&text, &internal_name, field(&["vrrp"]).ok())?,
+            None => nodes
+                .iter()
+                .find(|node| node.role == Role::ControlPlane)
+                .map(|node| Endpoint::Direct(node.address))
+                .ok_or("the cluster has neither an endpoint nor a control plane")?,
+        };
+        let has_internal_name = lines.iter().any(|line| line[..] == ["san", &internal_name]);
         Ok(Self {
             uid: field(&["cluster"])?,
-            version: field(&["config", "kubernetesVersion"])?,
-            pod_cidr: cidr("podSubnet")?,
-            service_cidr: cidr("serviceSubnet")?,
-            cni: if field(&["cni"]).is_ok() {
-                Cni::Flannel
-            } else {
-                Cni::None
+            settings: PoolSettings {
+                version: field(&["config", "kubernetesVersion"])?,
+                pod_cidr: cidr("podSubnet")?,
+                service_cidr: cidr("serviceSubnet")?,
+                cni: if field(&["cni"]).is_ok() {
+                    Cni::Flannel
+                } else {
+                    Cni::None
+                },
+                adopted: !has_internal_name && endpoint != Endpoint::Hosts,
+                endpoint,
+                external_etcd: field(&["etcd"]).is_ok(),
             },
-            nodes: lines
-                .iter()
-                .filter(|line| line[..].first() == Some(&"node"))
-                .map(|line| {
-                    parse_node(line)
-                        .ok_or_else(|| format!("invalid node entry `{}`", line.join(" ")))
-                })
-                .collect::<Result<_, _>>()?,
+            nodes,
         })
     }
 
     pub fn node_of(&self, machine: &MachineId) -> Option<&NodeDescription> {
         self.nodes.iter().find(|node| node.machine == *machine)
     }
+}
+
+/// `router_id` is from the control plane's keepalived configuration, if it has one.
+fn parse_endpoint(
+    text: &str,
+    internal_name: &str,
+    router_id: Option<String>,
+) -> Result<Endpoint, String> {
+    let endpoint = HostPort::from_kubeadm(text).map_err(|error| error.message)?;
+    if endpoint.host == internal_name {
+        return Ok(Endpoint::Hosts);
+    }
+    if endpoint.host.ends_with(".pooldeck.internal") {
+        return Err(format!("endpoint `{endpoint}` belongs to another pool"));
+    }
+    Ok(
+        match (
+            endpoint.host.parse(),
+            router_id.and_then(|id| id.parse().ok()),
+        ) {
+            (Ok(address), Some(router_id @ 1..)) if endpoint.port == VIP_PORT => {
+                Endpoint::Vip { address, router_id }
+            }
+            _ => Endpoint::External(endpoint),
+        },
+    )
 }
 
 fn parse_node(line: &[&str]) -> Option<NodeDescription> {
@@ -502,23 +552,53 @@ mod tests {
         let pool: PoolName = "web".parse().unwrap();
         let cluster = ClusterDescription::parse(DESCRIPTION, &pool).unwrap();
         assert_eq!(
-            (cluster.version.as_str(), cluster.nodes.len()),
+            (cluster.settings.version.as_str(), cluster.nodes.len()),
             ("v1.37.3", 2)
         );
         assert_eq!(cluster.nodes[0].capacity.memory, Bytes(4_028_296 << 10));
         assert!(!cluster.nodes[1].joined);
         for line in DESCRIPTION.lines() {
             let cut = DESCRIPTION.replace(line, "");
-            let is_node = line.starts_with("node");
+            let is_optional = line.starts_with("node") || line.contains("controlPlaneEndpoint");
             assert_eq!(
                 ClusterDescription::parse(&cut, &pool).is_ok(),
-                is_node,
+                is_optional,
                 "{line}"
             );
         }
         let broken = DESCRIPTION.replace("10.0.0.12", "nowhere");
         assert!(ClusterDescription::parse(&broken, &pool).is_err());
         assert!(ClusterDescription::parse(DESCRIPTION, &"batch".parse().unwrap()).is_err());
+    }
+
+    #[test]
+    fn derives_the_endpoint_and_origin() {
+        let parse = |endpoint: &str, more: &str| {
+            let text = DESCRIPTION.replace("web.pooldeck.internal:6443", endpoint) + more;
+            let cluster = ClusterDescription::parse(&text, &"web".parse().unwrap()).unwrap();
+            (cluster.settings.endpoint, cluster.settings.adopted)
+        };
+        let external = |text: &str| Endpoint::External(text.parse().unwrap());
+        let vip = Endpoint::Vip {
+            address: "10.0.0.9".parse().unwrap(),
+            router_id: 7,
+        };
+        let created = "san web.pooldeck.internal\nvrrp 7\n";
+        assert_eq!(parse("10.0.0.9:8443", created), (vip, false));
+        assert_eq!(parse("lb:8443", created), (external("lb:8443"), false));
+        assert_eq!(
+            parse("web.pooldeck.internal:6443", created),
+            (Endpoint::Hosts, false)
+        );
+        assert_eq!(
+            parse("10.0.0.9:8443", ""),
+            (external("10.0.0.9:8443"), true)
+        );
+        assert_eq!(parse("lb", ""), (external("lb:6443"), true));
+        assert_eq!(
+            parse("", ""),
+            (Endpoint::Direct("10.0.0.11".parse().unwrap()), true)
+        );
     }
 
     #[test]

@@ -16,7 +16,7 @@ mod persist;
 mod rebuild;
 
 pub use self::{
-    evidence::{ClusterDescription, Evidence, FetchedBackup, HostHistory},
+    evidence::{ClusterDescription, Evidence, FetchedBackup, HostHistory, PoolSettings},
     persist::{require_empty, write},
     rebuild::{Conflict, EvidenceSource, RecoveredPool, Recovery, rebuild},
 };

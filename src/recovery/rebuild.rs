@@ -12,12 +12,14 @@ use serde::Serialize;
 
 use super::evidence::{
     BackupPool, ClaimedHost, ClusterDescription, Evidence, HostEvidence, NodeDescription,
+    PoolSettings,
 };
 use crate::{
     model::{
-        AutomationSettings, Capacity, Epoch, Facts, Member, PendingCleanup, Pool, PoolName, Role,
-        RunId, ServerName,
+        AutomationSettings, Capacity, Claim, Cni, Endpoint, Epoch, Facts, Member, PendingCleanup,
+        Pool, PoolName, Role, RunId, ServerName,
     },
+    plan::{CONTROL_PLANES, Create},
     store::Revision,
 };
 
@@ -220,9 +222,13 @@ impl<'a> PoolEvidence<'a> {
     /// Adds the pool, or what remains of it, to `recovery`. Returns the reason if it cannot.
     fn rebuild(&self, recovery: &mut Recovery) -> Result<(), String> {
         self.require_unique_claims()?;
-        let (source, version, network, members) = match self.control_plane()? {
+        let (source, settings, members) = match self.control_plane()? {
             ControlPlaneState::Responding(cluster) => {
-                let mut joined = cluster.nodes.iter().filter(|node| node.joined);
+                self.require_complete_adoption(cluster)?;
+                let mut joined = cluster
+                    .nodes
+                    .iter()
+                    .filter(|node| self.has_joined(cluster, node));
                 // If no node has joined, the create never finished and no workload can have run.
                 if joined.clone().next().is_none()
                     && self.unresponsive_control_planes().next().is_none()
@@ -235,15 +241,22 @@ impl<'a> PoolEvidence<'a> {
                     return Err("no control-plane node has finished joining".to_owned());
                 }
                 let members = self.members_from_cluster(cluster, recovery);
-                let network = (cluster.pod_cidr, cluster.service_cidr, cluster.cni);
-                (EvidenceSource::Cluster, &cluster.version, network, members)
+                (EvidenceSource::Cluster, &cluster.settings, members)
             }
             ControlPlaneState::Unreachable(reason) => {
                 let backup = self.backup.ok_or(reason)?;
+                if backup.settings.adopted
+                    && !self.claimed.iter().any(ClaimedHost::is_control_plane)
+                    && !backup.changing.is_empty()
+                {
+                    return Err(
+                        "its adoption may not have finished: no control plane has a claim"
+                            .to_owned(),
+                    );
+                }
                 self.report_stopped_control_plane(recovery);
                 let members = self.members_from_backup(backup, recovery);
-                let network = (backup.pod_cidr, backup.service_cidr, backup.cni);
-                (EvidenceSource::Backup, &backup.version, network, members)
+                (EvidenceSource::Backup, &backup.settings, members)
             }
             // Cleaning these nodes would stop the pods that a restore can still take over.
             ControlPlaneState::Gone if self.claimed.iter().any(|it| it.facts.runs_kubelet()) => {
@@ -272,25 +285,31 @@ impl<'a> PoolEvidence<'a> {
                     .or_else(|| self.evidence.servers.get(name))
             })
             .ok_or("none of its control planes was found")?;
+        let adopted = self.is_adopted(settings);
         let mut pool = Pool {
             name: self.name.clone(),
             desired: Capacity::default(),
-            control_planes: 1,
-            endpoint: crate::model::Endpoint::Hosts,
-            adopted: false,
-            version: version.clone(),
-            pod_cidr: network.0,
-            service_cidr: network.1,
-            cni: network.2,
+            control_planes: self.desired_control_planes(&members),
+            endpoint: settings.endpoint.clone(),
+            adopted,
+            external_etcd: settings.external_etcd,
+            version: settings.version.clone(),
+            pod_cidr: settings.pod_cidr,
+            service_cidr: settings.service_cidr,
+            // pooldeck never manages the CNI of an adopted cluster, whatever its labels say.
+            cni: if adopted { Cni::None } else { settings.cni },
             // Whoever chooses the repositories gets root on every server that joins later.
             repos: control_plane.server.repos.clone(),
             env: self.backup.and_then(|backup| backup.env.clone()),
             protected: true,
-            automation: AutomationSettings::default(),
+            automation: AutomationSettings::initial(adopted),
             backups: None,
             generation: recovery.revision,
             members: BTreeMap::new(),
         };
+        if source == EvidenceSource::Backup {
+            self.require_confirmed_endpoint(&pool)?;
+        }
         let mut member_sources = BTreeMap::new();
         for (name, (member, sources)) in members {
             member_sources.insert(name.clone(), sources);
@@ -307,6 +326,60 @@ impl<'a> PoolEvidence<'a> {
         };
         recovery.pools.insert(self.name.clone(), recovered);
         Ok(())
+    }
+
+    /// A forged claim can only turn this on, which makes recovery and automation more cautious.
+    fn is_adopted(&self, settings: &PoolSettings) -> bool {
+        settings.adopted || self.claimed.iter().any(|host| host.claim.is_adopted())
+    }
+
+    /// The backup's count, or else the smallest valid one that includes every member.
+    fn desired_control_planes(&self, members: &Members) -> u8 {
+        let present = members
+            .values()
+            .filter(|(it, _)| it.role == Role::ControlPlane);
+        let desired = self.backup.map(|backup| backup.control_planes);
+        desired
+            .filter(|count| CONTROL_PLANES.contains(count))
+            .unwrap_or_else(|| Create::control_planes_for(present.count()))
+    }
+
+    /// Fails unless a member's kubeconfig has the endpoint, because nodes may later be pointed at it.
+    fn require_confirmed_endpoint(&self, pool: &Pool) -> Result<(), String> {
+        let url = format!("https://{}", pool.api());
+        let uses_it = |host: &ClaimedHost<'_>| host.facts.cluster.as_ref() == Some(&url);
+        if pool.endpoint == Endpoint::Hosts || self.claimed.iter().any(uses_it) {
+            return Ok(());
+        }
+        Err(format!(
+            "its API server is unreachable, and no member uses the backup's endpoint {url}"
+        ))
+    }
+
+    /// An adoption claims the control planes last, so it is complete if they all have a claim.
+    fn require_complete_adoption(&self, cluster: &ClusterDescription) -> Result<(), String> {
+        let is_unclaimed = |node: &&NodeDescription| {
+            let host = self.evidence.host_of(&node.machine);
+            node.role == Role::ControlPlane && host.is_some_and(|host| host.claim().is_none())
+        };
+        match cluster.nodes.iter().find(is_unclaimed) {
+            Some(node) if self.is_adopted(&cluster.settings) => Err(format!(
+                "its adoption did not finish: control plane {} has no claim",
+                node.name
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// An adopted control plane lacks the annotation that pooldeck's own joins end with.
+    fn has_joined(&self, cluster: &ClusterDescription, node: &NodeDescription) -> bool {
+        let claim = self
+            .evidence
+            .host_of(&node.machine)
+            .and_then(HostEvidence::claim);
+        node.joined
+            || node.role == Role::ControlPlane
+                && claim.map_or_else(|| self.is_adopted(&cluster.settings), Claim::is_adopted)
     }
 
     /// Fails if a claimed host may be using the name or machine ID of another host.
@@ -430,10 +503,16 @@ impl<'a> PoolEvidence<'a> {
 
     fn unclaimed_control_plane(&self) -> Option<&ServerName> {
         let endpoint = format!("https://{}.pooldeck.internal:", self.name);
+        let is_ours = |url: &String| {
+            url.starts_with(&endpoint)
+                || self
+                    .claimed
+                    .iter()
+                    .any(|host| host.facts.cluster.as_ref() == Some(url))
+        };
         self.evidence.servers.iter().find_map(|(name, host)| {
             let facts = host.facts.as_ref().ok()?;
-            (has_control_plane_files(facts) && facts.cluster.as_ref()?.starts_with(&endpoint))
-                .then_some(name)
+            (has_control_plane_files(facts) && is_ours(facts.cluster.as_ref()?)).then_some(name)
         })
     }
 
@@ -468,7 +547,7 @@ impl<'a> PoolEvidence<'a> {
             let Some(sources) = self.verify_node(node, recovery) else {
                 continue;
             };
-            if let Some(member) = self.member(node) {
+            if let Some(member) = self.member(cluster, node) {
                 members.insert(node.name.clone(), (member, sources));
             } else if let Some(host) = self
                 .claimed
@@ -551,14 +630,14 @@ impl<'a> PoolEvidence<'a> {
     }
 
     /// Returns `None` for a node that did not finish joining.
-    fn member(&self, node: &NodeDescription) -> Option<Member> {
+    fn member(&self, cluster: &ClusterDescription, node: &NodeDescription) -> Option<Member> {
         let backup = self
             .backup
             .filter(|backup| !backup.changing.contains(&node.name));
         let previous = backup.and_then(|backup| backup.members.get(&node.name));
         let previous = previous.filter(|member| member.machine == node.machine);
         // A worker whose kubelet recreated its Node has the startup taint again.
-        if !(node.joined || node.role == Role::Worker && previous.is_some()) {
+        if !(self.has_joined(cluster, node) || node.role == Role::Worker && previous.is_some()) {
             return None;
         }
         let host = self.evidence.host_of(&node.machine);
@@ -640,6 +719,10 @@ impl<'a> PoolEvidence<'a> {
 
     /// Returns why a cleanup could rest on forged evidence or reach a different host.
     fn cleanup_objection(&self, host: &ClaimedHost<'_>) -> Option<String> {
+        // An interrupted adoption leaves such a claim on a node of a running cluster.
+        if host.claim.is_adopted() {
+            return Some("it was adopted".to_owned());
+        }
         if self.may_hold_unknown_cluster(host) {
             return Some("it has control-plane files".to_owned());
         }

@@ -11,8 +11,8 @@ use super::{
     *,
 };
 use crate::model::{
-    Bytes, Capacity, Claim, Cni, ExpectedHardware, Facts, FileLocation, FleetId, MachineId, Member,
-    Repos, Role, Server, ServerName, SshAccess,
+    Bytes, Capacity, Claim, Cni, Endpoint, ExpectedHardware, Facts, FileLocation, FleetId,
+    MachineId, Member, Repos, Role, Server, ServerName, SshAccess,
 };
 
 const FLEET: &str = "91c2aabbccddeeff";
@@ -131,6 +131,18 @@ fn host_evidence(n: usize, item: &HostSpec) -> HostEvidence {
     }
 }
 
+fn settings(version: &str, pod_cidr: Ipv4Net) -> PoolSettings {
+    PoolSettings {
+        version: version.to_owned(),
+        pod_cidr,
+        service_cidr: "10.200.0.0/16".parse().unwrap(),
+        cni: Cni::Flannel,
+        endpoint: Endpoint::Hosts,
+        adopted: false,
+        external_etcd: false,
+    }
+}
+
 fn describe_cluster(hosts: &[HostSpec], pool: u8) -> ClusterDescription {
     let pods: Ipv4Net = format!("10.{pool}.0.0/16").parse().unwrap();
     let nodes = hosts
@@ -151,10 +163,7 @@ fn describe_cluster(hosts: &[HostSpec], pool: u8) -> ClusterDescription {
     });
     ClusterDescription {
         uid: format!("uid-{pool}"),
-        version: "v1.37.3".to_owned(),
-        pod_cidr: pods,
-        service_cidr: "10.200.0.0/16".parse().unwrap(),
-        cni: Cni::Flannel,
+        settings: settings("v1.37.3", pods),
         nodes: nodes.collect(),
     }
 }
@@ -198,10 +207,8 @@ fn forged_backup(members: &[ForgedMember]) -> FetchedBackup {
             .or_insert_with(|| BackupPool {
                 desired: Capacity::default(),
                 env: None,
-                version: "v1.0.0".to_owned(),
-                pod_cidr: "10.66.0.0/16".parse().unwrap(),
-                service_cidr: "10.67.0.0/16".parse().unwrap(),
-                cni: Cni::Flannel,
+                control_planes: 1,
+                settings: settings("v1.0.0", "10.66.0.0/16".parse().unwrap()),
                 members: BTreeMap::new(),
                 changing: BTreeSet::new(),
             });
@@ -548,4 +555,22 @@ fn duplicate_node_name_blocks_the_pool() {
     let mut evidence = evidence(&[CONTROL_PLANE, WORKER], [true, true]);
     nodes_mut(&mut evidence, 0)[1].name = name(0);
     assert_eq!(rebuild(&evidence).unrecoverable.len(), 1);
+}
+
+#[test]
+fn backup_endpoint_needs_a_member_that_uses_it() {
+    let mut evidence = evidence(&[CONTROL_PLANE], [false, false]);
+    let vip = Endpoint::Vip {
+        address: [10, 20, 0, 99].into(),
+        router_id: 7,
+    };
+    let mut backup = forged_backup(&[(1, 0, 0, 0, true)]);
+    let pool = backup.pools.get_mut("web").unwrap();
+    (pool.settings.endpoint, pool.control_planes) = (vip.clone(), 3);
+    evidence.backup = Some(backup);
+    assert_eq!(rebuild(&evidence).unrecoverable.len(), 1);
+    let facts = evidence.servers.get_mut(&name(0)).unwrap().facts.as_mut();
+    facts.unwrap().cluster = Some("https://10.20.0.99:8443".to_owned());
+    let pool = rebuild(&evidence).pools.remove("web").unwrap().pool;
+    assert_eq!((pool.endpoint, pool.control_planes), (vip, 3));
 }

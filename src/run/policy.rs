@@ -355,6 +355,10 @@ impl Run {
                 .then(|| format!("to finish the move, run `{}`", next.request));
         }
 
+        if self.plan().policy.adopts && matches!(self.outcome, Some(Outcome::Stuck(_))) {
+            return Some("the cluster is unchanged; adopt it again, or remove the remaining claims with `pooldeck server clean`".to_owned());
+        }
+
         if self.is_halted() {
             let request = &self.plan().request;
             return Some(format!(
@@ -586,6 +590,11 @@ impl Run {
     /// Returns the departures that remain to be recorded when the run ends.
     pub fn final_departures(&self) -> Vec<Departure> {
         let policy = &self.plan().policy;
+        if policy.adopts && self.rollback.is_some() {
+            // Even if an undo failed: a pending cleanup would reset a node of a running cluster.
+            let members = self.plan().targets().into_iter().cloned();
+            return members.map(Departure::Free).collect();
+        }
         let leaving = policy
             .leaving
             .iter()
@@ -721,7 +730,7 @@ pub(super) fn revert(server: &ServerName, message: &str) -> EventKind {
 /// How a server leaves its pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Departure {
-    /// Verified clean, or never changed.
+    /// Verified clean, never changed, or left in the cluster that it was to be adopted with.
     Free(ServerName),
     /// Not verified clean, with the reason.
     NeedsCleanup(ServerName, String),

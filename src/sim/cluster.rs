@@ -99,6 +99,8 @@ pub struct SimCluster {
     pub endpoint_revision: String,
     /// The run that last replaced the data with a snapshot, if any.
     pub restored_by: String,
+    /// Created with kubeadm alone, so its certificates lack a pool's internal name.
+    pub is_hand_built: bool,
     /// etcd members: `true` for voters, `false` for learners.
     pub etcd: BTreeMap<ServerName, bool>,
     pub nodes: BTreeMap<String, SimNode>,
@@ -126,6 +128,7 @@ impl SimCluster {
             endpoint: format!("{pool}.pooldeck.internal:6443"),
             endpoint_revision: String::new(),
             restored_by: String::new(),
+            is_hand_built: false,
             pool,
             config: BTreeMap::new(),
             cni: None,

@@ -91,6 +91,7 @@ pub struct SimDisk {
     /// Names that were added to the API server's certificate.
     pub certificate_names: BTreeSet<String>,
     pub load_balancer: Option<LoadBalancer>,
+    pub certificates: SimCertificates,
     /// `/var/lib/etcd/member`.
     pub etcd: bool,
     /// `/var/lib/pooldeck/backed-up`.
@@ -122,6 +123,35 @@ pub struct BackupFiles {
     pub loaded: Option<(String, usize)>,
     /// `/var/lib/etcd/before-restore-*`.
     pub old_etcd_data: bool,
+}
+
+/// kubeadm's default `certificateValidityPeriod`.
+pub const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 365);
+
+/// The state of a node's certificates.
+#[derive(Debug, Clone)]
+pub struct SimCertificates {
+    /// When the control plane stops serving. `None` until it is renewed or a test sets it.
+    pub expires: Option<Timestamp>,
+    /// The validity period of renewed certificates.
+    pub validity: SignedDuration,
+    /// Fleet and run of the last renewal.
+    pub renewed_by: String,
+    /// When the API server that the last renewal restarted is back.
+    pub api_ready_at: Timestamp,
+    pub kubelet_expired: bool,
+}
+
+impl Default for SimCertificates {
+    fn default() -> Self {
+        Self {
+            expires: None,
+            validity: CERTIFICATE_LIFETIME,
+            renewed_by: String::new(),
+            api_ready_at: Timestamp::MIN,
+            kubelet_expired: false,
+        }
+    }
 }
 
 /// The manual procedure stored on a host.
@@ -158,6 +188,7 @@ pub struct Prepared {
 pub struct LoadBalancer {
     pub addresses: Vec<String>,
     pub backends: Vec<String>,
+    pub router_id: String,
 }
 
 /// State written by kubeadm.
@@ -239,6 +270,7 @@ impl SimHost {
         let joined = self.disk.kubernetes.as_ref();
         self.is_up(now)
             && self.boot.kubelet
+            && !self.disk.certificates.kubelet_expired
             && joined.is_some_and(|kubernetes| kubernetes.cluster == cluster)
     }
 
@@ -248,6 +280,7 @@ impl SimHost {
         // kubeadm itself waits for the static pods that it creates.
         let created_this_boot = created.is_some_and(|since| self.boot.since <= since);
         self.is_alive_in(cluster, now)
+            && self.disk.certificates.expires.is_none_or(|at| now < at)
             && (created_this_boot || self.up_from + STATIC_POD_DELAY <= now)
     }
 

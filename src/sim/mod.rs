@@ -15,6 +15,7 @@ mod probe;
 pub mod simulator;
 mod steps;
 mod transport;
+pub mod unmanaged;
 
 pub use self::{
     clock::Clock,

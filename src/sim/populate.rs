@@ -138,6 +138,7 @@ fn pool(
         control_planes: 1,
         endpoint: crate::model::Endpoint::Hosts,
         adopted: false,
+        external_etcd: false,
         version: DEFAULT_VERSION.to_owned(),
         pod_cidr: range(100 + number),
         service_cidr: range(200 + number),

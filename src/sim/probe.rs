@@ -3,17 +3,14 @@
 
 use std::fmt::{Display, Write};
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::{
-    host::SimHost,
+    host::{CERTIFICATE_LIFETIME, SimHost},
     load::{LoadCurve, share},
     simulator::SimState,
 };
 use crate::{model::ServerName, ssh::ProbeOutput};
-
-/// kubeadm's default.
-const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 365);
 
 /// Enough bytes for a pool member's output.
 const OUTPUT_CAPACITY: usize = 2048;
@@ -109,7 +106,7 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let control_plane = disk.etcd && disk.kubernetes.is_some();
     for (present, trace) in [
         (
-            machine.boot.kubelet || machine.foreign.cluster.is_some(),
+            machine.boot.kubelet || machine.foreign.cluster.is_some() && disk.kubernetes.is_none(),
             "kubelet-running",
         ),
         (joined, "kubelet.conf"),
@@ -134,7 +131,10 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
         );
     }
     if let Some(kubernetes) = disk.kubernetes.as_ref().filter(|_| control_plane) {
-        let expires = kubernetes.since + CERTIFICATE_LIFETIME;
+        let expires = disk
+            .certificates
+            .expires
+            .unwrap_or(kubernetes.since + CERTIFICATE_LIFETIME);
         let expires = expires.strftime("%Y%m%d%H%M%S");
         for file in ["apiserver.crt", "front-proxy-client.crt", "etcd/server.crt"] {
             lines.out("certificate", format!("{expires} {file}"));
@@ -168,6 +168,9 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
             ("server", &claim.server),
             ("at", &claim.at),
         ] {
+            lines.out("claim", format!("{key}={value}"));
+        }
+        for (key, value) in &claim.extra {
             lines.out("claim", format!("{key}={value}"));
         }
     }

@@ -350,6 +350,7 @@ impl SimState {
         let available = *role == Role::ControlPlane
             && !unavailable
             && *finished
+            && machine.disk.certificates.api_ready_at <= now
             && machine.disk.etcd
             && machine.serves_in(*cluster, now)
             && it.etcd.get(server) == Some(&true)

@@ -93,6 +93,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
             .iter()
             .filter_map(|line| Certificate::parse(line))
             .collect(),
+        external_ca: values.first("external_ca") == "1",
         backup: BackupStatus::parse(values.first("backup")),
     };
     let usage = Usage {

@@ -38,6 +38,7 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
     for (label, automation) in [
         ("Auto-heal", Automation::AutoHeal),
         ("Autoscale", Automation::Autoscale),
+        ("Renew certs", Automation::AutoRenew),
     ] {
         fields.push((label, pool.automation.describe(automation)));
         for decision in decisions(snapshot, now)

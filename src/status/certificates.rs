@@ -4,12 +4,13 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::Health;
 use crate::{
-    model::{Pool, Role, ServerName, cluster_health::Certificate},
+    model::{
+        Pool, Role, ServerName,
+        cluster_health::{Certificate, RENEW_BEFORE},
+    },
     store::snapshot::Snapshot,
 };
 
-/// Leaves enough time to schedule a renewal or an upgrade.
-const WARN_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
 const CRITICAL_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
 /// The certificate that expires first on one control-plane node.
@@ -29,7 +30,7 @@ impl CertificateExpiry {
         match remaining {
             None => Health::Unknown,
             Some(remaining) if remaining <= CRITICAL_BEFORE => Health::Down,
-            Some(remaining) if remaining <= WARN_BEFORE => Health::Degraded,
+            Some(remaining) if remaining <= RENEW_BEFORE => Health::Degraded,
             Some(_) => Health::Ok,
         }
     }

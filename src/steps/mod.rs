@@ -14,6 +14,7 @@ macro_rules! script {
 }
 
 mod backup;
+mod certificates;
 mod control_plane;
 mod host;
 mod node;
@@ -54,6 +55,7 @@ macro_rules! registry {
 
 registry! {
     Claim => provision::CLAIM,
+    Adopt => provision::ADOPT,
     Preflight => provision::PREFLIGHT,
     Prepare => provision::PREPARE,
     Prewarm => provision::PREWARM,
@@ -67,6 +69,9 @@ registry! {
     UpdateOs => host::UPDATE_OS,
     UpdateSources => sources::UPDATE_SOURCES,
     UpdateImages => sources::UPDATE_IMAGES,
+    RenewCerts => certificates::RENEW_CERTS,
+    VerifyCerts => certificates::VERIFY_CERTS,
+    RenewKubeletCert => certificates::RENEW_KUBELET_CERT,
     RestartKubelet => host::RESTART_KUBELET,
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
@@ -94,7 +99,7 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 10] = [
+pub const LIBRARIES: [&str; 11] = [
     "lib",
     "etcd-lib",
     "packages-lib",
@@ -104,6 +109,7 @@ pub const LIBRARIES: [&str; 10] = [
     "containerd-lib",
     "sources-lib",
     "install-lib",
+    "certificates-lib",
     "cleanup-lib",
 ];
 
@@ -111,6 +117,7 @@ pub const LIBRARIES: [&str; 10] = [
 const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("fetch-backup"),
     script!("describe-pool"),
+    script!("discover-cluster"),
     script!("fence"),
     script!("fetch-state"),
     script!("upload-manual"),
@@ -126,6 +133,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("containerd-lib"),
     script!("sources-lib"),
     script!("install-lib"),
+    script!("certificates-lib"),
     script!("probe"),
     script!("token"),
     script!("host-history"),

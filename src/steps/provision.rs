@@ -16,6 +16,21 @@ pub(super) const CLAIM: StepSpec = StepSpec {
     )
 };
 
+pub(super) const ADOPT: StepSpec = StepSpec {
+    description: "Verify that the server is a node of the cluster, and write this fleet's claim",
+    label: "adopting",
+    hint: "fix the reported problem and adopt the cluster again; its nodes are unchanged",
+    variables: &["CA", "API"],
+    // Scripts cannot use a control plane until it is claimed.
+    effect: NodeEffect::Starts,
+    ..StepSpec::new(
+        script!("adopt"),
+        RunsOn::Target,
+        Undo::Reversible,
+        Phase::Preflight,
+    )
+};
+
 pub(super) const PREFLIGHT: StepSpec = StepSpec {
     description: "Check that the server meets the node requirements",
     label: "preflight",

@@ -27,8 +27,8 @@ use crate::{
         power::PowerAction,
     },
     ops::{
-        Clean, Destroy, Maintain, Move, Prewarm, Reboot, ResizeControlPlanes, Return, SetEndpoint,
-        SetSources,
+        Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, RenewCerts, ResizeControlPlanes,
+        Return, SetEndpoint, SetSources,
     },
     plan::endpoint::EndpointRequest,
     run::{AnswerRequest, BlockedDrain, Reply, Run},
@@ -229,6 +229,10 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     actions.push(resize(status, name));
     actions.extend(backups::actions(pool));
     actions.extend(reboots(name, &[]));
+    actions.push(Action::new(
+        format!("Renew certificates of {name}"),
+        Review::new(RenewCerts { pool: name.clone() }),
+    ));
     actions.extend(automation::settings(pool));
     actions.extend([control_planes(pool), endpoint(pool)]);
     actions.push(Action::new(
@@ -462,6 +466,7 @@ fn for_servers(
         }));
     }
     if let [row] = rows[..] {
+        actions.extend(adopt(status, row));
         actions.extend(maintenance(row));
         actions.extend(automation::for_server(ctx, row));
         actions.extend(repairs(status, row));
@@ -479,6 +484,29 @@ fn for_servers(
         CommandKind::Check(list),
     ));
     actions
+}
+
+/// Offers to adopt the cluster of an unclaimed control plane.
+fn adopt(status: &FleetStatus, row: &ServerRow) -> Option<Action> {
+    let facts = status
+        .snapshot
+        .observed
+        .servers
+        .get(&row.name)?
+        .facts
+        .as_ref()?;
+    let is_foreign = matches!(row.state, ServerState::Foreign(_));
+    (is_foreign && facts.claim.is_none() && facts.has_admin_kubeconfig()).then(|| {
+        let from = row.name.clone();
+        let label = format!("Adopt the cluster of {from}");
+        let text =
+            "Turns the cluster into a pool without restarting anything. You review the plan first.";
+        let dialog = Dialog::new(label, text, move |_, values| {
+            let (pool, from) = (values[0].parse()?, from.clone());
+            Ok(Outcome::Review(Box::new(Adopt { pool, from }.into())))
+        });
+        Action::dialog(dialog.field("Pool name", "such as legacy"))
+    })
 }
 
 fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {

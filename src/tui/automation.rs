@@ -46,7 +46,7 @@ pub fn proposals(ctx: &Context, target: &Target) -> Vec<Action> {
 }
 
 /// Returns the dialogs that change the pool's settings.
-pub fn settings(pool: &Pool) -> [Action; 2] {
+pub fn settings(pool: &Pool) -> [Action; 3] {
     const MODES: &str = "off, propose or auto";
     let current = pool.automation;
     let text = "`propose` raises an alert with a plan. `auto` restarts, reboots, replaces and powers off NotReady workers without confirmation. `off` does neither.";
@@ -94,7 +94,17 @@ pub fn settings(pool: &Pool) -> [Action; 2] {
     .value(memory(current.max.memory))
     .field("Headroom %", "")
     .value(current.headroom.to_string());
-    [heal, scale].map(Action::dialog)
+
+    let text = "30 days before they expire, `propose` offers a plan and `auto` renews them without confirmation. The alert is raised in every mode.";
+    let renew = dialog(pool, "certificate renewal", text, |old, values| {
+        Ok(AutomationSettings {
+            renew_certs: values[0].parse()?,
+            ..old
+        })
+    })
+    .field("Mode", MODES)
+    .value(current.renew_certs.to_string());
+    [heal, scale, renew].map(Action::dialog)
 }
 
 fn dialog(

@@ -138,6 +138,7 @@ fn describe_pool_reports_cluster_or_fails() {
         fs::set_permissions(&kubectl, fs::Permissions::from_mode(0o755)).unwrap();
     };
     let script = Script::new("describe-pool", ScriptVerb::Fetch)
+        .with("POOLDECK_POOL", &"web")
         .with("POOLDECK_FLEET", &FLEET)
         .with("POOLDECK_EPOCH", &9);
     serve(api);
@@ -145,7 +146,7 @@ fn describe_pool_reports_cluster_or_fails() {
     assert_eq!(code, 0, "{output}");
     let cluster = ClusterDescription::parse(&output, &"web".parse().unwrap()).unwrap();
     assert_eq!(
-        (cluster.version.as_str(), cluster.nodes.len()),
+        (cluster.settings.version.as_str(), cluster.nodes.len()),
         ("v1.37.3", 1)
     );
     serve("#!/bin/sh\nexit 1\n");

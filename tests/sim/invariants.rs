@@ -13,6 +13,7 @@ use pooldeck::{
     sim::{
         Simulator,
         cluster::{PodController, SimPod},
+        host::SimHost,
         prng::CANARY,
     },
     store::{
@@ -167,7 +168,8 @@ impl InvariantChecker {
                         format!("two steps change {} at once", step.target)
                     });
                     control_planes += usize::from(
-                        (changes_membership(step) || step.action == Action::Reboot)
+                        (changes_membership(step)
+                            || matches!(step.action, Action::Reboot | Action::RenewCerts))
                             && is_control_plane(view, run, &step.target),
                     );
                 }
@@ -228,7 +230,9 @@ impl InvariantChecker {
                 let tracked = known
                     || record.busy.is_some()
                     || record.pending_cleanup.is_some()
-                    || is_unresolved();
+                    || is_unresolved()
+                    // Tracking a claim that an adoption left would get the node reset.
+                    || claim.is_adopted() && is_intact_foreign_node(&world.machines[server]);
                 require(
                     Invariant::NoOrphanedClaim,
                     claim.fleet != view.fleet || tracked,
@@ -242,7 +246,9 @@ impl InvariantChecker {
             }
             for server in &tracked.claimed {
                 let machine = &world.machines[server];
-                let traces = machine.disk.claim.is_none().then(|| machine.traces());
+                // A node whose adoption was undone stays in its cluster.
+                let is_released = machine.disk.claim.is_none() && !is_intact_foreign_node(machine);
+                let traces = is_released.then(|| machine.traces());
                 let traces = traces.unwrap_or_default();
                 require(Invariant::CleanBeforeRelease, traces.is_empty(), &|| {
                     format!("{server} was released with {traces:?}")
@@ -533,6 +539,10 @@ impl InvariantChecker {
                 .filter(move |it| now.duration_since(it.last_event_at) < age)
         };
         limit(view.snapshot.stop.is_none(), "started despite the stop");
+        if automation == Automation::AutoRenew {
+            limit(settings.renew_certs == AutomationMode::Auto, "wrong mode");
+            return;
+        }
         if automation == Automation::AutoHeal {
             limit(settings.auto_heal == AutomationMode::Auto, "wrong mode");
             let healed: BTreeSet<_> = runs_within(SignedDuration::from_hours(1))
@@ -619,6 +629,10 @@ fn has_left_etcd(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
             let newest = world.clusters.values().rfind(|it| it.pool == pool);
             newest.is_some_and(|it| !it.etcd.contains_key(&step.target))
         })
+}
+
+fn is_intact_foreign_node(host: &SimHost) -> bool {
+    host.foreign.cluster.is_some() && host.disk.kubernetes.is_some() && host.disk.kubelet
 }
 
 pub const fn changes_membership(step: &Step) -> bool {

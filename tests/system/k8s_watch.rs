@@ -33,6 +33,7 @@ async fn watch_reports_closed_ssh_connection() {
         control_planes: 1,
         endpoint: pooldeck::model::Endpoint::Hosts,
         adopted: false,
+        external_etcd: false,
         version: "v1.37.3".to_owned(),
         pod_cidr: "10.1.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),

@@ -25,6 +25,7 @@ pub struct AutomationJson {
     scale_down_unneeded_seconds: i64,
     scale_down_delay_after_add_seconds: i64,
     priority: i32,
+    renew_certs: AutomationMode,
     /// Empty if no captain is running.
     decisions: Vec<DecisionJson>,
 }
@@ -64,6 +65,7 @@ impl AutomationJson {
             scale_down_unneeded_seconds: settings.scale_down_unneeded_time.as_secs(),
             scale_down_delay_after_add_seconds: settings.scale_down_delay_after_add.as_secs(),
             priority: settings.priority,
+            renew_certs: settings.renew_certs,
             decisions: decisions
                 .map(|it| DecisionJson {
                     automation: it.automation,

@@ -144,6 +144,9 @@ pub struct PoolDetailJson {
     cni: Cni,
     /// Host name of the API server.
     endpoint: String,
+    /// Whether the cluster was created outside pooldeck.
+    adopted: bool,
+    external_etcd: bool,
     protected: bool,
     automation: AutomationJson,
     backup_schedule: Option<BackupScheduleJson>,
@@ -178,6 +181,8 @@ impl PoolDetailJson {
             service_cidr: pool.service_cidr.to_string(),
             cni: pool.cni,
             endpoint: pool.api().to_string(),
+            adopted: pool.adopted,
+            external_etcd: pool.external_etcd,
             protected: pool.protected,
             automation: AutomationJson::new(&status.snapshot, pool, now),
             backup_schedule: BackupScheduleJson::new(status, pool),

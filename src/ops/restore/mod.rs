@@ -76,6 +76,9 @@ impl Operation for Restore {
         if self.verify_only {
             context.pool(&self.pool)?;
         }
+        if let Some(pool) = context.fleet.pools.get(&self.pool) {
+            pool.require_stacked_etcd()?;
+        }
         let old = OldCluster::find(context, archive)?;
         let mut draft = if self.verify_only {
             self.verification(context, archive, &old)?

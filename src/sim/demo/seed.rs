@@ -133,5 +133,6 @@ fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
         facts: Some(facts),
         usage: Some(usage),
         preflight: None,
+        discovery: None,
     })
 }

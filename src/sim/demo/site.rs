@@ -9,9 +9,11 @@ use crate::{
         Clock,
         cluster::{PodController, SimCluster},
         fleet::{self, Anomalies, MAX_SERVERS, SimFleet},
+        host::SimWorkloads,
         load::{LoadCurve, share},
         populate::{self, PoolTemplate},
         simulator::SimState,
+        unmanaged,
     },
     store::{Store, StoreError},
 };
@@ -110,10 +112,24 @@ pub fn build(
                     .record_backup(clock.start() - SignedDuration::from_hours(50));
             }
         }
+        build_unmanaged_cluster(world);
         let lab = pools.iter().find(|pool| pool.name.as_str() == "lab");
         lab.and_then(|pool| fail_worker(world, pool));
     });
     Ok(fleet)
+}
+
+/// Makes the server of the foreign cluster its control plane, so that it can be adopted.
+fn build_unmanaged_cluster(world: &mut SimState) -> Option<u64> {
+    let mut hosts = world.machines.iter_mut();
+    let (name, host) = hosts.find(|(_, it)| it.foreign.cluster.is_some())?;
+    // An earlier session with the same store has adopted it.
+    if host.disk.claim.is_some() {
+        host.foreign = SimWorkloads::default();
+        return None;
+    }
+    let name = name.clone();
+    unmanaged::build(world, &[name], &[])
 }
 
 /// Further problems of the server whose clock is wrong.

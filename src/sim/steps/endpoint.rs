@@ -32,6 +32,7 @@ fn desired_balancer(host: &SimHost, call: &ScriptCall) -> Option<LoadBalancer> {
     (!addresses.is_empty()).then(|| LoadBalancer {
         addresses,
         backends: words(call, "POOLDECK_ENDPOINT_IP"),
+        router_id: call.env("POOLDECK_ROUTER_ID").to_owned(),
     })
 }
 

@@ -1,5 +1,7 @@
 //! Models of the scripts that configure a host: claim, release, fence, uploads and prepare.
 
+use std::collections::BTreeMap;
+
 use secrecy::ExposeSecret;
 
 use super::{ScriptCall, ScriptExit, Shell, claim as own_claim, shell};
@@ -82,26 +84,30 @@ pub async fn claim(shell: &Shell) -> Result<(), ScriptExit> {
                 &format!("remove it from `{}` first", claim.pool),
             ));
         }
-        let text = |key: &str| shell.env(key).to_owned();
-        shell::record_epoch(machine, &shell.call);
-        machine.disk.manual = ManualFile::Absent;
-        machine.disk.claim = Some(Claim {
-            fleet: text("POOLDECK_FLEET"),
-            epoch: shell.call.epoch(),
-            store: text("POOLDECK_STORE"),
-            holder: text("POOLDECK_HOLDER"),
-            pool: text("POOLDECK_POOL"),
-            role: text("POOLDECK_ROLE"),
-            run: text("POOLDECK_RUN"),
-            server: text("POOLDECK_SERVER"),
-            at: text("POOLDECK_AT"),
-            ..Claim::default()
-        });
+        write_claim(machine, &shell.call, BTreeMap::new());
         Ok(())
     });
     taken.unwrap_or(Ok(()))?;
     shell.print(&format!("claimed for pool {expected}"));
     Ok(())
+}
+
+pub fn write_claim(machine: &mut SimHost, call: &ScriptCall, extra: BTreeMap<String, String>) {
+    let text = |key: &str| call.env(key).to_owned();
+    shell::record_epoch(machine, call);
+    machine.disk.manual = ManualFile::Absent;
+    machine.disk.claim = Some(Claim {
+        fleet: text("POOLDECK_FLEET"),
+        epoch: call.epoch(),
+        store: text("POOLDECK_STORE"),
+        holder: text("POOLDECK_HOLDER"),
+        pool: text("POOLDECK_POOL"),
+        role: text("POOLDECK_ROLE"),
+        run: text("POOLDECK_RUN"),
+        server: text("POOLDECK_SERVER"),
+        at: text("POOLDECK_AT"),
+        extra,
+    });
 }
 
 pub async fn unclaim(shell: &Shell) -> Result<(), ScriptExit> {

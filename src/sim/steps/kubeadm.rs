@@ -3,11 +3,11 @@
 
 use secrecy::SecretString;
 
-use super::{ScriptCall, ScriptExit, Shell, recovery::cluster_config};
+use super::{ScriptCall, ScriptExit, Shell, adopt, recovery::cluster_config};
 use crate::{
     model::{Role, STARTUP_TAINT, ScriptVerb},
     sim::{
-        host::{BackupFiles, KubeadmState, ManualFile, SimHost},
+        host::{BackupFiles, KubeadmState, ManualFile, SimCertificates, SimHost},
         prng::{CANARY, Prng},
         simulator::SimState,
     },
@@ -369,7 +369,10 @@ pub async fn reset(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub fn reset_files(machine: &mut SimHost) {
-    machine.disk.kubernetes = None;
+    if machine.disk.kubernetes.take().is_some() && machine.disk.markers.contains(adopt::MARKER) {
+        machine.foreign.cluster = None;
+    }
+    machine.disk.certificates = SimCertificates::default();
     machine.disk.endpoint = None;
     machine.disk.certificate_names.clear();
     (machine.boot.kubelet, machine.disk.kubelet) = (false, false);

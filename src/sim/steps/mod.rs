@@ -3,7 +3,9 @@
 //! A model must reject everything that the real script rejects. A step needs a model only if it
 //! affects other steps; `generic.rs` handles the rest.
 
+mod adopt;
 pub mod backup;
+mod certificates;
 mod drain;
 mod endpoint;
 mod etcd;
@@ -43,6 +45,7 @@ const TIMED_OUT: i32 = 124;
 enum ScriptKind {
     Step(Action),
     DescribePool,
+    DiscoverCluster,
     Fence,
     FetchBackup,
     FetchState,
@@ -58,6 +61,7 @@ impl ScriptKind {
     fn from_name(name: &str) -> Self {
         match name {
             "describe-pool" => Self::DescribePool,
+            "discover-cluster" => Self::DiscoverCluster,
             "fence" => Self::Fence,
             "fetch-backup" => Self::FetchBackup,
             "fetch-state" => Self::FetchState,
@@ -116,7 +120,9 @@ impl ScriptCall {
     fn may_run_unclaimed(&self) -> bool {
         matches!(
             self.kind,
-            ScriptKind::Step(Action::Claim | Action::Release) | ScriptKind::Fence
+            ScriptKind::Step(Action::Claim | Action::Adopt | Action::Release)
+                | ScriptKind::Fence
+                | ScriptKind::DiscoverCluster
         )
     }
 
@@ -219,6 +225,7 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
             ScriptKind::Token => kubeadm::token(world, call),
             ScriptKind::Kubeconfig => kubeadm::kubeconfig(world, call),
             ScriptKind::FetchState => recovery::fetch_backup(world, call),
+            ScriptKind::DiscoverCluster => adopt::discover(world, call),
             ScriptKind::DescribePool => recovery::describe_pool(world, call),
             _ => Err(call.unsupported()),
         })
@@ -295,6 +302,10 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::RestoreControlPlane => restore::is_restored(world, call),
         Action::ReconcileCluster | Action::ReconnectNode => restore::is_done(world, call),
         Action::FinishRestore => restore::is_finished(machine, call),
+        Action::Adopt => adopt::is_adopted(machine, call),
+        Action::RenewCerts => certificates::is_renewed(machine, call),
+        Action::VerifyCerts => certificates::is_served(world, call),
+        Action::RenewKubeletCert => certificates::kubelet_is_current(machine),
         Action::Preflight => preflight::check(machine),
         Action::Prepare => host::is_prepared(machine, call),
         Action::Prewarm => host::is_prewarmed(machine, call),
@@ -358,6 +369,11 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::ReconcileCluster, Apply) => restore::reconcile(shell).await,
         (Action::ReconnectNode, Apply) => restore::reconnect(shell).await,
         (Action::FinishRestore, Apply) => restore::finish(shell).await,
+        (Action::Adopt, Apply) => adopt::apply(shell).await,
+        (Action::Adopt, Undo) => adopt::undo(shell).await,
+        (Action::RenewCerts, Apply) => certificates::renew(shell).await,
+        (Action::VerifyCerts, Apply) => certificates::verify(shell).await,
+        (Action::RenewKubeletCert, Apply) => certificates::renew_kubelet(shell).await,
         (Action::Preflight, Apply) => preflight::apply(shell).await,
         (Action::Prepare, Apply) => host::prepare(shell).await,
         (Action::Prewarm, Apply) => host::prewarm(shell).await,

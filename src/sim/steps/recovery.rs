@@ -69,6 +69,13 @@ pub fn describe_pool(world: &SimState, call: &ScriptCall) -> Result<SecretString
         format!("cluster uid-{id}"),
         format!("config controlPlaneEndpoint {endpoint}"),
     ];
+    if !cluster.is_hand_built {
+        lines.push(format!("san {}.pooldeck.internal", cluster.pool));
+    }
+    let balancer = world.machines.get(&call.server);
+    if let Some(balancer) = balancer.and_then(|it| it.disk.load_balancer.as_ref()) {
+        lines.push(format!("vrrp {}", balancer.router_id));
+    }
     if matches!(cluster.cni, Some(SimCni::Flannel(_))) {
         lines.push("cni flannel".to_owned());
     }

@@ -29,9 +29,11 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         alerts.extend(below_desired(pool));
         alerts.extend(incomplete_control_planes(pool, row));
     }
-    // A cluster is expected to be incomplete while it is created or destroyed.
-    if !matches!(request, Some(Request::Create(_) | Request::Destroy(_)))
-        && let Some(cluster) = snapshot.observed.pools.get(&row.name)
+    // A cluster is expected to be incomplete while it is created, adopted or destroyed.
+    if !matches!(
+        request,
+        Some(Request::Create(_) | Request::Adopt(_) | Request::Destroy(_))
+    ) && let Some(cluster) = snapshot.observed.pools.get(&row.name)
     {
         let mut expected_up = pool
             .with_role(Role::ControlPlane)
@@ -46,7 +48,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
             }
             alerts.extend(memory_overuse(snapshot, pool, row, now));
         } else if !row.partitioned && expected_up.next().is_some() {
-            alerts.extend(api_unreachable(snapshot, pool, cluster));
+            alerts.extend(api_unreachable(snapshot, pool, cluster, now));
         }
     }
     alerts.extend(certificate(snapshot, pool, now));
@@ -69,7 +71,12 @@ fn alert(pool: &Pool, kind: AlertKind, message: String, hint: &str) -> Alert {
     Alert::new(AlertTarget::Pool(pool.name.clone()), kind, message, hint)
 }
 
-fn api_unreachable(snapshot: &Snapshot, pool: &Pool, cluster: &ClusterStatus) -> Option<Alert> {
+fn api_unreachable(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    cluster: &ClusterStatus,
+    now: Timestamp,
+) -> Option<Alert> {
     let error = cluster.error.as_ref()?;
     let message = format!("API server unreachable: {}", format::first_line(error));
     let observed = &snapshot.observed.servers;
@@ -82,6 +89,17 @@ fn api_unreachable(snapshot: &Snapshot, pool: &Pool, cluster: &ClusterStatus) ->
         }
         Some((name, _)) if is_down(name) => {
             format!("restore SSH access to {name} first")
+        }
+        Some((name, _))
+            if snapshot
+                .observed
+                .renewal_deadline(pool, name)
+                .is_some_and(|at| at <= now) =>
+        {
+            format!(
+                "its certificates have expired; run `pooldeck pool renew-certs {}`",
+                pool.name
+            )
         }
         Some((name, _)) => format!("see `crictl ps -a` and `journalctl -u kubelet` on {name}"),
         None => "check the control plane".to_owned(),
@@ -175,8 +193,16 @@ fn certificate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert
     let health = expiry.health(now);
     (health >= Health::Degraded).then(|| {
         let message = format!("certificate on {} {}", expiry.server, expiry.describe(now));
-        let hint = "run `kubeadm certs renew all`, then restart the static pods";
-        alert(pool, AlertKind::Certificate, message, hint).with_health(health)
+        let hint = match &expiry.earliest {
+            Some(it) if !it.is_renewable(pool.external_etcd) => {
+                format!(
+                    "replace /etc/kubernetes/pki/{} manually; pooldeck does not renew it",
+                    it.file
+                )
+            }
+            _ => format!("run `pooldeck pool renew-certs {}`", pool.name),
+        };
+        alert(pool, AlertKind::Certificate, message, &hint).with_health(health)
     })
 }
 

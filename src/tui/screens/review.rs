@@ -45,6 +45,8 @@ pub struct Review {
     /// Whether letters go to the confirmation field, if there is one.
     typing: bool,
     scroll: [ScrollView; 2],
+    /// Whether the captain was asked for the inspection that the request needs, if it needs one.
+    inspection_requested: bool,
 }
 
 impl Screen for Review {
@@ -86,7 +88,13 @@ impl Screen for Review {
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
-        if self.error.is_none() {
+        if let Some(server) = self.request.inspects()
+            && !ctx.settings.read_only
+            && !std::mem::replace(&mut self.inspection_requested, true)
+        {
+            ctx.emit(Effect::Submit(CommandKind::Check(vec![server.clone()])));
+        }
+        if self.keeps_planning() {
             self.planning.request(ctx, Some(self.request.clone()));
         }
     }
@@ -96,13 +104,15 @@ impl Screen for Review {
         let Some(result) = self
             .planning
             .receive(ctx, msg)
-            .filter(|_| ctx.pending.is_none() && self.error.is_none())
+            .filter(|_| ctx.pending.is_none() && self.keeps_planning())
         else {
             return;
         };
         match (result, &self.plan) {
+            (Err(error), _) if self.error.as_ref() == Some(&error) => return,
             (Err(error), _) => self.error = Some(error),
             (Ok(plan), None) => {
+                self.error = None;
                 self.plan = Some((
                     Arc::clone(&plan),
                     PlanReview::new(&plan, &ctx.status.step_times),
@@ -238,6 +248,7 @@ impl Review {
             typed: TextInput::default(),
             typing: true,
             scroll: Default::default(),
+            inspection_requested: false,
         }
     }
 
@@ -247,6 +258,11 @@ impl Review {
             ..Self::new(self.request.clone())
         };
         self.refresh(ctx);
+    }
+
+    /// An error is final, unless the result of an inspection may still replace it.
+    fn keeps_planning(&self) -> bool {
+        self.error.is_none() || self.plan.is_none() && self.inspection_requested
     }
 
     fn applicable(&self) -> Option<&Plan> {

@@ -1,5 +1,6 @@
 //! Planner tests.
 
+mod adopt;
 mod compare;
 mod control_planes;
 mod create;
@@ -11,6 +12,7 @@ mod pods;
 mod preview;
 mod properties;
 mod reboot;
+mod renew_certs;
 mod resize;
 mod restore;
 mod scripts;

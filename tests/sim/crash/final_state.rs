@@ -61,8 +61,9 @@ fn steps(site: &TestSite, run: &Run, text: &mut String) {
     for (step, at) in run.progress() {
         let (number, server, script) = (step.id.0, &step.target, step.action.script());
         writeln!(text, "step {number} {server} {script} {:?}", at.state).unwrap();
-        // A reboot is applied again to wait for the node, unless the node is already back.
-        if step.action.runs_on() == RunsOn::Target && step.action != Action::Reboot {
+        // How often these are applied depends on how long they have to wait.
+        let waits = matches!(step.action, Action::Reboot | Action::VerifyCerts);
+        if step.action.runs_on() == RunsOn::Target && !waits {
             for verb in ["apply", "undo"] {
                 let line = format!("{} {number} {verb}", run.id());
                 let count = counted.get(&(server.clone(), line)).unwrap_or(&0);

@@ -133,8 +133,23 @@ fn crash_at_any_point_reaches_baseline_state() {
 }
 
 #[test]
+fn crash_during_adoption_or_renewal_reaches_baseline_state() {
+    check_crashes(&[
+        Scenario::Adopt,
+        Scenario::AdoptCancelled,
+        Scenario::RenewCerts,
+        Scenario::RenewExpired,
+    ]);
+}
+
+#[test]
 fn crash_during_control_plane_change_reaches_baseline_state() {
-    let baselines = record_baselines(&control_planes::Change::ALL.map(Scenario::ControlPlanes));
+    check_crashes(&control_planes::Change::ALL.map(Scenario::ControlPlanes));
+}
+
+#[expect(clippy::print_stdout, reason = "the counts are test output")]
+fn check_crashes(scenarios: &[Scenario]) {
+    let baselines = record_baselines(scenarios);
     let (limits, pairs) = if is_exhaustive() {
         ([usize::MAX; 4], 30)
     } else {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use pooldeck::{
-    model::{Bytes, Claim, ErrorKind, PendingCleanup, Role, RunId, ServerName},
+    model::{Bytes, Claim, ErrorKind, PendingCleanup, Role, RunId, ScriptVerb, ServerName},
     ops::{Move, Prewarm},
     plan::{Action, Request, Return},
     run::{AnswerRequest, Outcome, Reply, Run, StepState},
-    sim::{Clock, fleet, host::Prepared},
+    sim::{Clock, ScriptFault, fleet, host::Prepared},
     store::{
         Commit, Store,
         command::CommandKind,
@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::{control_planes::Change, remove_worker, restore::Recovery};
 use crate::{
-    scenarios::{control_planes::create_ha, maintenance::maintenance_request},
+    scenarios::{adopt, certificates, control_planes::create_ha, maintenance::maintenance_request},
     support::site::{TestSite, create, describe_run, destroy, joining_server, reboot, resize},
 };
 
@@ -43,7 +43,14 @@ pub enum Scenario {
     HaShrink,
     HaReboot,
     HaDestroy,
-    /// Cancels that creation once etcd has two voters.
+    Adopt,
+    /// Cancels an adoption once a control plane is claimed.
+    AdoptCancelled,
+    /// Renews the certificates of five control planes.
+    RenewCerts,
+    /// The same after they, and a worker's, have expired.
+    RenewExpired,
+    /// Cancels `HaCreate` once etcd has two voters.
     HaCancelled,
     /// Cancels a create halfway.
     Cancelled,
@@ -169,10 +176,32 @@ impl Scenario {
             Self::HaGrow | Self::HaShrink | Self::HaReboot => build_site(12, 3, 2, false),
             Self::ControlPlanes(change) => change.setup().await,
             Self::Recovery(recovery) => recovery.setup().await,
+            Self::Adopt | Self::AdoptCancelled => adopt::unmanaged_site(3),
+            Self::RenewCerts | Self::RenewExpired => certificates::pool_site(5).await,
             Self::Large => build_site(120, 10, 90, false),
             _ => build_site(12, 0, 0, true),
         };
         match self {
+            Self::AdoptCancelled => {
+                // Keeps the run open until it is cancelled.
+                site.sim.inject_fault(
+                    &adopt::servers(&site)[0],
+                    "verify-pool",
+                    ScriptVerb::Check,
+                    ScriptFault::Fails(3),
+                    u32::MAX,
+                );
+            }
+            Self::RenewExpired => {
+                certificates::expire(&site, jiff::SignedDuration::ZERO);
+                site.sim.machine(&adopt::servers(&site)[5], |it| {
+                    it.disk.certificates.kubelet_expired = true;
+                });
+                let captain = site.captain();
+                site.wait_until("API down", |it| it.observed.pools["legacy"].error.clone())
+                    .await;
+                captain.abort();
+            }
             Self::Clean => drop(add_pending_cleanup(&site)),
             Self::HaGrow | Self::HaShrink | Self::HaReboot | Self::HaDestroy => {
                 let captain = site.captain();
@@ -264,6 +293,10 @@ impl Scenario {
             Self::Reboot => reboot("web", 1, true),
             Self::HaReboot => reboot("fast", 1, false),
             Self::HaDestroy => destroy("fast"),
+            Self::RenewCerts | Self::RenewExpired => certificates::renew("legacy"),
+            Self::Adopt | Self::AdoptCancelled => {
+                unreachable!("the captain inspects the cluster first")
+            }
             Self::Clean => unreachable!("the controller starts this run itself"),
         }
     }
@@ -275,13 +308,15 @@ impl Scenario {
                 snapshot.runs.keys().next().copied()
             })
             .await
+        } else if matches!(self, Self::Adopt | Self::AdoptCancelled) {
+            start_with_retry(site, &adopt::inspect(site).await).await
         } else {
             start_with_retry(site, &self.request(site)).await
         };
         self.intervene(site, run).await;
         let outcome = site.wait_for_outcome(run).await;
         let expected = match self {
-            Self::Cancelled | Self::HaCancelled => Outcome::Cancelled,
+            Self::Cancelled | Self::HaCancelled | Self::AdoptCancelled => Outcome::Cancelled,
             Self::RolledBack => Outcome::RolledBack,
             _ => Outcome::Succeeded,
         };
@@ -304,6 +339,16 @@ impl Scenario {
             Self::ControlPlanes(change) => change.intervene(site, run).await,
             Self::Cancelled => {
                 wait_until_halfway(site, run).await;
+                site.submit(CommandKind::Cancel(run)).await;
+            }
+            Self::AdoptCancelled => {
+                site.wait_for_step(
+                    run,
+                    Action::Adopt,
+                    &adopt::servers(site)[0],
+                    &StepState::Verified,
+                )
+                .await;
                 site.submit(CommandKind::Cancel(run)).await;
             }
             Self::HaCancelled => {
@@ -346,7 +391,10 @@ impl Scenario {
 
     /// Returns whether the steps executed depend on the timing of the intervention.
     pub const fn ends_early(self) -> bool {
-        matches!(self, Self::Cancelled | Self::RolledBack | Self::HaCancelled)
+        matches!(
+            self,
+            Self::AdoptCancelled | Self::Cancelled | Self::RolledBack | Self::HaCancelled
+        )
     }
 }
 

@@ -121,6 +121,7 @@ async fn address_of_an_unknown_host_fails_the_run_and_changes_nothing() {
         it.disk.load_balancer = Some(LoadBalancer {
             addresses: vec![VIP.to_string()],
             backends: Vec::new(),
+            router_id: String::new(),
         });
     });
     let outcome = site

@@ -1,9 +1,11 @@
 //! Scripted simulator scenarios, one module per feature.
 
+pub mod adopt;
 mod auto_heal;
 mod autoscale;
 mod backups;
 mod blocked_drain;
+pub mod certificates;
 mod cleanup;
 mod commands;
 mod control_plane_changes;

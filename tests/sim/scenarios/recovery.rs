@@ -10,8 +10,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use pooldeck::{
     captain::InventoryProvider,
     model::{
-        Epoch, PendingCleanup, PoolName, Role, RunId, ScriptVerb, ServerName, ServerState,
-        server_state,
+        Bytes, Capacity, Epoch, PendingCleanup, PoolName, Role, RunId, ScriptVerb, ServerName,
+        ServerState, server_state,
     },
     plan::{Clean, Destroy, Request},
     recovery::{Evidence, Recovery, collect::collect_evidence, rebuild, require_empty, write},
@@ -26,9 +26,13 @@ use pooldeck::{
     },
 };
 
+use super::adopt::{inspect, servers, unmanaged_site};
 use crate::{
     crash::{remove_worker, stride},
-    support::site::{TestSite, create, describe_run, destroy, resize},
+    support::{
+        control_planes::{VIP, create_with},
+        site::{TestSite, create, describe_run, destroy, resize},
+    },
 };
 
 fn recovery_site(backups: bool) -> TestSite {
@@ -587,4 +591,71 @@ async fn invalid_or_oversized_backup_is_rejected_and_can_be_skipped() {
         assert!(rejected[0].1.contains(expected), "{rejected:?}");
         assert_eq!(collect(false).await.unwrap().rejected_backups, []);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn adopted_pool_is_recovered_with_its_endpoint_and_automation_off() {
+    let mut site = unmanaged_site(3);
+    let captain = site.captain();
+    run_to_success(&site, inspect(&site).await, "adopt").await;
+    run_to_success(&site, resize("legacy", "+16"), "grow").await;
+    captain.abort();
+    let mut expected = site.pool("legacy").unwrap();
+    site.lose_store();
+    let (_, recovery) = recover_store(&site).await;
+    expected.generation = recovery.revision;
+    // Without a backup, the desired capacity is that of the three workers.
+    expected.desired = Capacity::new(48, Bytes::gib(192));
+    assert_eq!(site.pool("legacy"), Some(expected));
+    assert!(recovery.cleanups.is_empty() && recovery.conflicts.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_adoption_is_never_cleaned_and_can_be_repeated() {
+    // The first server is a control plane, and the fourth a worker.
+    for blocked in [0, 3] {
+        let mut site = unmanaged_site(3);
+        let names = servers(&site);
+        site.sim.inject_fault(
+            &names[blocked],
+            "adopt",
+            ScriptVerb::Check,
+            ScriptFault::Hangs,
+            1,
+        );
+        let captain = site.captain();
+        site.start(inspect(&site).await).await;
+        site.wait_until("claimed", |_| site.sim.claim(&names[blocked + 1]).map(drop))
+            .await;
+        captain.abort();
+        // A worker without a running kubelet is otherwise cleaned automatically.
+        site.sim.machine(&names[4], |it| it.boot.kubelet = false);
+        site.lose_store();
+        let (_, recovery) = recover_store(&site).await;
+        assert!(
+            recovery.pools.is_empty() && recovery.cleanups.is_empty(),
+            "{recovery:?}"
+        );
+        let captain = site.captain();
+        run_to_success(&site, inspect(&site).await, "adopt again").await;
+        site.assert_consistent();
+        captain.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_is_recovered_with_its_virtual_ip_and_control_planes() {
+    let mut site = TestSite::uniform(&[], 6);
+    let captain = site.captain();
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    run_to_success(&site, create_with("web", 3, Some(VIP)), "create").await;
+    captain.abort();
+    let before = site.pool("web").unwrap();
+    site.lose_store();
+    recover_store(&site).await;
+    let after = site.pool("web").unwrap();
+    assert_eq!(
+        (after.endpoint, after.control_planes, after.adopted),
+        (before.endpoint, 3, false)
+    );
 }

@@ -194,6 +194,10 @@ fn random_action(
             "set sources",
             run(pooldeck::ops::SetSources { pool: pool? }.into()),
         ),
+        19 if prng.chance(25) => (
+            "renew certificates",
+            run(pooldeck::ops::RenewCerts { pool: pool? }.into()),
+        ),
         19 | 20 => (
             "reboot",
             run(reboot(

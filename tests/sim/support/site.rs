@@ -222,9 +222,9 @@ impl TestSite {
 
     /// Plans a request once every server and pool has been observed.
     pub async fn plan(&self, request: &Request) -> Result<Plan, PlanError> {
-        // A restore, or destroying a pool without a drain, does not need its API server.
+        // A restore, a renewal, or destroying a pool without a drain, does not need its API server.
         let needs_api = !matches!(request, Request::Destroy(end) if end.without_drain)
-            && !matches!(request, Request::Restore(_));
+            && !matches!(request, Request::Restore(_) | Request::RenewCerts(_));
         let ready = self.wait_until("all servers and pools observed", |snapshot| {
             let pools = snapshot.fleet.pools.keys();
             let is_observed = |pool: &&PoolName| {
@@ -360,7 +360,12 @@ impl TestSite {
                 "{name} is busy with a run that has ended"
             );
             let free = snapshot.fleet.pool_of(name).is_none() && record.pending_cleanup.is_none();
-            if free && server.enabled && !self.store.off_limits.contains(name) {
+            let is_foreign = self.sim.machine(name, |it| it.foreign.cluster.is_some());
+            if free
+                && is_foreign != Some(true)
+                && server.enabled
+                && !self.store.off_limits.contains(name)
+            {
                 assert_eq!(
                     self.sim.traces(name),
                     Vec::<String>::new(),

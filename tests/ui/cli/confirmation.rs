@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 46] = [
+const COMMANDS: [(&str, Requires); 48] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -50,6 +50,8 @@ const COMMANDS: [(&str, Requires); 46] = [
     ("pool resize web --add s04", Requires::Yes),
     ("pool set-sources web", Requires::Yes),
     ("pool reboot web", Requires::Name),
+    ("pool renew-certs web", Requires::Name),
+    ("pool adopt legacy --from s04", Requires::TestedElsewhere),
     ("pool destroy web", Requires::Name),
     ("run list", Requires::Nothing),
     ("run history", Requires::Nothing),

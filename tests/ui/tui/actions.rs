@@ -2,7 +2,10 @@
 
 use jiff::Timestamp;
 use pooldeck::{
-    model::{Automation, AutomationMode, BackupSettings, BackupTarget, power::PowerAction},
+    model::{
+        Automation, AutomationMode, BackupSettings, BackupTarget, discovery::Discovery,
+        power::PowerAction,
+    },
     plan::{Request, Resize},
     store::{
         command::{CommandKind, CommandResult},
@@ -259,4 +262,27 @@ fn proposal_is_reviewed_from_its_alert() {
     let mut ui = Driver::on(status, "4 /proposal Enter");
     ui.choose("Review autoscale proposal").wrote_nothing();
     assert_eq!(ui.press("Y").submitted_plan().request, request);
+}
+
+#[test]
+fn adoption_asks_the_captain_to_inspect_the_cluster_and_follows_the_result() {
+    let with = |discovery: Option<Discovery>| {
+        fixture::changed(|it| {
+            let status = it.observed.servers.get_mut("s24").unwrap();
+            let facts = status.facts.as_mut().unwrap();
+            facts.kubernetes.push("admin.conf".to_owned());
+            facts.cluster = Some("https://lb:6443".to_owned());
+            status.discovery = discovery.clone().map(Box::new);
+        })
+    };
+    let mut ui = Driver::on(with(None), ":s24 Enter");
+    ui.choose("Adopt the cluster of s24").press("legacy Enter");
+    ui.shows("has not been inspected");
+    assert_eq!(ui.submitted(), CommandKind::Check(vec![name("s24")]));
+    let result = Err("connection refused".to_owned());
+    ui.status(with(Some(Discovery {
+        at: fixture::now(),
+        result,
+    })))
+    .shows("connection refused");
 }

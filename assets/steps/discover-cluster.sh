@@ -1,0 +1,32 @@
+# shellcheck shell=sh
+# Describes the kubeadm cluster of this control plane for `pool adopt`. Read-only. src/model/discovery.rs parses the output.
+# Facts: kubeadm annotates the static pods of the API server and etcd with their advertised addresses, and mirror pods
+# have the same annotations.
+may_run_unclaimed() { true; }
+
+fetch() {
+    [ -r /etc/kubernetes/admin.conf ] || { say 'cannot read /etc/kubernetes/admin.conf' >&2; return 1; }
+    # The server is not ours yet, so leave no cache on it.
+    export KUBECACHEDIR=/dev/null
+    config=$(k -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}') || return
+    nodes && static_pods && workloads || return
+    say "configuration $(say "$config" | base64 -w 0)"
+    say "ca $(ca_fingerprint)"
+    for file in /etc/kubernetes/manifests/*; do say "manifest ${file##*/}"; done
+    say end
+}
+# Prints `node NAME MACHINE_ID ROLE VERSION RUNTIME ADDRESS...` per node.
+nodes() {
+    k get nodes -o go-template='{{range .items}}node {{.metadata.name}} {{or .status.nodeInfo.machineID "-"}} {{$role := "worker"}}{{range $key, $value := .metadata.labels}}{{if eq $key "node-role.kubernetes.io/control-plane"}}{{$role = "control-plane"}}{{end}}{{end}}{{$role}} {{or .status.nodeInfo.kubeletVersion "-"}} {{or .status.nodeInfo.containerRuntimeVersion "-"}}{{range .status.addresses}}{{if eq .type "InternalIP"}} {{.address}}{{end}}{{end}}
+{{end}}'
+}
+# Prints `kube-apiserver NODE ADDRESS:PORT` and `etcd NODE URL`.
+static_pods() {
+    k -n kube-system get pods -l 'tier=control-plane,component in (kube-apiserver,etcd)' \
+        -o 'jsonpath={range .items[*]}{.metadata.labels.component} {.spec.nodeName} {.metadata.annotations.kubeadm\.kubernetes\.io/kube-apiserver\.advertise-address\.endpoint}{.metadata.annotations.kubeadm\.kubernetes\.io/etcd\.advertise-client-urls}{"\n"}{end}'
+}
+# Prints `DaemonSet NAMESPACE/NAME`, and `Deployment kube-system/coredns` if that exists.
+workloads() {
+    k get daemonsets -A -o 'jsonpath={range .items[*]}DaemonSet {.metadata.namespace}/{.metadata.name}{"\n"}{end}' &&
+        k -n kube-system get deployments -l k8s-app=kube-dns -o 'jsonpath={range .items[*]}Deployment {.metadata.namespace}/{.metadata.name}{"\n"}{end}'
+}
