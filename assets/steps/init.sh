@@ -5,12 +5,6 @@
 # so it is only enabled here; `kubeadm init` creates a default bootstrap token, which is deleted unused.
 work=/run/pooldeck/init
 manifests='etcd kube-apiserver kube-controller-manager kube-scheduler'
-# kubeadm's anti-affinity is only a preference, so both replicas would start on the first Ready node. The default probe
-# period would delay every new replica by 10 s.
-coredns_patch='{"spec":{"template":{"spec":{
-"affinity":{"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[
-    {"labelSelector":{"matchLabels":{"k8s-app":"kube-dns"}},"topologyKey":"kubernetes.io/hostname"}]}},
-"containers":[{"name":"coredns","readinessProbe":{"periodSeconds":1,"failureThreshold":15}}]}}}}'
 
 check() {
     has_marker initialised || [ -e /etc/kubernetes/admin.conf ] || { unsatisfied 'the control plane is not initialized'; return; }
@@ -31,7 +25,7 @@ apply() {
     [ -e /var/lib/etcd/member ] || set_marker etcd
     write_file "$work/kubeadm.yaml" 600 "$POOLDECK_KUBEADM"
     write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
-    write_file /etc/kubernetes/patches/corednsdeployment+strategic.json 600 "$coredns_patch"
+    write_coredns_patch
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"

@@ -209,6 +209,12 @@ pub enum PoolCommand {
     /// Renew the control planes' certificates, even if they have expired
     #[command(args = flags::operation(), after_help = example("pool renew-certs web"))]
     RenewCerts(crate::ops::RenewCerts),
+    /// Upgrade Kubernetes on the control planes, a canary worker and then the other workers
+    #[command(args = flags::operation(), after_help = example("pool upgrade web --version 1.37.4 --plan-only"))]
+    Upgrade(crate::ops::Upgrade),
+    /// Roll the inventory's kubeadm, kubelet, kube-proxy and containerd settings through a pool
+    #[command(args = flags::operation(), after_help = example("pool reconfigure web --plan-only"))]
+    Reconfigure(crate::ops::Reconfigure),
     /// Delete a pool's cluster and return its servers to the spares
     #[command(args = flags::operation(), after_help = example("pool destroy web --confirm web"))]
     Destroy {

@@ -40,6 +40,8 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::Create(args) => create(ctx, args),
         PoolCommand::Adopt(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Resize(args) => resize(ctx, args),
+        PoolCommand::Upgrade(args) => operation::run(ctx, &args.clone().into()),
+        PoolCommand::Reconfigure(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Reboot(args) => operation::run(ctx, &Request::Reboot(args.clone())),
         PoolCommand::RenewCerts(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Destroy {

@@ -26,7 +26,7 @@ pub fn lines(
         (Tone::Dim, format!("  plan {}", plan.id.short())),
     ]];
     lines.extend(body(ctx, plan, review, style));
-    if let (Some(next), Some(review)) = (&plan.policy.next, &review.next) {
+    for (next, review) in review.following(plan) {
         lines.push(vec![(Tone::Bold, next.summary.title.clone())]);
         lines.extend(body(ctx, next, review, style));
     }

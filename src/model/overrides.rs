@@ -34,7 +34,8 @@ fn merge(base: &mut Value, overrides: &Value) {
     }
 }
 
-fn identity(item: &Value) -> &Value {
+/// Returns what identifies a list item: its `name`, or else the item itself.
+pub(crate) fn identity(item: &Value) -> &Value {
     item.get("name").unwrap_or(item)
 }
 

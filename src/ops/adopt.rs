@@ -233,6 +233,7 @@ impl Adopt {
                 // The cluster was not created with these.
                 cluster_configuration: Overrides::default(),
                 kube_proxy_configuration: Overrides::default(),
+                kubelet_configuration: Overrides::default(),
                 ..context.server(&self.from)?.repos.clone()
             },
             env: None,

@@ -12,6 +12,7 @@ pub mod maintain;
 pub mod move_server;
 pub mod prewarm;
 pub mod reboot;
+pub mod reconfigure;
 pub mod renew_certs;
 pub mod repair;
 pub mod replace;
@@ -20,6 +21,7 @@ pub mod resize_control_planes;
 pub mod restore;
 pub mod set_endpoint;
 pub mod set_sources;
+pub mod upgrade;
 
 use std::{collections::BTreeSet, fmt};
 
@@ -104,6 +106,8 @@ operations! {
     destroy::Destroy,
     reboot::Reboot,
     renew_certs::RenewCerts,
+    upgrade::Upgrade,
+    reconfigure::Reconfigure,
     repair::Repair,
     replace::Replace,
     set_sources::SetSources,

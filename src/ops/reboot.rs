@@ -209,7 +209,7 @@ impl Reboot {
     }
 }
 
-fn parse_batch_size(text: &str) -> Result<NonZeroUsize, &'static str> {
+pub(super) fn parse_batch_size(text: &str) -> Result<NonZeroUsize, &'static str> {
     text.parse()
         .map_err(|_| "expected a whole number of at least 1")
 }

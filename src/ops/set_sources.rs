@@ -49,6 +49,7 @@ impl Operation for SetSources {
             repos: Repos {
                 version: old.repos.version.clone(),
                 cluster_configuration: old.repos.cluster_configuration.clone(),
+                kubelet_configuration: old.repos.kubelet_configuration.clone(),
                 kube_proxy_configuration: old.repos.kube_proxy_configuration.clone(),
                 ..wanted.clone()
             },
@@ -130,12 +131,8 @@ fn describe_effects(summary: &mut PlanSummary, old: &Repos, new: &Repos, wanted:
             "restarts Flannel, if pooldeck installed it, with the new images",
         ),
         (
-            old.kubelet_configuration != new.kubelet_configuration,
-            "`kubelet_configuration` applies only to servers that join later",
-        ),
-        (
             !new.changes(wanted).is_empty(),
-            "changes to `cluster_configuration` and `kube_proxy_configuration` are ignored: they apply only to new pools",
+            "changes to the kubeadm, kubelet and kube-proxy overrides are not applied; use `pool reconfigure` for them",
         ),
     ];
     summary.cautions = changes;

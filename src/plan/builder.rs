@@ -494,7 +494,20 @@ pub fn rolling(
     work: impl Fn(&ServerName) -> Vec<(Action, Env)>,
 ) -> Vec<Step> {
     let mut builder = StepBuilder::new(OnFailure::Pause);
-    let mut previous_batch = Vec::new();
+    roll(&mut builder, pool, batches, &[], accepted_losses, work);
+    builder.steps
+}
+
+/// Adds the steps of [`rolling`] after `needs`. Returns the dependencies for whatever follows.
+pub(crate) fn roll(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    batches: &[Vec<ServerName>],
+    needs: &[StepId],
+    accepted_losses: &str,
+    work: impl Fn(&ServerName) -> Vec<(Action, Env)>,
+) -> Vec<StepId> {
+    let mut previous_batch = needs.to_vec();
     for batch in batches.iter().filter(|batch| !batch.is_empty()) {
         let mut uncordons = Vec::new();
         for name in batch {
@@ -513,7 +526,7 @@ pub fn rolling(
         }
         previous_batch = uncordons;
     }
-    builder.steps
+    previous_batch
 }
 
 /// Returns the steps that drain a worker and put it into maintenance.

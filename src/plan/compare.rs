@@ -61,7 +61,7 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
             found.push(format!("{what} would be {after}, not {before}"));
         }
     }
-    if let (Some(old), Some(new)) = (&old.pool, &new.pool) {
+    if let (Some(old), Some(new)) = (old.target_pool(), new.target_pool()) {
         found.extend(old.repos.changes(&new.repos));
     }
     if let (Confirmation::Yes, Confirmation::TypeName { reason, .. }) =

@@ -317,7 +317,10 @@ pub(crate) fn current_version(
         (Some(first), None) => Ok(first.to_owned()),
         (Some(first), Some(other)) => Err(PlanError::precondition(
             format!("pool \"{}\" runs both {first} and {other}", pool.name),
-            "finish the upgrade first; `kubectl get nodes` shows each node's version",
+            format!(
+                "finish the upgrade first with `pooldeck pool upgrade {} --version VERSION`",
+                pool.name
+            ),
         )),
     }
 }

@@ -21,6 +21,9 @@ pub(crate) type Env = BTreeMap<String, String>;
 /// Addresses of the etcd members after a control plane has joined, its own last.
 pub(crate) const ETCD: &str = "POOLDECK_ETCD";
 
+/// Set on a step that needs the names of all nodes, which are added when its script is sent.
+pub(crate) const ALL_NODES: &str = "POOLDECK_ALL_NODES";
+
 /// Free bytes a control plane needs in `/var/lib`: the node minimum plus its images and etcd data.
 pub(crate) const CONTROL_PLANE_DISK: u64 = MIN_DISK.0 + (1 << 30);
 

@@ -64,6 +64,24 @@ fn init_documents(
             "etcdAPICall": "2m0s",
         },
     });
+    let kubelet = json!({
+        "apiVersion": KUBELET_API,
+        "kind": "KubeletConfiguration",
+        "cgroupDriver": "systemd",
+        "serializeImagePulls": false,
+        "failCgroupV1": !pool.repos.allow_cgroup_v1,
+    });
+    let kube_proxy = pool.repos.kube_proxy_configuration.apply(json!({
+        "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
+        "kind": "KubeProxyConfiguration",
+    }));
+    let cluster = cluster_configuration(pool, member, repos);
+    let cluster = pool.repos.cluster_configuration.apply(cluster);
+    [init, cluster, kubelet, kube_proxy]
+}
+
+/// Returns the `ClusterConfiguration` of a pool that `member` creates, without the overrides.
+pub(crate) fn cluster_configuration(pool: &Pool, member: &Member, repos: &ResolvedRepos) -> Value {
     let mut cluster = json!({
         "apiVersion": API,
         "kind": "ClusterConfiguration",
@@ -89,19 +107,7 @@ fn init_documents(
         // With a custom repository kubeadm pulls `coredns` instead of `coredns/coredns`.
         cluster["imageRepository"] = json!(repos.images);
     }
-    let kubelet = json!({
-        "apiVersion": KUBELET_API,
-        "kind": "KubeletConfiguration",
-        "cgroupDriver": "systemd",
-        "serializeImagePulls": false,
-        "failCgroupV1": !pool.repos.allow_cgroup_v1,
-    });
-    let kube_proxy = pool.repos.kube_proxy_configuration.apply(json!({
-        "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
-        "kind": "KubeProxyConfiguration",
-    }));
-    let cluster = pool.repos.cluster_configuration.apply(cluster);
-    [init, cluster, kubelet, kube_proxy]
+    cluster
 }
 
 /// Returns a node's reservations and the operator's overrides, for the kubelet's `--config-dir`.
@@ -114,6 +120,17 @@ pub(crate) fn kubelet_drop_in(member: &Member, repos: &Repos) -> String {
     // The setting may have changed since the cluster was created.
     kubelet["failCgroupV1"] = json!(!repos.allow_cgroup_v1);
     repos.kubelet_configuration.apply(kubelet).to_string()
+}
+
+/// Returns a drop-in with only the operator's overrides, or an empty string if there are none.
+pub(crate) fn kubelet_overrides(repos: &Repos) -> String {
+    let empty = json!({"apiVersion": KUBELET_API, "kind": "KubeletConfiguration"});
+    let kubelet = repos.kubelet_configuration.apply(empty.clone());
+    if kubelet == empty {
+        String::new()
+    } else {
+        kubelet.to_string()
+    }
 }
 
 /// Returns the configuration for `kubeadm join`.

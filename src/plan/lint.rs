@@ -419,7 +419,8 @@ impl<'a> Linter<'a> {
             self.report("servers are taken out of service without typed confirmation");
         }
         let drains = self.steps(Action::Drain).next().is_some();
-        if typed && removed == 0 && !drains && summary.warnings.is_empty() {
+        let is_harmless = !drains && summary.warnings.is_empty() && self.plan.policy.next.is_none();
+        if typed && removed == 0 && is_harmless {
             self.report("typed confirmation is required although nothing is at risk");
         }
     }

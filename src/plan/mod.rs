@@ -10,6 +10,7 @@ pub mod candidates;
 pub mod cidr;
 pub mod command;
 pub mod compare;
+pub(crate) mod config_patch;
 pub mod context;
 pub mod control_planes;
 pub mod draft;
@@ -18,7 +19,7 @@ pub mod env;
 pub mod error;
 pub(crate) mod flannel;
 pub mod format;
-mod kubeadm;
+pub(crate) mod kubeadm;
 pub mod lint;
 pub mod placement;
 pub mod pods;
@@ -27,11 +28,13 @@ pub mod preflight;
 pub mod removal;
 pub mod repos;
 mod reservation;
+pub(crate) mod rollout;
 pub mod script;
 pub mod select;
 pub mod site;
 pub mod step;
 pub mod summary;
+pub(crate) mod surge;
 pub(crate) mod warm;
 pub mod workers;
 
@@ -196,6 +199,15 @@ impl Plan {
             pool: None,
             control_planes: Vec::new(),
         }
+    }
+
+    /// Returns the pool record with the changes that the steps record when they succeed.
+    pub(crate) fn target_pool(&self) -> Option<Pool> {
+        let mut pool = self.pool.clone()?;
+        for change in self.steps.iter().flat_map(|step| &step.policy.on_success) {
+            change.apply_to(&mut pool);
+        }
+        Some(pool)
     }
 
     /// Returns the pool record after a successful run, or `None` if no member remains.

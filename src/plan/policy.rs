@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{IfBlocked, Plan, StepId};
-use crate::model::{BackupLocation, BackupTarget, Capacity, Endpoint, Pool, ServerName};
+use crate::model::{BackupLocation, BackupTarget, Capacity, Endpoint, Pool, Repos, ServerName};
 
 /// Rules that apply to a whole run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -183,6 +183,9 @@ pub enum StateChange {
         reason: String,
     },
     EndMaintenance,
+    /// Sets the pool's Kubernetes version, such as `v1.37.3`.
+    SetVersion(String),
+    SetRepos(Box<Repos>),
     SetEndpoint(Endpoint),
     /// Sets the desired number of control planes.
     SetControlPlanes(u8),
@@ -192,6 +195,8 @@ impl StateChange {
     /// Applies the change to the pool's record, if it concerns the pool.
     pub fn apply_to(&self, pool: &mut Pool) {
         match self {
+            Self::SetVersion(version) => pool.version.clone_from(version),
+            Self::SetRepos(repos) => pool.repos.clone_from(repos),
             Self::SetEndpoint(endpoint) => pool.endpoint = endpoint.clone(),
             Self::SetControlPlanes(count) => pool.control_planes = *count,
             _ => (),

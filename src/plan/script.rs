@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::{
     Action, Plan, RunsOn, Step,
-    env::{ETCD, env as variables, extra_images, is_exempt, sources, space_separated},
+    env::{ALL_NODES, ETCD, env as variables, extra_images, is_exempt, sources, space_separated},
     flannel,
 };
 use crate::model::{Epoch, FleetId, Pool, PoolName, Role, RunId, Script, ScriptVerb, ServerName};
@@ -129,7 +129,16 @@ pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
 /// They are computed on demand because storing them per step would make a plan quadratic in the
 /// pool size.
 fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan, env: &RunEnv) {
-    let Some(pool) = &plan.pool else { return };
+    let target = match step.action {
+        Action::UpdateSources
+        | Action::PrepareUpgrade
+        | Action::UpgradeControlPlane
+        | Action::UpgradeKubelet => plan.target_pool(),
+        _ => None,
+    };
+    let Some(pool) = target.as_ref().or(plan.pool.as_ref()) else {
+        return;
+    };
     if plan.policy.awaits_cni {
         script.insert("POOLDECK_AWAITS_CNI".to_owned(), "1".to_owned());
     }
@@ -145,6 +154,17 @@ fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
                     extra_images(pool, plan.policy.awaits_cni).join(" "),
                 ),
             ])
+        }
+        Action::PrepareUpgrade | Action::UpgradeControlPlane | Action::UpgradeKubelet => {
+            sources(pool, &step.target).unwrap_or_default()
+        }
+        Action::VerifyRollout if step.env.contains_key(ALL_NODES) => {
+            let mut nodes = pool.members.keys().collect::<Vec<_>>();
+            // A borrowed spare keeps its version, and so does a node whose drain was skipped.
+            nodes.retain(|name| {
+                plan.policy.must_be_enabled.contains(*name) && !env.reverted.contains(*name)
+            });
+            variables([("NODES", space_separated(nodes))])
         }
         Action::Network => variables([
             ("MANIFEST", flannel::manifest(pool)),

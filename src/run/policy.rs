@@ -350,6 +350,10 @@ impl Run {
             return Some(format!("continued in run {next}"));
         }
         if let Some(next) = &self.plan().policy.next {
+            if !next.policy.leaving.is_empty() {
+                return (!self.is_open())
+                    .then(|| format!("to return the borrowed servers, run `{}`", next.request));
+            }
             let has_left = next.policy.joining.iter().any(|it| self.has_left(it));
             return (has_left && !self.is_open())
                 .then(|| format!("to finish the move, run `{}`", next.request));

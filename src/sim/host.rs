@@ -82,6 +82,8 @@ pub struct SimDisk {
     pub findings: Vec<PreflightFinding>,
     /// Installed Kubernetes version. Cleanup leaves packages in place.
     pub packages: Option<String>,
+    /// Version of the static pods while it is ahead of the packages.
+    pub static_pods: Option<String>,
     /// Prewarmed images. Cleanup removes them.
     pub images: BTreeSet<String>,
     pub prepared: Option<Prepared>,
@@ -213,6 +215,8 @@ pub struct BootState {
     pub since: Timestamp,
     /// `/proc/stat` at the last probe, in milliseconds.
     pub cpu_times: CpuTimes,
+    /// When the static pods that kubeadm is replacing serve again.
+    pub restarting_until: Timestamp,
     /// Whether kubelet is running.
     pub kubelet: bool,
     pub units: BTreeMap<UnitName, SimUnit>,
@@ -281,6 +285,7 @@ impl SimHost {
         let created_this_boot = created.is_some_and(|since| self.boot.since <= since);
         self.is_alive_in(cluster, now)
             && self.disk.certificates.expires.is_none_or(|at| now < at)
+            && self.boot.restarting_until <= now
             && (created_this_boot || self.up_from + STATIC_POD_DELAY <= now)
     }
 
@@ -336,6 +341,7 @@ impl BootState {
             id,
             since,
             cpu_times: CpuTimes::default(),
+            restarting_until: Timestamp::MIN,
             kubelet: false,
             units: BTreeMap::new(),
             lock: Arc::new(Mutex::new(())),

@@ -115,6 +115,14 @@ impl PlanReview {
                 .map(|next| Box::new(Self::new(next, timings))),
         }
     }
+
+    /// Returns the plans that run after `plan`, whose review this is, each with its own review.
+    pub fn following<'a>(&'a self, plan: &'a Plan) -> impl Iterator<Item = (&'a Plan, &'a Self)> {
+        let next = |(plan, review): &(&'a Plan, &'a Self)| {
+            plan.policy.next.as_deref().zip(review.next.as_deref())
+        };
+        std::iter::successors(Some((plan, self)), next).skip(1)
+    }
 }
 
 /// Capitalizes `text`, unless it starts with the name of a server or pod.

@@ -19,6 +19,7 @@ mod control_plane;
 mod host;
 mod node;
 mod provision;
+mod rollout;
 mod sources;
 mod spec;
 mod teardown;
@@ -72,6 +73,15 @@ registry! {
     RenewCerts => certificates::RENEW_CERTS,
     VerifyCerts => certificates::VERIFY_CERTS,
     RenewKubeletCert => certificates::RENEW_KUBELET_CERT,
+    CheckControlPlane => rollout::CHECK_CONTROL_PLANE,
+    PrepareUpgrade => rollout::PREPARE_UPGRADE,
+    UpgradeControlPlane => rollout::UPGRADE_CONTROL_PLANE,
+    UpgradeKubelet => rollout::UPGRADE_KUBELET,
+    UpdateConfigMap => rollout::UPDATE_CONFIG_MAP,
+    ReconfigureControlPlane => rollout::RECONFIGURE_CONTROL_PLANE,
+    ReconfigureKubelet => rollout::RECONFIGURE_KUBELET,
+    RetestNode => rollout::RETEST_NODE,
+    VerifyRollout => rollout::VERIFY_ROLLOUT,
     RestartKubelet => host::RESTART_KUBELET,
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
@@ -99,7 +109,7 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 11] = [
+pub const LIBRARIES: [&str; 12] = [
     "lib",
     "etcd-lib",
     "packages-lib",
@@ -110,6 +120,7 @@ pub const LIBRARIES: [&str; 11] = [
     "sources-lib",
     "install-lib",
     "certificates-lib",
+    "rollout-lib",
     "cleanup-lib",
 ];
 
@@ -134,6 +145,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("sources-lib"),
     script!("install-lib"),
     script!("certificates-lib"),
+    script!("rollout-lib"),
     script!("probe"),
     script!("token"),
     script!("host-history"),

@@ -27,8 +27,8 @@ use crate::{
         power::PowerAction,
     },
     ops::{
-        Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, RenewCerts, ResizeControlPlanes,
-        Return, SetEndpoint, SetSources,
+        Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, Reconfigure, RenewCerts,
+        ResizeControlPlanes, Return, SetEndpoint, SetSources, Upgrade,
     },
     plan::endpoint::EndpointRequest,
     run::{AnswerRequest, BlockedDrain, Reply, Run},
@@ -239,6 +239,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         format!("Set sources of {name}"),
         Review::new(SetSources { pool: name.clone() }),
     ));
+    actions.extend([reconfigure(name), upgrade(name, &pool.version)]);
 
     let protect = |on: bool| CommandKind::Protect {
         pool: name.clone(),
@@ -377,12 +378,7 @@ fn reboots(pool: &PoolName, servers: &[ServerName]) -> [Action; 2] {
         }
         let text = "Drains, reboots and uncordons the servers in turn. You review the plan first.";
         let dialog = Dialog::new(label, text, move |_, values| {
-            let max_unavailable = match values[0] {
-                "" => NonZeroUsize::MIN,
-                text => text.parse().map_err(|_| {
-                    Diagnostic::invalid_input("invalid number of workers", "type 1 or more")
-                })?,
-            };
+            let max_unavailable = batch_size(values[0])?;
             Ok(Outcome::Review(Box::new(
                 Reboot {
                     max_unavailable,
@@ -393,6 +389,57 @@ fn reboots(pool: &PoolName, servers: &[ServerName]) -> [Action; 2] {
         });
         Action::dialog(dialog.field("Workers at a time", "1"))
     })
+}
+
+fn batch_size(text: &str) -> Result<NonZeroUsize, Diagnostic> {
+    let invalid = |_| Diagnostic::invalid_input("invalid number of workers", "type 1 or more");
+    match text {
+        "" => Ok(NonZeroUsize::MIN),
+        text => text.parse().map_err(invalid),
+    }
+}
+
+fn reconfigure(name: &PoolName) -> Action {
+    let pool = name.clone();
+    let text = "Applies the inventory's kubeadm, kubelet, kube-proxy and containerd settings. You review the differences first.";
+    let dialog = Dialog::new(format!("Reconfigure {name}"), text, move |_, values| {
+        let request = Reconfigure {
+            pool: pool.clone(),
+            max_unavailable: batch_size(values[0])?,
+        };
+        Ok(Outcome::Review(Box::new(request.into())))
+    });
+    Action::dialog(dialog.field("Workers at a time", "1"))
+}
+
+fn upgrade(name: &PoolName, current: &str) -> Action {
+    let pool = name.clone();
+    let text = format!("The pool runs Kubernetes {current}. You review the plan first.");
+    let dialog = Dialog::new(format!("Upgrade {name}"), &text, move |_, values| {
+        crate::model::release::parse_version(values[0])?;
+        let surge = match values[2] {
+            "" | "n" | "no" => false,
+            "y" | "yes" => true,
+            _ => {
+                return Err(Diagnostic::invalid_input(
+                    "invalid answer",
+                    "type yes or no",
+                ));
+            }
+        };
+        let request = Upgrade {
+            max_unavailable: batch_size(values[1])?,
+            surge,
+            ..Upgrade::new(pool.clone(), values[0])
+        };
+        Ok(Outcome::Review(Box::new(request.into())))
+    });
+    Action::dialog(
+        dialog
+            .field("Version", "such as 1.37.3")
+            .field("Workers at a time", "1")
+            .field("Borrow spares", "no"),
+    )
 }
 
 /// `pool` is the pool that all of `servers` belong to.

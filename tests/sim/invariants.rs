@@ -169,7 +169,11 @@ impl InvariantChecker {
                     });
                     control_planes += usize::from(
                         (changes_membership(step)
-                            || matches!(step.action, Action::Reboot | Action::RenewCerts))
+                            || restarts_node(step)
+                            || matches!(
+                                step.action,
+                                Action::RenewCerts | Action::ReconfigureControlPlane
+                            ))
                             && is_control_plane(view, run, &step.target),
                     );
                 }
@@ -362,11 +366,11 @@ impl InvariantChecker {
                     "no operator approved overriding this PDB",
                 );
             }
-            if step.action == Action::Reboot {
+            if restarts_node(step) {
                 require(
                     Invariant::Drained,
                     is_drained(view, run, step),
-                    "rebooted before its drain",
+                    "restarted before its drain",
                 );
             }
             let leaves = changes_membership(step)
@@ -663,6 +667,13 @@ pub fn is_control_plane(view: &CheckContext<'_>, run: &Run, server: &ServerName)
         .is_some_and(|member| member.role == Role::ControlPlane)
 }
 
+fn restarts_node(step: &Step) -> bool {
+    matches!(
+        step.action,
+        Action::Reboot | Action::UpgradeControlPlane | Action::UpgradeKubelet
+    )
+}
+
 /// Returns whether the target's drain is verified and, before its kubelet stops, whether the node
 /// is really empty.
 pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
@@ -674,7 +685,11 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
         // Lost servers and pools destroyed without a drain have no drain step.
         let needs_drain = matches!(
             run.plan().request,
-            Request::Resize(_) | Request::Reboot(_) | Request::Move(_) | Request::Replace(_)
+            Request::Resize(_)
+                | Request::Upgrade(_)
+                | Request::Reboot(_)
+                | Request::Move(_)
+                | Request::Replace(_)
         );
         return !needs_drain || run.is_force_removed(&step.target);
     }

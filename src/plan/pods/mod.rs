@@ -86,11 +86,21 @@ impl PodImpact {
         pool: &Pool,
         batches: &[Vec<ServerName>],
     ) -> Self {
+        Self::temporary_with(context, pool, batches, &[])
+    }
+
+    /// Like [`Self::temporary`], after the `joining` workers have been added.
+    pub(crate) fn temporary_with(
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        batches: &[Vec<ServerName>],
+        joining: &[(&ServerName, Capacity)],
+    ) -> Self {
         let impact = Self {
             temporary: true,
             ..Self::losses(context, pool, &batches.concat(), &[])
         };
-        impact.with_rescheduling(context, pool, batches, &[])
+        impact.with_rescheduling(context, pool, batches, joining)
     }
 
     fn with_rescheduling(

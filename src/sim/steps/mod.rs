@@ -17,6 +17,7 @@ mod node;
 pub mod preflight;
 mod recovery;
 mod restore;
+mod rollout;
 mod shell;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -338,6 +339,10 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::ApiCertificate => endpoint::has_certificate(world, call),
         Action::ConfigureEndpoint => endpoint::is_configured(world, call),
         Action::PublishEndpoint => endpoint::is_published(world, call),
+        Action::UpgradeControlPlane => rollout::is_control_plane_upgraded(machine, call),
+        Action::UpgradeKubelet => rollout::is_kubelet_upgraded(world, call),
+        Action::ReconfigureControlPlane => rollout::is_reconfigured(machine),
+        Action::VerifyRollout => rollout::is_rolled_out(world, call),
         Action::VerifyPool => node::is_pool_healthy(world, call),
         _ => generic::check(world, call, action.spec()),
     }
@@ -399,6 +404,11 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::ApiCertificate, Apply) => endpoint::issue_certificate(shell).await,
         (Action::ConfigureEndpoint, Apply) => endpoint::configure(shell).await,
         (Action::PublishEndpoint, Apply) => endpoint::publish(shell).await,
+        (Action::CheckControlPlane, Apply) => rollout::check_control_plane(shell).await,
+        (Action::UpgradeControlPlane, Apply) => rollout::upgrade_control_plane(shell).await,
+        (Action::UpgradeKubelet, Apply) => rollout::upgrade_kubelet(shell).await,
+        (Action::ReconfigureControlPlane, Apply) => rollout::reconfigure_control_plane(shell).await,
+        (Action::VerifyRollout, Apply) => rollout::verify(shell).await,
         (Action::VerifyPool, Apply) => node::verify(shell).await,
         _ => generic::run(shell, action.spec()).await,
     }

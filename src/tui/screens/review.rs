@@ -219,10 +219,12 @@ impl Screen for Review {
             sections.extend(self.sections(ctx, plan, review, &mut text));
         }
         let mut left_sections = sections.len().saturating_sub(2);
-        if let Some((plan, review)) = &self.plan
-            && let (Some(next), Some(review)) = (&plan.policy.next, &review.next)
+        for (next, review) in self
+            .plan
+            .iter()
+            .flat_map(|(plan, review)| review.following(plan))
         {
-            // The effects on both pools come before the steps and details of either.
+            // The effects of all plans come before the steps and details of any.
             let mut effects = Vec::from(self.sections(ctx, next, review, &mut text));
             sections.extend(effects.split_off(effects.len() - 2));
             let at = left_sections;

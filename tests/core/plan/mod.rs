@@ -15,6 +15,7 @@ mod reboot;
 mod renew_certs;
 mod resize;
 mod restore;
+mod rollout;
 mod scripts;
 mod settings;
 mod size;

@@ -25,7 +25,7 @@ use pooldeck::{
 use self::{
     injection::CrashPoint,
     runner::{Baseline, CrashReport, Trial, record_baselines},
-    scenario::{INTERACTIVE, REQUESTS, Scenario},
+    scenario::{INTERACTIVE, REQUESTS, ROLLOUTS, Scenario},
 };
 use crate::support::site::{TestSite, create, describe_run, joining_server, resize, step_state};
 
@@ -140,6 +140,18 @@ fn crash_during_adoption_or_renewal_reaches_baseline_state() {
         Scenario::RenewCerts,
         Scenario::RenewExpired,
     ]);
+}
+
+#[test]
+fn crash_during_rollout_reaches_baseline_state() {
+    let baselines = record_baselines(&ROLLOUTS);
+    let limits = if is_exhaustive() {
+        [usize::MAX; 4]
+    } else {
+        [1, 3, 1, 1]
+    };
+    let trials = baselines.iter().flat_map(|it| single_crashes(it, limits));
+    CrashReport::run(&trials.collect::<Vec<_>>(), baselines.len()).assert_passed();
 }
 
 #[test]

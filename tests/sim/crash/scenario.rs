@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pooldeck::{
     model::{Bytes, Claim, ErrorKind, PendingCleanup, Role, RunId, ScriptVerb, ServerName},
-    ops::{Move, Prewarm},
+    ops::{Create, Move, Prewarm},
     plan::{Action, Request, Return},
     run::{AnswerRequest, Outcome, Reply, Run, StepState},
     sim::{Clock, ScriptFault, fleet, host::Prepared},
@@ -18,7 +18,9 @@ use tokio::time::sleep;
 
 use super::{control_planes::Change, remove_worker, restore::Recovery};
 use crate::{
-    scenarios::{adopt, certificates, control_planes::create_ha, maintenance::maintenance_request},
+    scenarios::{
+        adopt, certificates, control_planes::create_ha, maintenance::maintenance_request, rollout,
+    },
     support::site::{TestSite, create, describe_run, destroy, joining_server, reboot, resize},
 };
 
@@ -50,6 +52,13 @@ pub enum Scenario {
     RenewCerts,
     /// The same after they, and a worker's, have expired.
     RenewExpired,
+    HaUpgrade,
+    /// Upgrades five control planes.
+    FiveUpgrade,
+    /// Upgrades `web` with a borrowed spare, in three runs.
+    SurgeUpgrade,
+    /// Changes the kubeadm, kube-proxy and kubelet overrides.
+    HaReconfigure,
     /// Cancels `HaCreate` once etcd has two voters.
     HaCancelled,
     /// Cancels a create halfway.
@@ -83,6 +92,14 @@ pub const REQUESTS: [Scenario; 15] = [
     Scenario::HaShrink,
     Scenario::HaReboot,
     Scenario::HaDestroy,
+];
+
+/// Upgrades and reconfigurations.
+pub const ROLLOUTS: [Scenario; 4] = [
+    Scenario::HaUpgrade,
+    Scenario::FiveUpgrade,
+    Scenario::SurgeUpgrade,
+    Scenario::HaReconfigure,
 ];
 
 /// Scenarios in which an operator intervenes in the run.
@@ -167,17 +184,22 @@ fn add_pending_cleanup(site: &TestSite) -> ServerName {
 impl Scenario {
     /// Creates the initial state of the scenario.
     pub async fn setup(self) -> TestSite {
-        let site = match self {
+        let mut site = match self {
             Self::Create | Self::Cancelled | Self::Paused => build_site(12, 1, 2, true),
             Self::Grow | Self::RolledBack => build_site(12, 0, 2, true),
             Self::Move => build_site(12, 1, 1, true),
-            Self::Prewarm | Self::Clean => build_site(12, 0, 1, true),
+            Self::Prewarm | Self::Clean | Self::SurgeUpgrade => build_site(12, 0, 1, true),
             Self::HaCreate | Self::HaCancelled | Self::HaDestroy => build_site(12, 3, 1, false),
-            Self::HaGrow | Self::HaShrink | Self::HaReboot => build_site(12, 3, 2, false),
+            Self::HaGrow
+            | Self::HaShrink
+            | Self::HaReboot
+            | Self::HaUpgrade
+            | Self::HaReconfigure => build_site(12, 3, 2, false),
             Self::ControlPlanes(change) => change.setup().await,
             Self::Recovery(recovery) => recovery.setup().await,
             Self::Adopt | Self::AdoptCancelled => adopt::unmanaged_site(3),
             Self::RenewCerts | Self::RenewExpired => certificates::pool_site(5).await,
+            Self::FiveUpgrade => build_site(30, 5, 1, false),
             Self::Large => build_site(120, 10, 90, false),
             _ => build_site(12, 0, 0, true),
         };
@@ -214,6 +236,39 @@ impl Scenario {
                 let run = start_with_retry(&site, &create_ha("fast", cores, 4)).await;
                 assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
                 captain.abort();
+            }
+            Self::HaUpgrade | Self::FiveUpgrade | Self::HaReconfigure => {
+                let (control_planes, cores) = if self == Self::FiveUpgrade {
+                    (5, 4)
+                } else {
+                    (3, 33)
+                };
+                let Request::Create(request) = create("fast", cores, 4) else {
+                    unreachable!()
+                };
+                let request = Create {
+                    control_planes,
+                    ..request
+                };
+                let captain = site.captain();
+                let run = start_with_retry(&site, &request.into()).await;
+                assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+                captain.abort();
+                if self == Self::HaReconfigure {
+                    for server in site.fleet.inventory.values_mut() {
+                        server.repos = rollout::overrides();
+                    }
+                    let captain = site.captain();
+                    site.wait_until("inventory loaded", |it| {
+                        it.fleet
+                            .servers
+                            .values()
+                            .all(|it| it.repos == rollout::overrides())
+                            .then_some(())
+                    })
+                    .await;
+                    captain.abort();
+                }
             }
             Self::Move => {
                 let captain = site.captain();
@@ -292,6 +347,9 @@ impl Scenario {
             Self::HaShrink => remove_worker(site, "fast"),
             Self::Reboot => reboot("web", 1, true),
             Self::HaReboot => reboot("fast", 1, false),
+            Self::HaUpgrade | Self::FiveUpgrade => rollout::upgrade("fast", false),
+            Self::SurgeUpgrade => rollout::upgrade("web", true),
+            Self::HaReconfigure => rollout::reconfigure("fast"),
             Self::HaDestroy => destroy("fast"),
             Self::RenewCerts | Self::RenewExpired => certificates::renew("legacy"),
             Self::Adopt | Self::AdoptCancelled => {
@@ -327,8 +385,10 @@ impl Scenario {
         if let Self::Recovery(recovery) = self {
             recovery.verify(site);
         }
-        if self == Self::Move {
-            let next = site.run(run).next.unwrap();
+        let mut last = run;
+        while site.run(last).plan().policy.next.is_some() {
+            let next = site.run(last).next.unwrap();
+            last = next;
             assert_eq!(site.wait_for_outcome(next).await, Outcome::Succeeded);
         }
         run

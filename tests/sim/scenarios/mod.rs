@@ -26,6 +26,7 @@ mod preflight;
 mod reboot;
 mod recovery;
 mod restore;
+pub mod rollout;
 mod simulator;
 mod sources;
 mod spares;

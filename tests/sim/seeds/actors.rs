@@ -25,6 +25,7 @@ use pooldeck::{
 use tokio::time::sleep;
 
 use super::{faults::random_index, simulation::Simulation};
+use crate::scenarios::rollout;
 use crate::support::site::reboot;
 
 const SUBMIT_ATTEMPTS: u32 = 3;
@@ -190,6 +191,11 @@ fn random_action(
                 )
             }
         }
+        19 if prng.chance(30) => (
+            "upgrade",
+            run(rollout::upgrade(pool?.as_str(), prng.chance(50))),
+        ),
+        19 if prng.chance(30) => ("reconfigure", run(rollout::reconfigure(pool?.as_str()))),
         20 if prng.chance(30) => (
             "set sources",
             run(pooldeck::ops::SetSources { pool: pool? }.into()),

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 48] = [
+const COMMANDS: [(&str, Requires); 50] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -52,6 +52,8 @@ const COMMANDS: [(&str, Requires); 48] = [
     ("pool reboot web", Requires::Name),
     ("pool renew-certs web", Requires::Name),
     ("pool adopt legacy --from s04", Requires::TestedElsewhere),
+    ("pool upgrade web --version 1.37.99", Requires::Name),
+    ("pool reconfigure web", Requires::Name),
     ("pool destroy web", Requires::Name),
     ("run list", Requires::Nothing),
     ("run history", Requires::Nothing),

@@ -214,6 +214,26 @@ fn alert_can_be_acknowledged_and_unacknowledged() {
 }
 
 #[test]
+fn upgrade_and_reconfigure_are_reviewed_first() {
+    for (label, input, command) in [
+        (
+            "Upgrade web",
+            "1.37.99 Tab 2 Tab Enter",
+            "upgrade web --version 1.37.99 --max-unavailable 2",
+        ),
+        ("Reconfigure web", "Enter", "reconfigure web"),
+    ] {
+        let mut ui = Driver::at("jj");
+        ui.choose(label)
+            .press(input)
+            .shows("Review")
+            .wrote_nothing();
+        let request = ui.press("web Y").submitted_plan().request;
+        assert_eq!(request.to_string(), format!("pooldeck pool {command}"));
+    }
+}
+
+#[test]
 fn sources_are_reviewed_first() {
     let mut ui = Driver::at("jj");
     ui.choose("Set sources of web")

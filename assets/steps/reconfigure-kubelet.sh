@@ -1,0 +1,54 @@
+# shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
+# Updates the kubelet's drop-in and restarts the kubelet if that changes it. If it does not start, the drop-in is restored.
+# A node that pooldeck joined gets POOLDECK_KUBELET_PATCH, which includes its reservations. An adopted node gets only
+# POOLDECK_KUBELET_OVERRIDES, which is empty if there are none.
+# Facts: the kubelet merges the *.conf files of --config-dir over its main configuration file, and has no default for it.
+flags_file=/var/lib/kubelet/kubeadm-flags.env
+default_dir=/etc/kubernetes/kubelet.conf.d
+previous=$STATE/kept/kubelet-drop-in
+
+config_dir() {
+    { tr '\0' ' ' <"/proc/$(kubelet_pid)/cmdline"; cat "$flags_file" /etc/default/kubelet /etc/sysconfig/kubelet; } 2>/dev/null |
+        sed -n 's/^[^#]*--config-dir[= ]\([^ "]*\).*/\1/p' | head -n 1
+}
+# Sets drop_in and wanted.
+select_drop_in() {
+    drop_in=$default_dir/50-pooldeck.conf wanted=$POOLDECK_KUBELET_PATCH
+    [ ! -e "$drop_in" ] || return 0
+    directory=$(config_dir)
+    drop_in=${directory:-$default_dir}/90-pooldeck-overrides.conf wanted=${POOLDECK_KUBELET_OVERRIDES:+"# $MARK
+$POOLDECK_KUBELET_OVERRIDES"}
+}
+current() { [ ! -e "$drop_in" ] || cat "$drop_in"; }
+put() { if [ -n "$1" ]; then write_file "$drop_in" 600 "$1"; else rm -f "$drop_in"; fi; }
+
+check() {
+    select_drop_in
+    [ "$(current)" = "$wanted" ] && [ ! -e "$previous" ] || unsatisfied 'the kubelet has not loaded the new configuration'
+}
+
+apply() {
+    require_our_cluster
+    require_other_control_planes
+    select_drop_in
+    # This file also records the pending restart.
+    [ -e "$previous" ] || write_file "$previous" 600 "$(current)"
+    [ "$wanted" = "$POOLDECK_KUBELET_PATCH" ] || keep_file "$drop_in"
+    mkdir -p "${drop_in%/*}"
+    [ -n "$(config_dir)" ] || rewrite "$flags_file" sed "s|^KUBELET_KUBEADM_ARGS=\"|&--config-dir=$default_dir |" "$flags_file"
+    put "$wanted"
+    restart_kubelet || roll_back "$reason"
+    [ -z "$wanted" ] || grep -qaF -e --config-dir "/proc/$(kubelet_pid)/cmdline" || roll_back "the kubelet's unit ignores $flags_file"
+    await 180 local_control_plane_ready || roll_back "$reason"
+    rm -f "$previous"
+}
+
+# roll_back CAUSE
+roll_back() {
+    put "$(cat "$previous")"
+    restart_kubelet || set -- "$1
+still unhealthy: $reason"
+    rm -f "$previous"
+    fail "the kubelet failed with the new configuration; restored the previous one
+$1" 'cancel the run, correct `kubelet_configuration` and repeat the command'
+}

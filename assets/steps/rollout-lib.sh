@@ -1,0 +1,118 @@
+# shellcheck shell=sh
+# Shared by the steps of `pool upgrade` and `pool reconfigure`. They also run on adopted nodes, so they assume only
+# kubeadm's own files. POOLDECK_ETCD lists the addresses of all control planes, and is unset on workers.
+MANIFESTS=/etc/kubernetes/manifests
+PATCHES=/etc/kubernetes/patches
+
+# kubectl with the kubelet's credentials, which can read the node's own objects and kubeadm's ConfigMaps.
+k_node() { kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s "$@"; }
+# k_at ADDRESS ARGUMENT...: kubectl as cluster admin, against one API server.
+k_at() { k_address=$1 && shift && k --server="https://$k_address:6443" "$@"; }
+kubeadm_config() { k_node -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}'; }
+# manifest_version COMPONENT: prints the image tag of a static pod.
+manifest_version() { sed -n 's/^ *image: .*:\(v[0-9][^@]*\).*/\1/p' "$MANIFESTS/$1.yaml"; }
+# kubeadm does not remember the directory from which it applied patches, so this uses the conventional one.
+patches_flag() { [ ! -d "$PATCHES" ] || say "--patches=$PATCHES"; }
+
+# control_planes_healthy [EXCEPT]: whether each etcd member has quorum and each API server is ready.
+control_planes_healthy() {
+    for address in ${POOLDECK_ETCD:-}; do
+        [ "$address" != "${1:-}" ] || continue
+        etcd_healthy "$address" || { unsatisfied "etcd on $address is down or has no quorum"; return; }
+        k_at "$address" get --raw=/readyz >/dev/null 2>&1 || { unsatisfied "the API server on $address is not ready"; return; }
+    done
+}
+# Call this immediately before restarting anything on a control plane. The server itself may be down after a failed attempt.
+require_other_control_planes() {
+    await 60 control_planes_healthy "${POOLDECK_NODE_IP:-}" ||
+        fail "refusing to restart a control plane: $reason" 'all other control planes must be healthy to keep etcd quorum'
+}
+# Whether the whole control plane is healthy, including the components of this server that have no /readyz.
+# kubeadm waits only for the pod phase Running, which a crash-looping pod has too.
+local_control_plane_ready() {
+    [ -n "${POOLDECK_ETCD:-}" ] || return 0
+    control_planes_healthy '' || return
+    for component in kube-controller-manager kube-scheduler; do
+        ready=$(k -n kube-system get pod "$component-$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null)
+        [ "$ready" = True ] || { unsatisfied "$component is not Ready"; return; }
+    done
+}
+# await SECONDS COMMAND...: polls every two seconds. On timeout, returns 1 with the last output in `reason`.
+await() {
+    await_deadline=$(($(uptime_seconds) + $1))
+    shift
+    until reason=$("$@" 2>&1); do
+        [ "$(uptime_seconds)" -lt "$await_deadline" ] || return 1
+        sleep 2
+    done
+}
+# Ends `apply`. The check that follows decides, and exit 75 makes a flapping component a retry instead of a failure.
+verify_again() { keep_waiting 'verifying the result'; }
+
+# kubeadm_upgrade WORKDIR ARGUMENT...: runs `kubeadm upgrade` with the host's patches.
+kubeadm_upgrade() {
+    upgrade_dir=$1 upgrade_status=0
+    shift
+    mkdir -p "$upgrade_dir" && : >"$upgrade_dir/started"
+    # shellcheck disable=SC2046 # no flag, or one word
+    kubeadm_run "$upgrade_dir" upgrade "$@" $(patches_flag) || upgrade_status=$?
+    # kubeadm copies the etcd data for its own rollback, and never deletes the copy.
+    [ "$upgrade_status" != 0 ] || [ ! -d /etc/kubernetes/tmp ] ||
+        find /etc/kubernetes/tmp -maxdepth 1 -name 'kubeadm-backup-etcd-*' -newer "$upgrade_dir/started" -exec rm -rf {} +
+    return "$upgrade_status"
+}
+
+# outdated_packages NAME...: prints those that are not at POOLDECK_VERSION.
+outdated_packages() {
+    for name; do
+        case $(packages_version "$name") in "${POOLDECK_VERSION#v}-"*) ;; *) say "$name" ;; esac
+    done
+}
+open_kubernetes_repository() {
+    mkdir -p "$STATE/kept"
+    packages_begin
+    packages_add_repository packages "${POOLDECK_PACKAGES:?}" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
+}
+# upgrade_packages NAME...: installs POOLDECK_VERSION from the open repository.
+upgrade_packages() {
+    specs=
+    for package in $(outdated_packages "$@"); do
+        packages_select "$package" "${POOLDECK_VERSION#v}-"
+        specs="$specs ${selected_spec:?}"
+    done
+    # shellcheck disable=SC2086 # one word per package
+    [ -z "$specs" ] || packages install $specs
+    packages hold
+    packages_end
+}
+
+kubelet_pid() { systemctl show -p MainPID --value kubelet; }
+kubelet_heartbeat() { k_node -n kube-node-lease get lease "$POOLDECK_NODE" -o 'jsonpath={.spec.renewTime}' 2>/dev/null || :; }
+# Restarts the kubelet and waits until it has run for ten seconds, renewed its lease and is Ready. On failure, sets `reason`.
+# Ready alone proves nothing, because a Node keeps that condition for 40 s after its kubelet has stopped.
+restart_kubelet() {
+    say 'restarting the kubelet'
+    restarted=$(date +%s) since_restart=$(uptime_seconds)
+    systemctl daemon-reload
+    reason=$(timeout 120 systemctl restart kubelet 2>&1) || return
+    pid=$(kubelet_pid) heartbeat=$(kubelet_heartbeat) reason='the kubelet has not renewed its lease'
+    while sleep 2 && waited=$(($(uptime_seconds) - since_restart)) && [ "$waited" -lt 300 ]; do
+        if [ "$pid" = 0 ] || [ "$(kubelet_pid)" != "$pid" ]; then
+            reason=$(say 'the kubelet exited'; kubelet_errors "$restarted")
+            return 1
+        fi
+        [ "$waited" -ge 10 ] || continue
+        case $(kubelet_heartbeat) in '' | "$heartbeat") continue ;; esac
+        ! reason=$(local_node_ready) || return 0
+    done
+    return 1
+}
+
+# kubeadm's anti-affinity is only a preference, so both CoreDNS replicas would start on the first Ready node. The default
+# probe period would delay every new replica by 10 s.
+write_coredns_patch() {
+    write_file "$PATCHES/corednsdeployment+strategic.json" 600 '{"spec":{"template":{"spec":{
+"affinity":{"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[
+    {"labelSelector":{"matchLabels":{"k8s-app":"kube-dns"}},"topologyKey":"kubernetes.io/hostname"}]}},
+"containers":[{"name":"coredns","readinessProbe":{"periodSeconds":1,"failureThreshold":15}}]}}}}'
+}

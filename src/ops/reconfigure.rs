@@ -1,0 +1,321 @@
+//! `pool reconfigure`: rolls the inventory's kubeadm, kube-proxy, kubelet and containerd settings
+//! through a pool, in that order.
+//!
+//! The pool's record says which overrides to revert, so each kind is recorded only once it has been
+//! applied. The steps on the nodes are always planned and change only what differs. That lets a
+//! later run finish or revert a cancelled one.
+
+use std::num::NonZeroUsize;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Operation, reboot::parse_batch_size};
+use crate::{
+    model::{Pool, PoolName, Repos, ServerName},
+    plan::{
+        OnFailure, PlanContext, PlanError, StateChange, StepId,
+        builder::{self, StepBuilder},
+        command::CommandLine,
+        config_patch,
+        context::current_version,
+        draft::Draft,
+        env::{self, Env},
+        format, kubeadm,
+        pods::PodImpact,
+        repos::{ResolvedRepos, parse_version},
+        rollout::Rollout,
+    },
+    steps::Action,
+};
+
+/// kubeadm's certificates, each with the JSON pointer of its extra names in `ClusterConfiguration`.
+const CERTIFICATES: [(&str, &str); 3] = [
+    ("apiserver", "/apiServer/certSANs"),
+    ("etcd-server", "/etcd/local/serverCertSANs"),
+    ("etcd-peer", "/etcd/local/peerCertSANs"),
+];
+
+/// Fields of `ClusterConfiguration` that do not affect a running control plane, and when they apply.
+const DEFERRED: [(&str, &str); 5] = [
+    ("certificateValidityPeriod", "to certificates issued later"),
+    ("encryptionAlgorithm", "to keys generated later"),
+    ("caCertificateValidityPeriod", "only to new pools"),
+    ("dns", "at the next upgrade"),
+    ("proxy", "at the next upgrade"),
+];
+
+/// Gives a pool the configuration that the inventory has for its first control plane.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+pub struct Reconfigure {
+    /// Pool name
+    #[arg(value_name = "NAME")]
+    pub pool: PoolName,
+    /// Number of workers to reconfigure at a time, after the canary
+    #[arg(long, value_name = "N", default_value = "1", value_parser = parse_batch_size)]
+    pub max_unavailable: NonZeroUsize,
+}
+
+impl Operation for Reconfigure {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let stored = context.pool(&self.pool)?;
+        let pool = Pool {
+            version: current_version(context, stored, &[])?,
+            ..stored.clone()
+        };
+        let rollout = Rollout::new(context, &pool, "reconfigure", self.max_unavailable, |_| {
+            true
+        })?;
+        let (old, wanted) = (&pool.repos, &context.server(&rollout.coordinator)?.repos);
+        let new = Repos {
+            cluster_configuration: wanted.cluster_configuration.clone(),
+            kube_proxy_configuration: wanted.kube_proxy_configuration.clone(),
+            kubelet_configuration: wanted.kubelet_configuration.clone(),
+            ..with_containerd_settings(old, wanted)
+        };
+        let repos = ResolvedRepos::of(&new, &parse_version(&pool.version)?)?;
+        // Restarting containerd keeps pods running, but a restarted kubelet may reject them.
+        let pods = (old.kubelet_configuration != new.kubelet_configuration)
+            .then(|| PodImpact::temporary(context, &pool, &rollout.batches()));
+
+        let mut builder = StepBuilder::new(OnFailure::Pause);
+        let needs = reconfigure_control_planes(&mut builder, &rollout, &new, &repos);
+        let needs = reconfigure_kube_proxy(&mut builder, &rollout, &needs, &new);
+        let needs = reconfigure_nodes(&mut builder, &rollout, &needs, &new, pods.as_ref());
+        let verified = rollout.verify(&mut builder, &needs, &pool.version, true);
+        record(&mut builder, verified, new.clone());
+
+        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
+        rollout.describe(&mut draft, context, pods);
+        draft.allow_node_networks(context);
+        draft
+            .note_rollback("a control plane or kubelet that fails gets its previous settings back");
+        draft.note_rollback(
+            "cancelling reverts nothing else; restore the inventory and repeat this command",
+        );
+        let summary = &mut draft.summary;
+        let servers = format::count(pool.members.len(), "server");
+        summary.title = format!("reconfigure {}: {servers}", pool.name);
+        summary.notes.push(format!(
+            "settings are those of {} in the inventory",
+            rollout.coordinator
+        ));
+        summary.cautions.extend(effects(&pool, &new, wanted));
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        let max_unavailable = Some(self.max_unavailable).filter(|count| count.get() > 1);
+        CommandLine::new("pool reconfigure", &self.pool).option("max-unavailable", max_unavailable)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "updating"
+    }
+}
+
+/// Returns `repos` with the settings of `source` that configure containerd.
+fn with_containerd_settings(repos: &Repos, source: &Repos) -> Repos {
+    Repos {
+        registry_mirrors: source.registry_mirrors.clone(),
+        registry_credentials: source.registry_credentials.clone(),
+        insecure_registry: source.insecure_registry,
+        proxy: source.proxy.clone(),
+        ca_certificates: source.ca_certificates.clone(),
+        ..repos.clone()
+    }
+}
+
+fn record(builder: &mut StepBuilder, step: StepId, repos: Repos) {
+    let change = StateChange::SetRepos(Box::new(repos));
+    builder.policy(step).on_success.push(change);
+}
+
+fn update_config_map(
+    builder: &mut StepBuilder,
+    rollout: &Rollout<'_>,
+    needs: &[StepId],
+    name: &str,
+    mut edit: Env,
+) -> StepId {
+    edit.extend(env::env([("CONFIG_MAP", name.to_owned())]));
+    builder.add(Action::UpdateConfigMap, &rollout.coordinator, needs, edit)
+}
+
+fn reconfigure_control_planes(
+    builder: &mut StepBuilder,
+    rollout: &Rollout<'_>,
+    new: &Repos,
+    repos: &ResolvedRepos,
+) -> Vec<StepId> {
+    let pool = rollout.pool;
+    let [before, after] = [&pool.repos, new].map(|it| &it.cluster_configuration);
+    let mut needs = Vec::new();
+    if before != after {
+        let certificates = CERTIFICATES
+            .into_iter()
+            .filter(|(_, names)| before.0.pointer(names) != after.0.pointer(names));
+        let pending = certificates
+            .map(|(name, _)| name)
+            .chain(["manifests"])
+            .collect::<Vec<_>>();
+        let checks = env::env([
+            ("VERSION", pool.version.clone()),
+            ("PENDING", pending.join(" ")),
+            ("MANAGED", managed_settings(&after.0).join(" ")),
+        ]);
+        let backup = rollout.check_and_back_up(builder, &checks);
+        let generated = if pool.adopted {
+            Value::Null
+        } else {
+            kubeadm::cluster_configuration(pool, &pool.members[&rollout.coordinator], repos)
+        };
+        let edit = config_patch::between(&generated, before, after);
+        let updated = update_config_map(builder, rollout, &backup, "kubeadm-config", edit);
+        let recorded = Repos {
+            cluster_configuration: after.clone(),
+            ..pool.repos.clone()
+        };
+        record(builder, updated, recorded);
+        needs = vec![updated];
+    }
+    for name in rollout.control_planes.iter().flatten() {
+        let step = (Action::ReconfigureControlPlane, rollout.node_env(name));
+        needs = builder.chain(name, &needs, [step]);
+    }
+    needs
+}
+
+/// Returns the flags and mount paths that a `ClusterConfiguration` gives the static pods.
+fn managed_settings(configuration: &Value) -> Vec<String> {
+    let mut settings = Vec::new();
+    for component in ["apiServer", "controllerManager", "scheduler"] {
+        for (list, key, prefix) in [
+            ("extraArgs", "name", "--"),
+            ("extraVolumes", "mountPath", ""),
+        ] {
+            let items = configuration[component][list].as_array();
+            let values = items
+                .into_iter()
+                .flatten()
+                .filter_map(|it| it[key].as_str());
+            settings.extend(values.map(|value| format!("{prefix}{value}")));
+        }
+    }
+    settings
+}
+
+fn reconfigure_kube_proxy(
+    builder: &mut StepBuilder,
+    rollout: &Rollout<'_>,
+    needs: &[StepId],
+    new: &Repos,
+) -> Vec<StepId> {
+    let pool = rollout.pool;
+    let [before, after] = [&pool.repos, new].map(|it| &it.kube_proxy_configuration);
+    if before == after {
+        return needs.to_vec();
+    }
+    let edit = config_patch::between(&Value::Null, before, after);
+    let updated = update_config_map(builder, rollout, needs, "kube-proxy", edit);
+    let recorded = Repos {
+        cluster_configuration: new.cluster_configuration.clone(),
+        kube_proxy_configuration: after.clone(),
+        ..pool.repos.clone()
+    };
+    record(builder, updated, recorded);
+    vec![rollout.verify(builder, &[updated], &pool.version, false)]
+}
+
+/// Workers go first, so that a bad setting affects only the canary. Nodes are drained if `pods` is set.
+fn reconfigure_nodes(
+    builder: &mut StepBuilder,
+    rollout: &Rollout<'_>,
+    needs: &[StepId],
+    new: &Repos,
+    pods: Option<&PodImpact>,
+) -> Vec<StepId> {
+    let pool = rollout.pool;
+    // pooldeck takes over the containerd configuration of an adopted node only on request.
+    let updates_containerd =
+        !pool.adopted || with_containerd_settings(&pool.repos, new) != pool.repos;
+    let work = |name: &ServerName| {
+        let member = &pool.members[name];
+        let mut kubelet = rollout.node_env(name);
+        kubelet.extend(env::env([
+            ("KUBELET_PATCH", kubeadm::kubelet_drop_in(member, new)),
+            ("KUBELET_OVERRIDES", kubeadm::kubelet_overrides(new)),
+        ]));
+        let containerd =
+            updates_containerd.then(|| (Action::UpdateSources, env::prepare(pool, member)));
+        let steps = containerd
+            .into_iter()
+            .chain([(Action::ReconfigureKubelet, kubelet)]);
+        steps.chain(rollout.canary_test(name)).collect::<Vec<_>>()
+    };
+    let batches = [&rollout.workers[..], &rollout.control_planes[..]].concat();
+    if let Some(pods) = pods {
+        return builder::roll(
+            builder,
+            pool,
+            &batches,
+            needs,
+            &pods.accepted_losses(),
+            work,
+        );
+    }
+    batches.iter().fold(needs.to_vec(), |needs, batch| {
+        let chains = batch.iter().map(|it| builder.chain(it, &needs, work(it)));
+        chains.flatten().collect()
+    })
+}
+
+/// `wanted` is what the inventory has, and `new` is the part of it that takes effect.
+fn effects(pool: &Pool, new: &Repos, wanted: &Repos) -> Vec<String> {
+    let old = &pool.repos;
+    let mut lines = old.changes(new);
+    let [before, after] = [old, new].map(|it| &it.cluster_configuration.0);
+    let effects = [
+        (
+            lines.is_empty(),
+            "no setting changes; only nodes that differ from the current settings are updated",
+        ),
+        (
+            before != after,
+            "backs up the pool, then restarts the control-plane components whose settings change",
+        ),
+        (
+            before != after && pool.adopted,
+            "a removed override returns to kubeadm's default, not to its value before the adoption",
+        ),
+        (
+            old.kube_proxy_configuration != new.kube_proxy_configuration,
+            "restarts kube-proxy, one node at a time",
+        ),
+        (
+            old.kubelet_configuration != new.kubelet_configuration,
+            "drains each node and restarts its kubelet",
+        ),
+        (
+            with_containerd_settings(old, new) != *old,
+            "restarts containerd where its settings change; pods keep running",
+        ),
+    ];
+    let effects = effects.into_iter().filter(|(applies, _)| *applies);
+    lines.extend(effects.map(|(_, text)| text.to_owned()));
+    let deferred = DEFERRED
+        .into_iter()
+        .filter(|(field, _)| before[field] != after[field]);
+    lines.extend(deferred.map(|(field, when)| format!("`{field}` applies {when}")));
+    if !new.changes(wanted).is_empty() {
+        lines.push(format!(
+            "other settings differ too; apply them with `pooldeck pool set-sources {}`",
+            pool.name
+        ));
+    }
+    lines
+}

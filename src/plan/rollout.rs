@@ -1,0 +1,232 @@
+//! What `pool upgrade` and `pool reconfigure` share: preconditions, batches and verification.
+
+use std::num::NonZeroUsize;
+
+use super::{
+    Action, IfBlocked, PlanContext, PlanError, StepId, StepScope, WarningKind, backup,
+    builder::StepBuilder,
+    draft::Draft,
+    env::{self, Env},
+    format,
+    pods::{self, PodImpact},
+    removal,
+};
+use crate::model::{Pool, Role, ServerName};
+
+/// How many servers a note names before it abbreviates.
+const LISTED_SERVERS: usize = 8;
+
+/// The order in which a change reaches the nodes of a pool.
+pub(crate) struct Rollout<'a> {
+    pub pool: &'a Pool,
+    /// One batch per server.
+    pub control_planes: Vec<Vec<ServerName>>,
+    /// The first batch is the canary, a single worker.
+    pub workers: Vec<Vec<ServerName>>,
+    /// The control plane under which the steps for the whole pool are listed.
+    pub coordinator: ServerName,
+}
+
+impl<'a> Rollout<'a> {
+    /// Orders the members for which `is_target` holds. `verb` names the operation.
+    ///
+    /// # Errors
+    /// If etcd is external, or any member is out of service. Skipping one would leave the pool in a mixed state.
+    pub fn new(
+        context: &PlanContext<'_>,
+        pool: &'a Pool,
+        verb: &str,
+        max_unavailable: NonZeroUsize,
+        is_target: impl Fn(&ServerName) -> bool,
+    ) -> Result<Self, PlanError> {
+        if pool.external_etcd {
+            return Err(PlanError::precondition(
+                format!(
+                    "cannot {verb} pool \"{}\": it uses external etcd",
+                    pool.name
+                ),
+                "pooldeck cannot check or back up that etcd; use kubeadm directly",
+            ));
+        }
+        for name in pool.members.keys() {
+            require_in_service(context, pool, verb, name)?;
+        }
+        let Some((coordinator, _)) = pool.with_role(Role::ControlPlane).next() else {
+            let message = format!("pool \"{}\" has no control plane", pool.name);
+            return Err(PlanError::precondition(message, "restore it from a backup"));
+        };
+        let targets = |role| -> Vec<ServerName> {
+            let names = pool.with_role(role).map(|(name, _)| name);
+            names.filter(|name| is_target(name)).cloned().collect()
+        };
+        let (control_planes, workers) = (targets(Role::ControlPlane), targets(Role::Worker));
+        let (canary, rest) = workers.split_at(workers.len().min(1));
+        let workers = canary.chunks(1).chain(rest.chunks(max_unavailable.get()));
+        Ok(Self {
+            pool,
+            control_planes: control_planes.chunks(1).map(<[_]>::to_vec).collect(),
+            workers: workers.map(<[_]>::to_vec).collect(),
+            coordinator: coordinator.clone(),
+        })
+    }
+
+    /// Returns the batches of both roles.
+    pub fn batches(&self) -> Vec<Vec<ServerName>> {
+        [&self.control_planes[..], &self.workers[..]].concat()
+    }
+
+    /// Returns the variables of a step that changes a node. See `assets/steps/rollout-lib.sh`.
+    pub fn node_env(&self, name: &ServerName) -> Env {
+        let mut variables = env::node_name(name);
+        if self.pool.adopted {
+            variables.extend(env::env([("ADOPTED", "1".to_owned())]));
+        }
+        if self.pool.is_control_plane(name) {
+            let address = self.pool.members[name].address;
+            variables.extend(env::env([("NODE_IP", address.to_string())]));
+            variables.extend(self.etcd_env());
+        }
+        variables
+    }
+
+    fn etcd_env(&self) -> Option<(String, String)> {
+        let members = self.pool.with_role(Role::ControlPlane);
+        env::etcd_members(&members.map(|(_, it)| it.address).collect::<Vec<_>>())
+    }
+
+    /// Returns the smoke test of `name` if it is the canary.
+    pub fn canary_test(&self, name: &ServerName) -> Option<(Action, Env)> {
+        let is_canary = self.workers.first().is_some_and(|it| it.contains(name));
+        is_canary.then(|| (Action::RetestNode, env::smoke_test(self.pool, name)))
+    }
+
+    /// Adds a check of every control plane, followed by a backup. Returns the dependencies for
+    /// whatever follows.
+    pub fn check_and_back_up(&self, builder: &mut StepBuilder, checks: &Env) -> Vec<StepId> {
+        let mut checked = Vec::new();
+        for (name, _) in self.pool.with_role(Role::ControlPlane) {
+            let mut variables = self.node_env(name);
+            variables.extend(checks.clone());
+            checked.push(builder.add(Action::CheckControlPlane, name, &[], variables));
+        }
+        vec![backup::step(
+            builder,
+            self.pool,
+            &self.coordinator,
+            &checked,
+        )]
+    }
+
+    /// Adds a step that waits until the control plane is healthy at `version`, and with `all_nodes`
+    /// also the workers. It never starts in a cancelled run.
+    pub fn verify(
+        &self,
+        builder: &mut StepBuilder,
+        needs: &[StepId],
+        version: &str,
+        all_nodes: bool,
+    ) -> StepId {
+        let mut variables = env::env([("VERSION", version.to_owned())]);
+        variables.extend(self.etcd_env());
+        if all_nodes {
+            variables.insert(env::ALL_NODES.to_owned(), "1".to_owned());
+        }
+        let step = builder.add(Action::VerifyRollout, &self.coordinator, needs, variables);
+        builder.policy(step).scope = StepScope::Pool;
+        step
+    }
+
+    /// Sets the policy and the parts of the preview that both operations share. `pods` is the impact
+    /// of the drains, if there are any.
+    pub fn describe(&self, draft: &mut Draft, context: &PlanContext<'_>, pods: Option<PodImpact>) {
+        let pool = self.pool;
+        draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
+        draft.policy.if_blocked = IfBlocked::Wait;
+        draft.baseline(context, pool);
+        draft.note_rollback("the run pauses at the first failure");
+        let summary = &mut draft.summary;
+        if draft.steps.iter().any(|it| it.action == Action::Backup) {
+            summary
+                .cautions
+                .push(backup::describe(pool, &self.coordinator));
+        }
+        if !self.control_planes.is_empty() {
+            let names = format::list(self.control_planes.concat(), LISTED_SERVERS);
+            summary
+                .notes
+                .push(format!("control planes, 1 at a time: {names}"));
+        }
+        if let [canary, rest @ ..] = &self.workers[..] {
+            summary.notes.push(format!(
+                "first worker, which must pass a network smoke test: {}",
+                format::list(canary, 1)
+            ));
+            summary.notes.extend(rest.first().map(|batch| {
+                let names = format::list(rest.concat(), LISTED_SERVERS);
+                format!("other workers, {} at a time: {names}", batch.len())
+            }));
+        }
+        if let Some(pods) = pods {
+            summary.pods = pods;
+            summary.unknown = pods::unknown(context, pool, &self.batches().concat());
+            removal::note_if_blocked(summary, IfBlocked::Wait);
+        }
+        self.account_for_quorum(draft);
+        if draft.steps.iter().any(super::Step::evicts) {
+            let protected = pool
+                .protected
+                .then(|| format!("{} is protected", pool.name));
+            removal::require_name_if_risky(draft, pool, protected);
+        }
+    }
+
+    fn account_for_quorum(&self, draft: &mut Draft) {
+        let Some(first) = self.control_planes.iter().flatten().next() else {
+            return;
+        };
+        let (ready, total) = draft.summary.quorum.before;
+        draft.summary.quorum.lowest = (ready.saturating_sub(1), total);
+        // etcd needs a majority, so two members cannot lose one either.
+        if total < 3 {
+            let message = format!(
+                "API downtime while etcd or the API server on {first} restarts; pods on workers keep running"
+            );
+            draft.summary.warn(WarningKind::Disruption, first, message);
+            let reason = "the Kubernetes API may be down".to_owned();
+            draft.require_name(&self.pool.name, reason);
+        }
+    }
+}
+
+fn require_in_service(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    verb: &str,
+    name: &ServerName,
+) -> Result<(), PlanError> {
+    let reject = |reason: &str, hint: &str| Err(PlanError::cannot(verb, name, reason, hint));
+    let node = context.cluster(pool)?.nodes.get(name.as_str());
+    let status = context.observed.servers.get(name);
+    if !context.server(name)?.enabled {
+        reject(
+            "it is not enabled in the inventory",
+            "set `pooldeck_use: true` for it",
+        )
+    } else if context.fleet.maintenance_windows.contains_key(name)
+        || node.is_some_and(|node| node.cordoned)
+    {
+        reject(
+            "it is cordoned or in maintenance",
+            "return it to service, or remove it from the pool",
+        )
+    } else if let Some(error) = status.and_then(|status| status.error.as_ref()) {
+        reject(
+            error.kind.label(),
+            &context.hint(name, "restore SSH access"),
+        )
+    } else if node.is_some_and(|node| node.ready) {
+        Ok(())
+    } else {
+        reject("the node is NotReady", "repair or replace it first")
+    }
+}
