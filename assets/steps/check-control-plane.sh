@@ -46,7 +46,7 @@ manifest_settings() { sed -nE '/mountPath: .*(ca-certificates|\/etc\/pki)/d; s/^
 require_no_manual_edits() {
     configured=$(kubeadm_config) || retry_later 'the API server is unreachable'
     configured=$(say "$configured" | sed -n 's/^kubernetesVersion: //p')
-    if has_marker regenerate-manifests || [ "$running $(kubeadm version -o short)" != "$configured $configured" ]; then
+    if has_marker regenerate-manifests || { has_marker 'checked-.*' && [ "$running $(kubeadm version -o short)" != "$configured $configured" ]; }; then
         say 'not comparing the manifests with kubeadm-config, because an earlier change is unfinished'
         return 0
     fi

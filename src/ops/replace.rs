@@ -18,7 +18,7 @@ use crate::{
         candidates::{Candidate, Survey},
         cidr,
         command::CommandLine,
-        context::current_version,
+        context::join_version,
         control_planes::ControlPlaneChange,
         draft::Draft,
         format, placement,
@@ -61,7 +61,7 @@ impl Operation for Replace {
         let outgoing = if self.keep_node { &[] } else { worker };
         let lost = if is_down { outgoing } else { &[] };
         let mut next = Pool {
-            version: current_version(context, pool, worker)?,
+            version: join_version(context, pool),
             ..pool.clone()
         };
         next.members.extend(

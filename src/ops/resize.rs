@@ -325,7 +325,12 @@ impl Resolution<'_> {
     ) -> Result<Pool, PlanError> {
         let mut next = self.pool.clone();
         if !self.keeps_membership() {
-            next.version = context::current_version(context, self.pool, &self.outgoing)?;
+            // A removal must stay possible, because a failed node blocks the rest of an upgrade.
+            next.version = if self.incoming.is_empty() {
+                context::join_version(context, self.pool)
+            } else {
+                context::current_version(context, self.pool, &self.outgoing)?
+            };
         }
         let after = select::total(&self.workers);
         next.desired = if let Some(totals) = &self.totals {

@@ -324,3 +324,18 @@ pub(crate) fn current_version(
         )),
     }
 }
+
+/// Returns the version for new nodes: the newest that a control plane reports.
+///
+/// Unlike [`current_version`], this works during an unfinished upgrade, which cannot continue until a
+/// failed node is replaced.
+pub(crate) fn join_version(context: &PlanContext<'_>, pool: &Pool) -> String {
+    let nodes = context.observed.pools.get(&pool.name).map(|it| &it.nodes);
+    let control_planes = pool.with_role(Role::ControlPlane);
+    control_planes
+        .filter_map(|(name, _)| {
+            super::repos::parse_version(&nodes?.get(name.as_str())?.version).ok()
+        })
+        .max()
+        .map_or_else(|| pool.version.clone(), |version| format!("v{version}"))
+}

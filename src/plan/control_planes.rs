@@ -11,7 +11,7 @@ use super::{
     builder::{self, MembershipChange, StepBuilder},
     candidates::{Candidate, Survey},
     cidr,
-    context::current_version,
+    context::join_version,
     draft::Draft,
     endpoint, format, placement,
     pods::{self, PodImpact},
@@ -174,7 +174,7 @@ impl ControlPlaneChange<'_> {
         let outgoing = [&present.failed[..], &present.leaving].concat();
 
         let mut during = Pool {
-            version: current_version(context, pool, &outgoing)?,
+            version: join_version(context, pool),
             ..pool.clone()
         };
         during.members.extend(
