@@ -524,11 +524,15 @@ impl Run {
         self.has_recorded(server, &StateChange::AddMember)
     }
 
-    /// Returns the new servers that were skipped before they became working nodes.
+    /// Returns the new servers that were skipped before they became working nodes. If a failure
+    /// rolled back an automatic run, any of them may be the cause.
     pub fn failed_to_join(&self) -> impl Iterator<Item = &ServerName> {
-        self.skipped
-            .keys()
-            .filter(|server| self.is_joining(server) && !self.has_joined(server))
+        let all = self.automation().is_some()
+            && matches!(self.rollback, Some((RollbackCause::Failure, _)));
+        let joining = self.plan().policy.joining.iter();
+        joining.filter(move |server| {
+            (all || self.skipped.contains_key(*server)) && !self.has_joined(server)
+        })
     }
 
     /// Returns whether the server's removal is past the drain and can no longer be reverted.

@@ -46,7 +46,10 @@ fn dead_worker_is_replaced_in_two_steps() {
     let fleet = fleet_with_pool();
     for (command, message) in [
         ("repair s02", "is healthy"),
-        ("replace s01", "not a worker"),
+        (
+            "replace s01 --keep-node",
+            "does not apply to the control plane",
+        ),
         ("replace s04", "not in a pool"),
         ("replace s02 --with s05", "disabled"),
     ] {

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 50] = [
+const COMMANDS: [(&str, Requires); 51] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -49,6 +49,10 @@ const COMMANDS: [(&str, Requires); 50] = [
     ),
     ("pool resize web --add s04", Requires::Yes),
     ("pool set-sources web", Requires::Yes),
+    (
+        "pool set-endpoint web --endpoint lb.example:6443",
+        Requires::Yes,
+    ),
     ("pool reboot web", Requires::Name),
     ("pool renew-certs web", Requires::Name),
     ("pool adopt legacy --from s04", Requires::TestedElsewhere),

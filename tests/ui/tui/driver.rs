@@ -148,8 +148,9 @@ impl Driver {
     #[track_caller]
     pub fn choose(&mut self, label: &str) -> &mut Self {
         self.press("A")
-            .shows(label)
             .key(&format!("/{label}"))
+            // The pointer tells the entry from the filter's text.
+            .shows(&format!("▶ {label}"))
             .key("Enter")
     }
 

@@ -31,7 +31,7 @@ fn read_only_never_writes() {
             ui.wrote_nothing().draw(width, height);
         }
     });
-    for keys in ["A /back Enter . Enter", "jj A /unprotect Enter web Enter"] {
+    for keys in ["j A /protect Enter Y", "jj A /unprotect Enter web Enter"] {
         Driver::new(settings.clone(), fixture::world())
             .press(keys)
             .wrote_nothing()
