@@ -14,7 +14,9 @@ apply() {
     certificate_is_current /etc/kubernetes/pki/ca.crt || fail 'the cluster CA has expired' 'see "Manual Rotation of CA Certificates" in the Kubernetes documentation'
     mkdir -p "$work"
     trap 'rm -rf "$work"' EXIT
+    api_is_down=
     cluster_configuration >"$work/kubeadm.yaml" 2>/dev/null && [ -s "$work/kubeadm.yaml" ] || {
+        api_is_down=yes
         say "cannot read the cluster's configuration; using the pool's settings"
         say "$POOLDECK_KUBEADM" >"$work/kubeadm.yaml"
     }
@@ -29,8 +31,20 @@ apply() {
     # A member that has been failing its probes would otherwise wait out a back-off of up to five minutes. Without quorum, a
     # restart costs nothing.
     [ ! -e /etc/kubernetes/manifests/etcd.yaml ] || is_running etcd || restart_pod etcd
+    [ -z "$api_is_down" ] || check >/dev/null || stop_old_pods
     systemctl -q start kubelet
     wait_until 180 check || reason=$(check) || retry_later "$reason" 'check `journalctl -u kubelet` on this server'
+}
+
+# A kubelet that has not reached an API server since it started removes no pod, and so never starts a changed one.
+stop_old_pods() {
+    say 'stopping the old control-plane pods'
+    systemctl -q stop kubelet
+    for name in $certificate_users; do
+        for container in $(ctr -n k8s.io containers ls -q "labels.\"io.kubernetes.pod.namespace\"==kube-system,labels.\"io.kubernetes.pod.name\"==\"$name-$POOLDECK_NODE\"" 2>/dev/null); do
+            ctr -n k8s.io tasks kill -s SIGKILL --all "$container" 2>/dev/null || :
+        done
+    done
 }
 
 peers_are_ready() {
