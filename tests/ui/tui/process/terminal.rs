@@ -177,13 +177,20 @@ fn rapid_resizes_end_with_a_correct_frame() {
         }
         thread::sleep(Duration::from_millis(3));
     }
-    pty.press("1");
     pty.resize(100, 30);
-    pty.press("\x0c");
-    pty.wait_for("the home screen at 100x30", || {
+    let is_home = |pty: &Pty| {
         let text = pty.screen_at(100, 30).contents();
         text.contains(OVERVIEW) && text.lines().nth(29).is_some_and(|it| it.contains("quit"))
-    });
+    };
+    // crossterm can leave a key that arrives together with a resize unread until the next one.
+    for _ in 0..600 {
+        pty.press("1\x0c");
+        thread::sleep(Duration::from_millis(100));
+        if is_home(&pty) {
+            break;
+        }
+    }
+    pty.wait_for("the home screen at 100x30", || is_home(&pty));
 }
 
 #[test]
