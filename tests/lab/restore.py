@@ -70,7 +70,7 @@ class Restore(BackupScenario):
         self.assert_restored(SPARES, [STAYS, JOINS])
         self.assertGreater(revision(), last_revision + 10**9)
         self.assertEqual(pods(), running, "a pod that is in the backup keeps running")
-        states = {it["name"]: it["state"] for it in self.lab.json("server", "list")["servers"]}
+        states = {it["name"]: it["availability"] for it in self.lab.json("server", "list")["servers"]}
         self.assertEqual({states[name] for name in [*OLD, LEAVES]}, {"spare"})
 
     def test_4_restore_without_the_store(self):
