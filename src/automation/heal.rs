@@ -1,7 +1,8 @@
 //! Auto-heal: restart the kubelet, reboot, add spares, power off, and only then delete the Node.
 //!
-//! Each remedy is a run of its own, so a worker that cannot be fenced does not block its pool. A
-//! control plane is not rebooted, and is replaced in one run while etcd has quorum.
+//! For a worker, each of these actions is a separate run, so a failure to power it off does not
+//! block other changes to its pool. A failed control plane is not rebooted. It is replaced in a
+//! single run, and only while etcd has quorum.
 
 use std::collections::BTreeSet;
 

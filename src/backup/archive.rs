@@ -115,7 +115,7 @@ impl Contents {
     }
 }
 
-/// Hashes and counts the bytes that are read through it.
+/// A reader that computes the SHA-256 hash and the size in bytes of the data it reads.
 pub(super) struct HashingReader<R> {
     inner: R,
     hash: Sha256,

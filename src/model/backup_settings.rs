@@ -242,8 +242,8 @@ pub struct StoredBackup {
     /// When the backup started.
     pub at: Timestamp,
     pub size_bytes: u64,
-    /// The start of the SHA-256 of the cluster's CA certificate. It differs between clusters that
-    /// had the same name.
+    /// Cluster ID: a prefix of the SHA-256 hash of the cluster's CA certificate. It distinguishes
+    /// this cluster's backups from those of an earlier pool with the same name.
     pub cluster: String,
 }
 

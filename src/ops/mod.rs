@@ -49,7 +49,8 @@ pub(crate) trait Operation {
         None
     }
 
-    /// Returns the server whose cluster the captain must inspect before the request can be planned.
+    /// For `pool adopt`, returns the control plane from which the captain reads the existing
+    /// cluster's state before planning. Other operations return `None`.
     fn inspects(&self) -> Option<&ServerName> {
         None
     }

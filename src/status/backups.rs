@@ -10,8 +10,8 @@ use crate::{
     store::snapshot::Snapshot,
 };
 
-/// The longest time that a backup may be late before it is overdue. It covers a slow upload and a
-/// few retries.
+/// Upper limit on the grace period before a late backup is reported as overdue. The grace period
+/// is one backup interval, up to this limit, which allows for a slow upload and a few retries.
 const MAX_GRACE: SignedDuration = SignedDuration::from_hours(1);
 
 /// Returns the status of the pool's current schedule, once a captain has reported it.

@@ -54,7 +54,8 @@ fn node<'a>(fixture: &'a mut TestFleet, name: &str) -> &'a mut NodeStatus {
     cluster.nodes.get_mut(name).unwrap()
 }
 
-/// Sets the inventory's `pooldeck_kubernetes`.
+/// Applies `settings` to every server, as if they were the inventory variable
+/// `pooldeck_kubernetes`.
 fn configure(fixture: &mut TestFleet, settings: &Value) {
     for server in fixture.fleet.servers.values_mut() {
         server.repos = serde_json::from_value(settings.clone()).unwrap();
