@@ -15,7 +15,7 @@ list_patch() {
     items=$(say "$1" | yaml_query "{range .${path}[*]}{@}{\"\\n\"}{end}") || return
     items=$({
         # JSONPath prints objects as JSON, but strings without quotes.
-        say "$items" | sed '/^[^{]/s/.*/"&"/' | grep -vF "$(say "$2" | cut -f 3- | tr '\t' '\n')"
+        say "$items" | sed '/^[^{]/s/.*/"&"/' | grep -vF "$(say "$2" | cut -f 3- | tr '\t' '\n')" || :
         say "$2" | cut -f 2
     } | grep . | paste -sd ,)
     if [ -n "$items" ]; then items="[$items]"; else items=null; fi
