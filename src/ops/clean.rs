@@ -3,13 +3,15 @@
 //! Requires a pending cleanup record or a claim of this fleet, so foreign installations are never
 //! touched.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::{
     model::{
-        Claim, Facts, PendingCleanup, Pool, PoolName, Role, Server, ServerName, ServerState,
-        server_state,
+        Claim, Facts, Member, PendingCleanup, Pool, PoolName, Role, Server, ServerName,
+        ServerState, server_state,
     },
     plan::{
         Action, PlanContext, PlanError, PlanSummary, Request, RunPolicy, StateChange, Step,
@@ -45,19 +47,24 @@ impl Operation for Clean {
     }
 }
 
-/// Returns the steps of a pending cleanup. With `pool_exists`, they also delete the Node object.
+/// Returns the steps of a pending cleanup. `member` is the server's former record, if it is known.
+/// If `pool` still exists, the steps also delete the server's Node and etcd member.
 pub fn cleanup_steps(
     name: &ServerName,
     pending: &PendingCleanup,
-    role: Role,
-    pool_exists: bool,
+    member: Option<&Member>,
+    pool: Option<&Pool>,
 ) -> Vec<Step> {
+    let role = member.map_or(Role::Worker, |it| it.role);
+    let etcd = (pool.zip(member))
+        .filter(|_| role == Role::ControlPlane)
+        .map(|(pool, member)| leave_etcd(pool, name, member.address));
     let identity = env([
         ("POOL", pending.pool.to_string()),
         ("ROLE", role.as_str().to_owned()),
         ("MACHINE_ID", pending.machine.to_string()),
     ]);
-    builder::clean(name, pool_exists, true, None, &identity)
+    builder::clean(name, pool.is_some(), true, etcd, &identity)
 }
 
 const FOREIGN_HINT: &str =
@@ -148,7 +155,8 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
             name,
             live_pool.is_some(),
             facts.claim.is_some(),
-            live_pool.and_then(|pool| leave_etcd(pool, server, facts)),
+            (live_pool.zip(etcd_address(server, facts)))
+                .map(|(pool, it)| leave_etcd(pool, name, it)),
             &identity_env(facts, former_pool.as_ref()),
         ),
         summary: summary(name, former_pool.as_ref()),
@@ -161,22 +169,24 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
     Ok(draft)
 }
 
-/// Returns the variables for removing the server from etcd, if it has etcd data. After a rollback
-/// that failed, it can still be a voter that the pool's quorum depends on.
-fn leave_etcd(pool: &Pool, server: &Server, facts: &Facts) -> Option<Env> {
+/// Returns the server's address if it has etcd data.
+fn etcd_address(server: &Server, facts: &Facts) -> Option<IpAddr> {
     let has_data = facts.kubernetes.iter().any(|mark| mark == "etcd-data");
-    let address = server
-        .node_address
-        .or(facts.ssh_address)
-        .filter(|_| has_data)?;
+    let address = server.node_address.or(facts.ssh_address);
+    address.filter(|_| has_data)
+}
+
+/// Returns the variables for removing a former control plane from etcd. After a rollback that
+/// failed, it can still be a voter that the pool's quorum depends on.
+fn leave_etcd(pool: &Pool, name: &ServerName, address: IpAddr) -> Env {
     let voters = pool.with_role(Role::ControlPlane).map(|(_, it)| it.address);
-    Some(env([
-        ("NODE", server.name.to_string()),
+    env([
+        ("NODE", name.to_string()),
         ("NODE_IP", address.to_string()),
         ("ETCD", space_separated(voters)),
         ("ETCD_OPTIONAL", address.to_string()),
         ("CLEANUP", "1".to_owned()),
-    ]))
+    ])
 }
 
 /// Warns that the server may belong to a live pool: a lost store cannot be told apart from a stale
@@ -259,7 +269,7 @@ fn summary(name: &ServerName, pool: Option<&PoolName>) -> PlanSummary {
     summary
 }
 
-/// Removes only the claim. Nothing shows that the node has left the cluster it was adopted with.
+/// Removes only the claim of an adopted node, because it may still be a member of its cluster.
 fn release_adopted(request: &Clean) -> Draft {
     let name = &request.server;
     let mut builder = StepBuilder::default();

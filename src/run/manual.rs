@@ -10,11 +10,11 @@ use serde::Serialize;
 
 use super::{Direction, Event, EventKind, Outcome, RollbackCause, Run, StepState};
 use crate::{
-    model::{Epoch, Fleet, Role, RunId, Script, ScriptVerb, ServerName},
+    model::{Epoch, Fleet, RunId, Script, ScriptVerb, ServerName},
     plan,
     plan::{StateChange, Step, UndoRule, command::quoted, script},
     steps,
-    steps::{Action, RunsOn, Undo},
+    steps::{Action, NodeEffect, RunsOn, Undo},
 };
 
 const RUNNER: &str = include_str!("../../assets/manual-runner.sh");
@@ -185,9 +185,7 @@ impl<'a> ManualProcedure<'a> {
             .filter(|(_, cleanup)| cleanup.run == self.run)
             .flat_map(|(server, cleanup)| {
                 let member = pool.and_then(|pool| pool.members.get(server));
-                let role = member.map_or(Role::Worker, |member| member.role);
-                let pool_exists = self.fleet.pools.contains_key(&cleanup.pool);
-                plan::cleanup_steps(server, cleanup, role, pool_exists)
+                plan::cleanup_steps(server, cleanup, member, self.fleet.pools.get(&cleanup.pool))
             })
             .zip(1..)
             .map(|(step, number)| self.manual_step(format!("c{number}"), step, false))
@@ -197,12 +195,20 @@ impl<'a> ManualProcedure<'a> {
     fn manual_step(&self, id: String, step: Step, undo: bool) -> ManualStep {
         let control_plane = self.source.plan().control_planes.first();
         let needs_token = !undo && step.action.spec().needs_token;
+        // An etcd member cannot remove itself.
+        let can_run =
+            |it: &&ServerName| step.effect() != NodeEffect::LeavesEtcd || **it != step.target;
+        let host = self
+            .hosts(&step)
+            .iter()
+            .find(can_run)
+            .unwrap_or(&step.target);
         ManualStep {
             id,
             action: step.action,
             undo,
             target: step.target.clone(),
-            host: self.hosts(&step).first().unwrap_or(&step.target).clone(),
+            host: host.clone(),
             token_host: control_plane.filter(|_| needs_token).cloned(),
             step,
         }

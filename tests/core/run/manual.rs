@@ -404,6 +404,29 @@ fn finished_run_lists_only_pending_cleanups() {
 }
 
 #[test]
+fn cleanup_of_a_control_plane_first_removes_it_from_etcd() {
+    let mut request = create("web", 0, 0);
+    (request.servers, request.control_planes) = ([name("s02")].into(), 3);
+    let plan = spare().plan(&Request::Create(request)).unwrap();
+    let server = plan.control_planes[0].clone();
+    let mut driver = RunDriver::new(plan);
+    driver.run_to_end(&[]);
+    let mut fleet = web().fleet;
+    let cleanup = PendingCleanup {
+        pool: pool("web"),
+        machine: pooldeck::model::MachineId("0".repeat(32)),
+        run: RunId(1),
+        since: now(),
+        reason: "unreachable".to_owned(),
+    };
+    fleet.pending_cleanups.insert(server.clone(), cleanup);
+    let sections = ManualProcedure::new(&driver.run, &fleet).sections;
+    let first = &sections[0].steps[0];
+    assert_eq!(first.action, Action::RemoveEtcdMember);
+    assert_ne!(first.host, server);
+}
+
+#[test]
 fn checklists_of_interrupted_runs() {
     let mut shrink = resize("web", "8", "32GiB");
     shrink.shrink = true;
