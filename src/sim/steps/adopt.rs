@@ -10,7 +10,7 @@ use crate::{
     sim::{host::SimHost, simulator::SimState},
 };
 
-/// Stands for the `api-` markers, which make the scripts accept the cluster's own endpoint.
+/// Models the `api-` markers, which make the scripts accept the cluster's own endpoint.
 pub const MARKER: &str = "adopted";
 
 fn ca_fingerprint(cluster: u64) -> String {

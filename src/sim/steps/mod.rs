@@ -210,26 +210,15 @@ pub fn is_satisfied(world: &mut SimState, call: &ScriptCall) -> bool {
 pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, String> {
     sim.clock.sleep(Duration::from_millis(120)).await;
     sim.with(|world| {
-        world.advance();
-        if world
-            .take_fault(&call.server, call.script, ScriptVerb::Fetch)
-            .is_some()
-        {
-            return Err(ScriptExit::unknown("injected failure"));
-        }
-        let machine = world.machines.get(&call.server);
-        let fenced = machine.map_or_else(
-            || Err(ScriptExit::unknown("no such server")),
-            |machine| shell::guard(machine, call),
-        );
-        fenced.and_then(|()| match call.kind {
+        begin_fetch(world, call)?;
+        match call.kind {
             ScriptKind::Token => kubeadm::token(world, call),
             ScriptKind::Kubeconfig => kubeadm::kubeconfig(world, call),
             ScriptKind::FetchState => recovery::fetch_backup(world, call),
             ScriptKind::DiscoverCluster => adopt::discover(world, call),
             ScriptKind::DescribePool => recovery::describe_pool(world, call),
             _ => Err(call.unsupported()),
-        })
+        }
     })
     .map_err(|error| error.text)
 }
@@ -245,18 +234,7 @@ pub async fn transfer(
 ) -> Result<Vec<u8>, ScriptOutput> {
     sim.clock.sleep(Duration::from_millis(900)).await;
     sim.with(|world| {
-        world.advance();
-        if world
-            .take_fault(&call.server, call.script, ScriptVerb::Fetch)
-            .is_some()
-        {
-            return Err(ScriptExit::unknown("injected failure"));
-        }
-        let machine = world.machines.get(&call.server);
-        shell::guard(
-            machine.ok_or_else(|| ScriptExit::unknown("no such server"))?,
-            call,
-        )?;
+        begin_fetch(world, call)?;
         match call.kind {
             ScriptKind::Step(Action::Backup) => backup::create_archive(world, call),
             ScriptKind::Step(Action::LoadBackup) => {
@@ -271,6 +249,18 @@ pub async fn transfer(
         code: error.code,
         output: error.text,
     })
+}
+
+/// Fails if a fault is injected or the server rejects the caller.
+fn begin_fetch(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    world.advance();
+    let fault = world.take_fault(&call.server, call.script, ScriptVerb::Fetch);
+    if fault.is_some() {
+        return Err(ScriptExit::unknown("injected failure"));
+    }
+    let machine = world.machines.get(&call.server);
+    let machine = machine.ok_or_else(|| ScriptExit::unknown("no such server"))?;
+    shell::guard(machine, call)
 }
 
 fn claim<'a>(machine: &'a SimHost, call: &ScriptCall) -> Option<&'a Claim> {

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
     time::Duration,
 };
 
@@ -9,7 +10,7 @@ use pooldeck::{
     model::{
         Bytes, Capacity, Cni, FleetSettingsUpdate, PoolName, Role, RunId, ServerName, SizeChange,
     },
-    ops::{Move, Prewarm},
+    ops::{Move, Prewarm, Replace},
     plan::{
         Action, Clean, Confirmation, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize,
         Return, Site as Place, plan,
@@ -26,7 +27,10 @@ use tokio::time::sleep;
 
 use super::{faults::random_index, simulation::Simulation};
 use crate::scenarios::rollout;
-use crate::support::site::reboot;
+use crate::support::{
+    control_planes::{resize_to, set_vip},
+    site::reboot,
+};
 
 const SUBMIT_ATTEMPTS: u32 = 3;
 
@@ -212,9 +216,34 @@ fn random_action(
                 prng.chance(30),
             )),
         ),
+        22 | 23 if prng.chance(70) => random_control_plane_action(it, prng, &pool?)?,
         24.. => return random_spare_action(it, prng, pool, spare),
         _ => return random_command(simulation, it, prng, pool, spare),
     })
+}
+
+/// Picks a change of the pool's control planes or of its endpoint.
+fn random_control_plane_action(
+    it: &Snapshot,
+    prng: &mut Prng,
+    pool: &PoolName,
+) -> Option<(&'static str, RandomAction)> {
+    let (label, request) = match prng.below(4) {
+        0 => {
+            let address = Ipv4Addr::new(198, 19, 255, u8::try_from(prng.between(1, 4)).unwrap());
+            ("set endpoint", set_vip(pool.as_str(), address))
+        }
+        1 => {
+            let (server, _) = it.fleet.pools[pool].with_role(Role::ControlPlane).next()?;
+            let request = Replace::new(pool.clone(), server.clone());
+            ("replace control plane", request.into())
+        }
+        _ => {
+            let count = [1, 3, 3, 5][random_index(prng, 4)];
+            ("resize control planes", resize_to(pool.as_str(), count))
+        }
+    };
+    Some((label, RandomAction::Run(Box::new(request))))
 }
 
 /// Picks a move, a prewarm or a change of the number of warm spares.
