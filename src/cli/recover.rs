@@ -216,6 +216,10 @@ impl RecoverOutput {
                     .to_owned(),
             );
         }
+        if !recovery.pools.is_empty() {
+            // Root on any server can forge a state backup, and could redirect backups with it.
+            warnings.push("backup schedules and automation settings are not recovered; set them again with `pooldeck pool set`".to_owned());
+        }
         Self {
             written: false,
             fleet: evidence.fleet.to_string(),

@@ -105,6 +105,8 @@ fn recover_previews_confirms_and_writes_once() {
     ] {
         assert!(preview.stdout.contains(part), "{part}: {}", preview.stdout);
     }
+    let output = preview.stdout + &preview.stderr;
+    assert!(output.contains("backup schedules"), "{output}");
     let unconfirmed = error_text(recover(rack, dir, &[]));
     assert!(unconfirmed.contains("add `--yes`"), "{unconfirmed}");
     let short = error_text(recover(rack, dir, &["--fleet", "9"]));
