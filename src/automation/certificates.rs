@@ -14,7 +14,7 @@ use crate::{
 pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
     let (server, expires) = pool
         .with_role(Role::ControlPlane)
-        // A run would skip the others, and so would never end the need for one.
+        // A run skips control planes that it cannot change, so counting them would repeat it forever.
         .filter(|(name, _)| scan.context.can_change(name))
         .filter_map(|(name, _)| Some((name, scan.snapshot.observed.renewal_deadline(pool, name)?)))
         .min_by_key(|(_, expires)| *expires)?;

@@ -102,7 +102,7 @@ pub(super) fn decide<'a>(
         .collect()
 }
 
-/// Selects and holds the spares that complete the control planes once `failed` have left.
+/// Selects and reserves the spares that replace the `failed` control planes.
 fn select_control_planes(
     scan: &mut Scan<'_>,
     pool: &Pool,

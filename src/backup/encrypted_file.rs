@@ -92,8 +92,8 @@ impl EncryptedFile {
 pub(super) fn read_identities(path: Option<&Path>) -> Result<Identities, Diagnostic> {
     let path = path.ok_or_else(|| {
         Diagnostic::invalid_input(
-            "the backup is encrypted",
-            "pass the file with its age private key as `--identity FILE`",
+            "a backup file must be encrypted, and needs its key",
+            "pass the `.age` file with `--from`, and its private key with `--identity FILE`",
         )
     })?;
     let unreadable = Diagnostic::invalid_input(

@@ -119,7 +119,7 @@ impl Storage {
         })
         .await?;
         if hex(&stored.finalize()) != sha256 {
-            // It would otherwise be the newest backup. The error below matters more than this one.
+            // A restore must not select the corrupt file. If deleting it fails, still report the mismatch.
             drop(self.store.delete(&path).await);
             return Err(Diagnostic::new(
                 ErrorKind::Io,

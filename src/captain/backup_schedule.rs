@@ -23,7 +23,7 @@ use crate::{
 };
 
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
-/// For the attempt on one control plane.
+/// Timeout of a backup attempt on one control plane.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_hours(1);
 /// Each backup takes a CPU core and temporary disk space on the captain's host.
 const MAX_CONCURRENT_BACKUPS: usize = 2;
@@ -194,7 +194,7 @@ async fn take<T: Transport>(
         };
         script.verb = ScriptVerb::Apply;
         receipt.attach(&mut script);
-        // The server's record only serves the display, which also uses the schedule's status.
+        // A failure to record the backup on the server affects only the displayed status.
         drop(run_upload(transport, &server, &unit, &script, &mut |_| ()).await);
         let pruned = async {
             let storage = Storage::open(&target.destination)?;

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::{cache_writer::CacheWriter, commands::put_result, state::ControllerState};
 use crate::{
     model::{
-        Diagnostic, ErrorKind, ServerName,
+        Diagnostic, ErrorKind, Role, ServerName,
         hardware_id::Ownership,
         power::{Bmc, BmcReading, BmcStatus, Fencing, PowerAction, PowerState, fencing},
     },
@@ -351,6 +351,13 @@ fn authorize<'a>(
 fn not_ready_members(snapshot: &Snapshot) -> BTreeSet<&ServerName> {
     let mut names = BTreeSet::new();
     for pool in snapshot.fleet.pools.values() {
+        // No Node status changes without quorum, which is when a restore needs these readings.
+        let is_unreachable = |name: &&ServerName| {
+            let status = snapshot.observed.servers.get(*name);
+            status.is_some_and(|it| it.error.is_some())
+        };
+        let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+        names.extend(control_planes.filter(is_unreachable));
         if let Some(cluster) = snapshot.observed.pools.get(&pool.name) {
             let node = |name: &ServerName| cluster.nodes.get(name.as_str());
             names.extend(

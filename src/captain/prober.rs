@@ -1,7 +1,7 @@
 //! Probes servers over SSH, at an interval that grows with the size of the fleet.
 //!
 //! Some probes of an enabled server outside pools also run preflight, and report both together.
-//! One that an operator requests by name also describes the cluster of a control plane.
+//! If an operator requests a probe of a control plane by name, it also describes the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

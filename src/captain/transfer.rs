@@ -15,7 +15,7 @@ use crate::{
 /// A server that keeps a backup on its disk, and the script that prints it.
 pub type Holder = (Server, Script);
 
-/// Returns the holder if `location` is on a server of the inventory.
+/// Returns the server that stores the backup, if `location` is `server:NAME`.
 pub fn holder(state: &ControllerState, location: &BackupLocation) -> Option<Holder> {
     let (BackupLocation::Server(name), fleet) = (location, &state.snapshot.fleet) else {
         return None;

@@ -48,8 +48,19 @@ impl Cli {
 
     /// Parses `args`, the first of which is the program name.
     pub fn try_parse_from(
-        args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+        args: impl IntoIterator<Item = impl Into<OsString>>,
     ) -> Result<Self, clap::Error> {
+        let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
+        // clap would quote the key in its error.
+        if args
+            .iter()
+            .any(|it| it.to_string_lossy().contains("AGE-SECRET-KEY-"))
+        {
+            return Err(Self::command().error(
+                clap::error::ErrorKind::InvalidValue,
+                "an argument contains an age private key; a recipient is the public key (`age1...`), and `--identity` takes a file",
+            ));
+        }
         let matches = Self::command().try_get_matches_from(args)?;
         let RootArgs {
             command,

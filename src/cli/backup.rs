@@ -111,10 +111,15 @@ pub fn list(ctx: &mut CliContext<'_>, pool: &PoolName, from: Option<&BackupLocat
         .iter()
         .map(|it| {
             let (size, location) = (it.size_bytes.to_string(), it.location.to_string());
-            [exact_age(it.at, now), size, location]
+            [exact_age(it.at, now), size, it.cluster.clone(), location]
         })
         .collect();
-    let heading = [("AGE", Right), ("BYTES", Right), ("BACKUP", Left)];
+    let heading = [
+        ("AGE", Right),
+        ("BYTES", Right),
+        ("CLUSTER", Left),
+        ("BACKUP", Left),
+    ];
     ctx.print_all(table(heading, &rows))
 }
 

@@ -325,7 +325,7 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
             "Memory (GiB)",
             usage(row.usage.memory, &row.memory, BYTES_PER_GIB),
         ),
-        field("Version", &pool.version),
+        field("Version", row.version_label()),
         field(
             "API endpoint",
             format!("{} ({})", pool.api(), pool.endpoint.label()),

@@ -41,11 +41,11 @@ pub fn power(ctx: &mut CliContext<'_>, name: &ServerName, action: PowerAction) -
     lines.extend(preview.warnings.iter().map(|it| field("Warning", it)));
     if changes {
         lines.iter().try_for_each(|line| ctx.note(line))?;
-        let typed = if preview.needs_name || ctx.flags.confirm.is_some() {
+        let typed = if preview.risk.is_some() || ctx.flags.confirm.is_some() {
             Some(confirm::name(
                 ctx,
                 name.as_str(),
-                &format!("{name} loses power immediately"),
+                preview.risk.as_deref().unwrap_or(&preview.title),
             )?)
         } else {
             confirm::yes(ctx, &format!("power {action} {name}"))?;

@@ -36,7 +36,9 @@ impl BackupLocation {
     /// Like [`FromStr`], but resolves a relative path against the working directory.
     pub fn from_argument(text: &str) -> Result<Self, Diagnostic> {
         let absolute = std::path::absolute(text).ok();
-        match absolute.filter(|_| !text.contains("://") && !text.starts_with("server:")) {
+        // As in scp, a colon before the first slash means that it is not a local path.
+        let is_local = !text.split('/').next().unwrap_or_default().contains(':');
+        match absolute.filter(|_| is_local) {
             Some(path) => path.to_string_lossy().parse(),
             None => text.parse(),
         }
@@ -247,7 +249,7 @@ pub struct StoredBackup {
     pub cluster: String,
 }
 
-/// How a pool's schedule has fared since its target was set.
+/// The results of a pool's backup schedule since its target was set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleStatus {
     pub target: BackupTarget,

@@ -16,7 +16,7 @@ pub const API_PORT: u16 = 6443;
 /// The port of HAProxy, which shares its hosts with kube-apiserver.
 pub const VIP_PORT: u16 = 8443;
 
-/// What a pool's `controlPlaneEndpoint` leads to.
+/// How a pool's `controlPlaneEndpoint` is served.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Endpoint {

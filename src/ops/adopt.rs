@@ -230,7 +230,7 @@ impl Adopt {
             service_cidr: cidr("serviceSubnet", &settings.service_subnet)?,
             cni: Cni::None,
             repos: Repos {
-                // The cluster was not created with these.
+                // The inventory's overrides were never applied to this cluster.
                 cluster_configuration: Overrides::default(),
                 kube_proxy_configuration: Overrides::default(),
                 kubelet_configuration: Overrides::default(),

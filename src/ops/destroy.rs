@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::{
-    model::{BackupStatus, Pool, PoolName, Role, ServerName},
+    model::{BackupStatus, Diagnostic, Pool, PoolName, Role, ServerName},
     plan::{
         IfBlocked, PlanContext, PlanError, PlanSummary, Request, RunPolicy, ServerGroup,
         WarningKind, builder, command::CommandLine, draft::Draft, format, pods::PodImpact, removal,
@@ -40,7 +40,12 @@ impl Operation for Destroy {
 fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanError> {
     let pool = context.pool(&request.pool)?;
     if !request.without_drain {
-        context.cluster(pool)?;
+        context.cluster(pool).map_err(|error| {
+            Diagnostic::from(error).with_hint(format!(
+                "to delete the pool and all its data anyway, run `pooldeck pool destroy {} --without-drain`",
+                pool.name
+            ))
+        })?;
     }
     let steps = builder::destroy(pool, !request.without_drain);
     let names: Vec<ServerName> = pool.members.keys().cloned().collect();

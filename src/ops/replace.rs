@@ -111,11 +111,7 @@ impl Operation for Replace {
         draft.summary.pods = impact;
         self.describe(&mut draft, pool, &incoming);
         if !incoming.is_empty() {
-            draft.note_survey(&survey);
-            draft.note_repos(context, &repos);
-            draft.allow_node_networks(context);
-            draft.note_smoke_test();
-            draft.note_reservations();
+            draft.describe_joining(context, &survey, &repos);
         }
         if !lost.is_empty() {
             self.warn_node_deletion(&mut draft, context, pool);

@@ -66,7 +66,7 @@ impl Operation for SetEndpoint {
         draft.baseline(context, old);
         endpoint::describe(&mut draft, context, &new);
         control_planes::note_fault_tolerance(&mut draft, context, &new);
-        draft.note_rollback("the run pauses at the first failure");
+        draft.note_rollback("each node tests the endpoint before it switches, and the run pauses at the first failure");
         draft.note_rollback("cancelling reverts nothing; repeat this command to finish");
         if new.endpoint.vip().is_some() {
             draft.allow_node_networks(context);
@@ -116,7 +116,7 @@ fn steps(context: &PlanContext<'_>, old: &Pool, new: &Pool) -> Vec<Step> {
         if old.endpoint.vip() != Some(vip) {
             let first = builder.steps[0].id;
             endpoint::require_unused(&mut builder, first, vip);
-            // Nothing depends on the address yet, so there is no reason to hold the pool.
+            // No node uses the address yet, so a failure can roll back instead of pausing.
             builder.policy(first).on_failure = OnFailure::RollBack;
         }
     }

@@ -6,7 +6,9 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 
 use super::{
-    PlanError, Site, candidates, candidates::Survey, control_planes::options_without_quorum,
+    PlanError, Site, candidates,
+    candidates::Survey,
+    control_planes::{api_unreachable_hint, options_without_quorum},
 };
 use crate::model::{
     ClusterStatus, ConnectError, Endpoint, Facts, Fleet, NodeStatus, Observed, Pool, PoolName,
@@ -111,12 +113,8 @@ impl<'a> PlanContext<'a> {
     pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, PlanError> {
         let unreachable = |reason: &str| {
             let name = &pool.name;
-            let control_plane = pool.with_role(Role::ControlPlane).next();
-            let host = control_plane.map_or("the control plane", |(host, _)| host.as_str());
             let message = format!("the Kubernetes API of pool \"{name}\" is unreachable");
-            let hint = format!(
-                "check `systemctl status kubelet` and `crictl ps -a` on {host}; to delete the pool and all its data, run `pooldeck pool destroy {name} --without-drain`"
-            );
+            let hint = api_unreachable_hint(self.observed, pool, self.now);
             let error = Diagnostic::new(ErrorKind::Unavailable, message);
             PlanError::from(error.with_cause(reason).with_hint(hint))
         };
@@ -311,14 +309,15 @@ pub(crate) fn current_version(
     });
     let nodes = relevant.filter_map(|name| observed?.get(name.as_str()));
     let versions: BTreeSet<&str> = nodes.map(|node| node.version.as_str()).collect();
-    let mut versions = versions.into_iter().filter(|it| !it.is_empty());
-    match (versions.next(), versions.next()) {
-        (None, _) => Ok(pool.version.clone()),
-        (Some(first), None) => Ok(first.to_owned()),
-        (Some(first), Some(other)) => Err(PlanError::precondition(
-            format!("pool \"{}\" runs both {first} and {other}", pool.name),
+    let mut versions: Vec<_> = versions.into_iter().filter(|it| !it.is_empty()).collect();
+    versions.sort_by_key(|it| super::repos::parse_version(it).ok());
+    match versions[..] {
+        [] => Ok(pool.version.clone()),
+        [only] => Ok(only.to_owned()),
+        [oldest, .., newest] => Err(PlanError::precondition(
+            format!("pool \"{}\" runs both {oldest} and {newest}", pool.name),
             format!(
-                "finish the upgrade first with `pooldeck pool upgrade {} --version VERSION`",
+                "finish the upgrade first with `pooldeck pool upgrade {} --version {newest}`",
                 pool.name
             ),
         )),

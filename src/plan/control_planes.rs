@@ -5,11 +5,13 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
+use jiff::Timestamp;
+
 use super::{
     Action, CONTROL_PLANES, IfBlocked, OnFailure, PlanContext, PlanError, Request, ServerGroup,
     StateChange, Step, StepId, WarningKind,
     builder::{self, MembershipChange, StepBuilder},
-    candidates::{Candidate, Survey},
+    candidates::Candidate,
     cidr,
     context::join_version,
     draft::Draft,
@@ -19,7 +21,7 @@ use super::{
     repos::{ResolvedRepos, parse_version},
     select::CapacityWeights,
 };
-use crate::model::{Capacity, Endpoint, Pool, Role, ServerName};
+use crate::model::{Capacity, Endpoint, Observed, Pool, Role, ServerName};
 
 /// Returns how many etcd members can fail without losing quorum.
 ///
@@ -52,6 +54,35 @@ pub fn options_without_quorum(pool: &Pool) -> String {
         },
         pool.name
     )
+}
+
+/// Returns the first thing to try when the pool's API is unreachable.
+pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) -> String {
+    let names = builder::control_planes(pool);
+    let is_down = |name: &&ServerName| {
+        observed
+            .servers
+            .get(*name)
+            .is_some_and(|it| it.error.is_some())
+    };
+    if names.iter().filter(is_down).count() > fault_tolerance(names.len()) {
+        return options_without_quorum(pool);
+    }
+    match names.first() {
+        None => "check the control plane".to_owned(),
+        Some(name) if is_down(&name) => format!("restore SSH access to {name} first"),
+        Some(name)
+            if observed
+                .renewal_deadline(pool, name)
+                .is_some_and(|at| at <= now) =>
+        {
+            format!(
+                "its certificates have expired; run `pooldeck pool renew-certs {}`",
+                pool.name
+            )
+        }
+        Some(name) => format!("see `crictl ps -a` and `journalctl -u kubelet` on {name}"),
+    }
 }
 
 /// Extends `named` to `count` spares that can be control planes of `pool`: the smallest, spread
@@ -142,7 +173,7 @@ pub(crate) struct ControlPlaneChange<'a> {
     pub remove: &'a BTreeSet<ServerName>,
 }
 
-/// The present control planes, by what happens to them.
+/// The current control planes, grouped by what the plan does with them.
 struct Partition {
     /// NotReady. Removed without a drain.
     failed: Vec<ServerName>,
@@ -227,7 +258,7 @@ impl ControlPlaneChange<'_> {
         draft.baseline(context, pool);
         draft.summary.pods = impact;
         self.describe(&mut draft, context, &present, &without(&during, &outgoing));
-        note_arrivals(&mut draft, context, &survey, &repos);
+        draft.describe_joining(context, &survey, &repos);
         Ok(draft)
     }
 
@@ -410,6 +441,14 @@ impl ControlPlaneChange<'_> {
             summary.warn(WarningKind::DataLoss, name, message);
             summary.notes.push(removal::CLEANED_LATER.to_owned());
         }
+        if !outgoing.is_empty() && pool.endpoint == Endpoint::Hosts {
+            let message = format!(
+                "kubeconfigs that name {} stop working; afterwards, run `pooldeck pool kubeconfig {}` again",
+                format::list(&outgoing, 3),
+                pool.name
+            );
+            summary.warn(WarningKind::Disruption, &pool.name, message);
+        }
         if !outgoing.is_empty() {
             summary
                 .unknown
@@ -424,22 +463,6 @@ impl ControlPlaneChange<'_> {
         }
         endpoint::describe(draft, context, after);
         note_fault_tolerance(draft, context, after);
-    }
-}
-
-fn note_arrivals(
-    draft: &mut Draft,
-    context: &PlanContext<'_>,
-    survey: &Survey<'_>,
-    repos: &ResolvedRepos,
-) {
-    // The load balancer of every control plane needs the firewall's sources too.
-    draft.allow_node_networks(context);
-    if !draft.policy.joining.is_empty() {
-        draft.note_survey(survey);
-        draft.note_repos(context, repos);
-        draft.note_smoke_test();
-        draft.note_reservations();
     }
 }
 

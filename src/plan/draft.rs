@@ -133,6 +133,24 @@ impl Draft {
         });
     }
 
+    /// Opens the firewalls to the nodes' networks, and describes how the joining servers were selected
+    /// and how they are set up.
+    pub fn describe_joining(
+        &mut self,
+        context: &PlanContext<'_>,
+        survey: &Survey<'_>,
+        repos: &ResolvedRepos,
+    ) {
+        // Load-balancer steps need these networks even if no server joins.
+        self.allow_node_networks(context);
+        if !self.policy.joining.is_empty() {
+            self.note_survey(survey);
+            self.note_repos(context, repos);
+            self.note_smoke_test();
+            self.note_reservations();
+        }
+    }
+
     /// Describes what joining servers install. The version and repositories are the first note.
     pub fn note_repos(&mut self, context: &PlanContext<'_>, repos: &ResolvedRepos) {
         const END_OF_LIFE_NOTICE_DAYS: i32 = 90;

@@ -13,7 +13,10 @@ use super::{
     env::{self, Env},
     format,
 };
-use crate::model::{Endpoint, Facts, HostPort, Pool, PoolName, Role, ServerName};
+use crate::model::{
+    Cni, Diagnostic, Endpoint, Facts, HostPort, Pool, PoolName, Role, ServerName,
+    endpoint::API_PORT,
+};
 
 /// The endpoint that an operator asks for. The default keeps the current one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
@@ -30,6 +33,24 @@ pub struct EndpointRequest {
 }
 
 impl EndpointRequest {
+    /// Parses a form field: an IPv4 address is a virtual IP, `HOST:PORT` is a load balancer, and an
+    /// empty field is the default.
+    pub fn from_field(text: &str) -> Result<Self, Diagnostic> {
+        let vip = text.parse().ok();
+        let invalid = |_| {
+            Diagnostic::invalid_input(
+                format!("invalid endpoint `{text}`"),
+                "type an unused IPv4 address for a virtual IP, or HOST:PORT of your load balancer",
+            )
+        };
+        let endpoint = (vip.is_none() && !text.is_empty()).then(|| text.parse().map_err(invalid));
+        Ok(Self {
+            vip,
+            vrrp_id: None,
+            endpoint: endpoint.transpose()?,
+        })
+    }
+
     pub(crate) fn add_options(&self, command: CommandLine) -> CommandLine {
         command
             .option("vip", self.vip)
@@ -50,10 +71,22 @@ impl EndpointRequest {
     ) -> Result<Endpoint, PlanError> {
         let others = || context.fleet.pools.values().filter(|it| it.name != *name);
         if let Some(endpoint) = &self.endpoint {
-            if let Some(other) = others().find(|it| it.api() == *endpoint) {
+            if let Some(other) =
+                others().find(|it| it.api() == *endpoint || is_api_server(it, endpoint))
+            {
                 return Err(PlanError::invalid(
-                    format!("{endpoint} is the endpoint of pool \"{}\"", other.name),
+                    format!("{endpoint} serves the API of pool \"{}\"", other.name),
                     "use another host or port",
+                ));
+            }
+            if endpoint
+                .host
+                .parse()
+                .is_ok_and(|it: IpAddr| it.is_unspecified() || it.is_multicast())
+            {
+                return Err(PlanError::invalid(
+                    format!("{} is not the address of a host", endpoint.host),
+                    "use the name or address of your load balancer",
                 ));
             }
             if current
@@ -112,6 +145,30 @@ impl EndpointRequest {
             )),
         }
     }
+}
+
+/// Returns whether `endpoint` is the kube-apiserver of one of the pool's control planes.
+fn is_api_server(pool: &Pool, endpoint: &HostPort) -> bool {
+    let mut control_planes = pool.with_role(Role::ControlPlane);
+    endpoint.port == API_PORT
+        && control_planes.any(|(_, it)| it.address.to_string() == endpoint.host)
+}
+
+/// Says why an endpoint is unlikely to be a redundant load balancer.
+fn doubt_about(pool: &Pool, endpoint: &HostPort) -> Option<String> {
+    let host = &endpoint.host;
+    if host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback()) {
+        return Some(format!(
+            "{endpoint} works only with a proxy on every node and every client"
+        ));
+    }
+    let (member, _) = pool
+        .members
+        .iter()
+        .find(|(_, it)| it.address.to_string() == *host)?;
+    Some(format!(
+        "{host} is the address of {member}, so the API fails with that server"
+    ))
 }
 
 /// Names the server, or the captain's host, that has `address`.
@@ -324,6 +381,9 @@ pub(crate) fn describe(draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool
             let backends = pool.with_role(Role::ControlPlane);
             let backends = format::list(backends.map(|(_, it)| it.address), usize::MAX);
             draft.summary.cautions.push(format!("your load balancer at {api} must forward TCP to port 6443 of {backends}"));
+            if let Some(doubt) = doubt_about(pool, &api) {
+                draft.summary.warn(WarningKind::Disruption, &api, doubt);
+            }
         }
         Endpoint::Hosts | Endpoint::Direct(_) => (),
     }
@@ -342,10 +402,14 @@ pub(crate) fn describe(draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool
     {
         return;
     }
-    draft
-        .summary
-        .cautions
-        .push("restarts kube-proxy and Flannel on every node; other pods keep running".to_owned());
+    let flannel = if pool.cni == Cni::Flannel {
+        " and Flannel"
+    } else {
+        ""
+    };
+    draft.summary.cautions.push(format!(
+        "restarts kube-proxy{flannel} on every node; other pods keep running"
+    ));
     let skipped = skipped_workers(context, pool);
     if !skipped.is_empty() {
         let names = format::list(skipped, usize::MAX);

@@ -114,7 +114,7 @@ impl Surge {
         let draft = |request, pool: Pool, steps| {
             let mut draft = Draft::for_pool(request, pool, steps);
             draft.baseline(context, &self.pool);
-            // An existing shortfall is not this plan's doing.
+            // If the pool is already below its desired size, the preview must not report that as new.
             let desired = &mut draft.summary.desired;
             desired.cores = desired.cores.min(own_capacity.cores);
             desired.memory = desired.memory.min(own_capacity.memory);

@@ -117,7 +117,7 @@ pub struct ClusterDescription {
     pub nodes: Vec<NodeDescription>,
 }
 
-/// The part of a pool's record that its cluster also knows.
+/// The pool settings that can also be read from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolSettings {
     /// Kubernetes version, such as `v1.37.3`.

@@ -1,13 +1,14 @@
 //! Pool status: state, node readiness and resource totals.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use jiff::Timestamp;
+use semver::Version;
 
 use super::{Health, ServerCondition, ServerRow, runs::open_run_of, servers::is_recent};
 use crate::{
     model::{
-        BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role,
+        BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role, release,
         usage::{Ratio, Utilization},
     },
     plan::Request,
@@ -113,6 +114,8 @@ pub struct PoolRow {
     pub env: Option<String>,
     pub health: Health,
     pub state: PoolState,
+    /// The members' kubelet versions, oldest first, or the pool's recorded one if none is known.
+    pub versions: Vec<Version>,
     /// `None` while the API server is unreachable.
     pub control_planes_ready: Option<usize>,
     pub control_planes: usize,
@@ -131,6 +134,12 @@ pub struct PoolRow {
 }
 
 impl PoolRow {
+    /// Returns `v1.37.3`, or `v1.36.8, v1.37.3` during an upgrade.
+    pub fn version_label(&self) -> String {
+        let labels: Vec<_> = self.versions.iter().map(|it| format!("v{it}")).collect();
+        labels.join(", ")
+    }
+
     /// Describes the remaining etcd fault tolerance when some control planes are NotReady.
     pub fn quorum_warning(&self) -> Option<String> {
         let (ready, all) = (self.control_planes_ready?, self.control_planes);
@@ -183,6 +192,7 @@ impl PoolRow {
             env: pool.env.clone(),
             health: state.health(),
             state,
+            versions: kubelet_versions(pool, cluster),
             control_planes_ready: ready(Role::ControlPlane),
             control_planes: pool.with_role(Role::ControlPlane).count(),
             workers_ready: ready(Role::Worker),
@@ -195,6 +205,17 @@ impl PoolRow {
             partitioned,
         }
     }
+}
+
+fn kubelet_versions(pool: &Pool, cluster: Option<&ClusterStatus>) -> Vec<Version> {
+    let nodes = (pool.members.keys()).filter_map(|name| cluster?.nodes.get(name.as_str()));
+    let reported: BTreeSet<_> = nodes.map(|node| node.version.as_str()).collect();
+    let parse = |text| release::parse_version(text).ok();
+    let mut versions: BTreeSet<_> = reported.into_iter().filter_map(parse).collect();
+    if versions.is_empty() {
+        versions.extend(parse(&pool.version));
+    }
+    versions.into_iter().collect()
 }
 
 fn pool_state(

@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 
-use super::{FleetStatus, format};
+use super::{FleetStatus, format, runbook};
 use crate::{
     model::{
         AutomationMode, Diagnostic, NodeStatus, Pool, Role, ServerName,
         hardware_id::Ownership,
-        power::{BmcStatus, Fencing, PowerAction, fencing},
+        power::{BmcStatus, Fencing, PowerAction, PowerState, fencing},
     },
     store::snapshot::Snapshot,
 };
@@ -37,8 +37,8 @@ pub struct PowerPreview {
     /// For example `Power off s03`.
     pub title: String,
     pub warnings: Vec<String>,
-    /// The server may be running, so the operator must type its name.
-    pub needs_name: bool,
+    /// Why the operator must type the server's name, if that is required.
+    pub risk: Option<String>,
 }
 
 impl PowerPreview {
@@ -54,9 +54,11 @@ impl PowerPreview {
             fleet, observed, ..
         } = &status.snapshot;
         status.snapshot.bmc_for(name, action)?;
-        let needs_name = action.cuts_power() && fencing(fleet, observed, name, now) != Fencing::Off;
+        let interrupts = action.cuts_power() && fencing(fleet, observed, name, now) != Fencing::Off;
         let mut warnings = Vec::new();
-        if needs_name {
+        let mut risk = None;
+        if interrupts {
+            risk = Some(format!("{name} loses power immediately"));
             warnings.push(format!(
                 "{name} is not shut down first, so unwritten data is lost"
             ));
@@ -69,18 +71,21 @@ impl PowerPreview {
             if let Some(pool) = fleet.pool_of(name) {
                 warnings.extend(member_warnings(status, pool, name, now));
             }
-        } else if matches!(action, PowerAction::On | PowerAction::Cycle)
-            && let Some(cleanup) = fleet.pending_cleanups.get(name)
-        {
-            warnings.push(format!(
-                "its kubelet may register with pool {} again until it is cleaned",
-                cleanup.pool
-            ));
+        } else if matches!(action, PowerAction::On | PowerAction::Cycle) {
+            if let Some(warning) = runbook::replaced_control_plane(&status.snapshot, name) {
+                risk = Some("the nodes may connect to the old cluster".to_owned());
+                warnings.push(warning);
+            } else if let Some(cleanup) = fleet.pending_cleanups.get(name) {
+                warnings.push(format!(
+                    "its kubelet may register with pool {} again until it is cleaned",
+                    cleanup.pool
+                ));
+            }
         }
         Ok(Self {
             title: format!("Power {action} {name}"),
             warnings,
-            needs_name,
+            risk,
         })
     }
 }
@@ -115,8 +120,18 @@ fn member_warnings(
     if voters.contains(&name) {
         // A Node stays Ready for most of a minute after its server has failed.
         let is_up = |name: &ServerName| {
-            let ssh = status.snapshot.observed.servers.get(name);
-            ssh.is_some_and(|it| it.error.is_none())
+            let Snapshot {
+                fleet, observed, ..
+            } = &status.snapshot;
+            let ssh = observed.servers.get(name);
+            let off_since = BmcStatus::of(fleet, observed, name)
+                .filter(|it| {
+                    it.reading
+                        .as_ref()
+                        .is_ok_and(|it| it.power == PowerState::Off)
+                })
+                .map(|it| it.at);
+            ssh.is_some_and(|it| it.error.is_none() && it.last_seen > off_since)
                 && node(name).is_some_and(NodeStatus::is_kubelet_up)
         };
         let left = voters.iter().filter(|it| **it != name && is_up(it)).count();

@@ -125,14 +125,22 @@ impl PlanReview {
     }
 }
 
-/// Capitalizes `text`, unless it starts with the name of a server or pod.
+/// Capitalizes `text`, unless it starts with the name of a server, pod or program.
 fn sentence(plan: &Plan, text: &str) -> String {
+    const PROGRAMS: [&str; 6] = [
+        "containerd",
+        "etcd",
+        "keepalived",
+        "kube-proxy",
+        "kubeadm",
+        "pooldeck",
+    ];
     let word = text.split([' ', ':', ',']).next().unwrap_or_default();
     let is_member = plan
         .pool
         .as_ref()
         .is_some_and(|pool| pool.members.contains_key(word));
-    if is_member || word.contains('/') {
+    if is_member || word.contains('/') || PROGRAMS.contains(&word) {
         text.to_owned()
     } else {
         format::sentence(text)

@@ -7,7 +7,8 @@ use crate::{
         cluster_health::PressureKind,
         power::{BmcStatus, Fencing, fencing},
     },
-    plan::Action,
+    plan::{Action, Request},
+    run::Run,
     store::snapshot::Snapshot,
 };
 
@@ -26,8 +27,40 @@ pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<String> {
         .map_or_else(Vec::new, |row| for_state(&row.state, name))
 }
 
-/// Suggests powering on a server that has not responded since its BMC reported it off.
+/// Warns against starting a control plane that a restore has replaced, until it is cleaned.
+///
+/// It has the CA and the virtual IP of the restored cluster, so the nodes would trust both.
+pub fn replaced_control_plane(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
+    let is_restore_of_its_pool = |run: &&Run| {
+        let plan = run.plan();
+        matches!(plan.request, Request::Restore(_))
+            && run.halts_on_cancel()
+            && (plan.pool.as_ref()).is_some_and(|it| it.is_control_plane(name))
+    };
+    let run = snapshot.runs.values().rev().find(is_restore_of_its_pool)?;
+    let (fleet, plan) = (&snapshot.fleet, run.plan());
+    let is_released = fleet
+        .released_at
+        .get(name)
+        .is_some_and(|at| *at >= run.last_event_at);
+    let is_dirty = fleet.pending_cleanups.contains_key(name) || fleet.pool_of(name).is_some();
+    (plan.policy.leaving.contains(name) && is_dirty && !is_released).then(|| {
+        format!(
+            "run {} replaced it, and it still has the old cluster's data and keys; erase it, or start only one such server at a time, after the restore is complete",
+            run.id()
+        )
+    })
+}
+
+/// Says whether to start an unreachable server: one that its BMC last reported off, or one that a
+/// restore has replaced.
 pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
+    let error = snapshot.observed.servers.get(name)?.error.as_ref()?;
+    if error.kind.is_offline()
+        && let Some(warning) = replaced_control_plane(snapshot, name)
+    {
+        return Some(warning);
+    }
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
     let read_at = BmcStatus::of(fleet, observed, name)?.at;
     (fencing(fleet, observed, name, read_at) == Fencing::Off)

@@ -1,4 +1,4 @@
-//! Steps that renew certificates. None needs an undo, because the old certificates are not wanted back.
+//! Steps that renew certificates. They have no undo, because renewed certificates are always kept.
 
 use super::{Action, Phase, RunsOn, StepSpec, Undo};
 

@@ -145,7 +145,7 @@ impl CommandKind {
     }
 }
 
-/// A question about stored backups.
+/// A request to read stored backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupQuery {

@@ -306,15 +306,7 @@ fn endpoint(pool: &Pool) -> Action {
         format!("Set API endpoint of {name}"),
         &text,
         move |_, values| {
-            let vip = values[0].parse().ok();
-            let endpoint = (vip.is_none() && !values[0].is_empty())
-                .then(|| values[0].parse())
-                .transpose()?;
-            let to = EndpointRequest {
-                vip,
-                vrrp_id: None,
-                endpoint,
-            };
+            let to = EndpointRequest::from_field(values[0])?;
             Ok(Outcome::Review(Box::new(
                 SetEndpoint {
                     pool: name.clone(),
@@ -696,7 +688,7 @@ fn repairs(status: &FleetStatus, row: &ServerRow) -> Vec<Action> {
 
 fn power(ctx: &Context, name: &ServerName, action: PowerAction) -> Option<Action> {
     let preview = PowerPreview::new(&ctx.status, name, action, ctx.now).ok()?;
-    let typed = preview.needs_name.then(|| name.to_string());
+    let typed = preview.risk.is_some().then(|| name.to_string());
     let command = CommandKind::Power {
         server: name.clone(),
         action,

@@ -39,7 +39,7 @@ impl PowerJson {
             server: name.to_string(),
             action,
             applied,
-            confirm: preview.needs_name.then(|| name.to_string()),
+            confirm: preview.risk.is_some().then(|| name.to_string()),
             warnings: preview.warnings,
             bmc: BmcJson::new(snapshot, name),
         }

@@ -20,9 +20,7 @@ use crate::{
         ArchiveSummary, BackupLocation, Endpoint, ErrorKind, Pool, PoolName, Role, ServerName,
     },
     plan::{
-        OnCancel, PlanContext, PlanError, WarningKind,
-        candidates::{self, Survey},
-        cidr,
+        OnCancel, PlanContext, PlanError, WarningKind, candidates, cidr,
         command::{CommandLine, quoted},
         control_planes,
         draft::Draft,
@@ -241,7 +239,7 @@ impl Restore {
         draft.outgoing(&outgoing, |name, _| old.describe(name).to_owned());
         draft.baseline(context, &old.pool);
         describe(&mut draft, &restoration, old);
-        note_arrivals(&mut draft, context, &survey, &repos);
+        draft.describe_joining(context, &survey, &repos);
         confirm(&mut draft, old);
         Ok(draft)
     }
@@ -302,6 +300,9 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
         summary.cautions.push("the pool's API is responding; a failed control plane needs only `pooldeck server replace`".to_owned());
     } else {
         summary.quorum.before.0 = 0;
+        summary.cautions.extend(old.reusable().next().map(|server| {
+            format!("etcd on {server} may have newer data; if it still runs, first try `pooldeck pool backup {name}`")
+        }));
     }
     let lost = format!(
         "all changes to the objects in {name} since {}; newer pods are stopped",
@@ -350,20 +351,6 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
     }
     endpoint::describe(draft, context, pool);
     control_planes::note_fault_tolerance(draft, context, pool);
-}
-
-fn note_arrivals(
-    draft: &mut Draft,
-    context: &PlanContext<'_>,
-    survey: &Survey<'_>,
-    repos: &ResolvedRepos,
-) {
-    draft.allow_node_networks(context);
-    if !draft.policy.joining.is_empty() {
-        draft.note_survey(survey);
-        draft.note_repos(context, repos);
-        draft.note_reservations();
-    }
 }
 
 /// Asks for the pool's name or, if some old control planes may still run, for their names. A script

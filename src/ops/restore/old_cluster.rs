@@ -114,7 +114,7 @@ impl OldCluster {
     }
 }
 
-/// Returns the facts of a server whose latest probe reached a machine, whichever that is.
+/// Returns the facts of a reachable server, even if its machine ID has changed.
 fn current_facts<'a>(context: &PlanContext<'a>, name: &ServerName) -> Option<&'a Facts> {
     let status = context.observed.servers.get(name)?;
     let error = status.error.as_ref();
@@ -178,7 +178,7 @@ fn confirm_identity(
         })
         .collect();
     let is_confirmed = authorities.iter().any(|(_, ca)| **ca == archive.cluster_ca);
-    // One worker with another CA only fails its own step.
+    // A single worker with another CA fails its own step, and does not reject the backup.
     let contradicts = |(name, ca): &&(&ServerName, &String)| {
         **ca != archive.cluster_ca && (!is_confirmed || pool.is_control_plane(name))
     };

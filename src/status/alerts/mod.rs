@@ -66,6 +66,7 @@ pub enum AlertKind {
 
     Stuck,
     Failed,
+    Incomplete,
     Paused,
     Stalled,
     #[strum(to_string = "{0}-blocked")]
@@ -83,6 +84,7 @@ pub enum AlertKind {
     MemoryOveruse,
     BelowDesired,
     Certificate,
+    VersionSkew,
     EndOfLife,
     Backup,
     UnmanagedNode,
@@ -118,6 +120,7 @@ impl AlertKind {
             Self::ProbeOverdue => Area::Probes,
             Self::Stuck
             | Self::Failed
+            | Self::Incomplete
             | Self::Paused
             | Self::Stalled
             | Self::DrainBlocked(_)
@@ -132,6 +135,7 @@ impl AlertKind {
             | Self::MemoryOveruse
             | Self::BelowDesired
             | Self::Certificate
+            | Self::VersionSkew
             | Self::EndOfLife
             | Self::Backup
             | Self::UnmanagedNode => Area::Pools,

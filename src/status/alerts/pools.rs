@@ -1,7 +1,5 @@
 //! Pool alerts: API availability, quorum, capacity, certificates, end of life and backups.
 
-use std::collections::BTreeSet;
-
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
@@ -28,6 +26,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     if request.is_none() {
         alerts.extend(below_desired(pool));
         alerts.extend(incomplete_control_planes(pool, row));
+        alerts.extend(version_skew(pool, row));
     }
     // A cluster is expected to be incomplete while it is created, adopted or destroyed.
     if !matches!(
@@ -52,7 +51,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         }
     }
     alerts.extend(certificate(snapshot, pool, now));
-    alerts.extend(end_of_life(snapshot, pool, now));
+    alerts.extend(end_of_life(pool, row, now));
     if pool.backups.is_some() {
         let problem = backups::problem(snapshot, pool, now);
         alerts
@@ -79,31 +78,7 @@ fn api_unreachable(
 ) -> Option<Alert> {
     let error = cluster.error.as_ref()?;
     let message = format!("API server unreachable: {}", format::first_line(error));
-    let observed = &snapshot.observed.servers;
-    let control_planes = || pool.with_role(Role::ControlPlane);
-    let is_down = |name| observed.get(name).is_some_and(|it| it.error.is_some());
-    let down = control_planes().filter(|(name, _)| is_down(*name)).count();
-    let hint = match control_planes().next() {
-        _ if down > control_planes::fault_tolerance(control_planes().count()) => {
-            control_planes::options_without_quorum(pool)
-        }
-        Some((name, _)) if is_down(name) => {
-            format!("restore SSH access to {name} first")
-        }
-        Some((name, _))
-            if snapshot
-                .observed
-                .renewal_deadline(pool, name)
-                .is_some_and(|at| at <= now) =>
-        {
-            format!(
-                "its certificates have expired; run `pooldeck pool renew-certs {}`",
-                pool.name
-            )
-        }
-        Some((name, _)) => format!("see `crictl ps -a` and `journalctl -u kubelet` on {name}"),
-        None => "check the control plane".to_owned(),
-    };
+    let hint = control_planes::api_unreachable_hint(&snapshot.observed, pool, now);
     Some(
         alert(pool, AlertKind::ApiUnreachable, message, &hint)
             .critical()
@@ -206,16 +181,26 @@ fn certificate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert
     })
 }
 
+fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
+    let [oldest, .., newest] = &row.versions[..] else {
+        return None;
+    };
+    let message = format!("nodes run both v{oldest} and v{newest}");
+    let hint = format!(
+        "finish the upgrade with `pooldeck pool upgrade {} --version {newest}`",
+        pool.name
+    );
+    Some(alert(pool, AlertKind::VersionSkew, message, &hint))
+}
+
 /// Judges the oldest kubelet, because the pool's record does not follow a manual upgrade.
-fn end_of_life(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
-    let cluster = snapshot.observed.pools.get(&pool.name).into_iter();
-    let nodes = cluster.flat_map(|it| it.nodes.values());
-    let versions: BTreeSet<_> = nodes.map(|node| node.version.as_str()).collect();
-    let parse = |text| release::parse_version(text).ok();
-    let oldest = versions.into_iter().filter_map(parse).min();
-    let message = release::end_of_life(&oldest.or_else(|| parse(&pool.version))?, now, 0)?;
-    let hint = "it gets no security fixes; run `kubeadm upgrade`, or move to a new pool";
-    Some(alert(pool, AlertKind::EndOfLife, message, hint))
+fn end_of_life(pool: &Pool, row: &PoolRow, now: Timestamp) -> Option<Alert> {
+    let message = release::end_of_life(row.versions.first()?, now, 0)?;
+    let hint = format!(
+        "it gets no security fixes; run `pooldeck pool upgrade {} --version VERSION`",
+        pool.name
+    );
+    Some(alert(pool, AlertKind::EndOfLife, message, &hint))
 }
 
 /// Describes an overdue backup. An unknown backup status is not treated as overdue.

@@ -1,9 +1,12 @@
 //! Run alerts: open runs that are blocked or paused, and recent failures.
 
+use std::mem::discriminant;
+
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
+    plan::Request,
     run::{Outcome, Run, StepState},
     status::{Health, outcome_health},
     store::snapshot::Snapshot,
@@ -17,12 +20,15 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
         return blockers(run);
     };
     // A failed repair leaves nothing behind, and the worker has an alert of its own.
-    if matches!(run.plan().request, crate::plan::Request::Repair(_)) {
+    if matches!(run.plan().request, Request::Repair(_)) {
         return Vec::new();
     }
     let (kind, error) = match outcome {
         Outcome::Stuck(error) => (AlertKind::Stuck, error),
         Outcome::Failed(error) => (AlertKind::Failed, error),
+        Outcome::Cancelled | Outcome::RolledBack => {
+            return incomplete(snapshot, run).into_iter().collect();
+        }
         _ => return Vec::new(),
     };
     if now.duration_since(run.last_event_at) >= FAILURE_RETENTION || was_cleaned_up(snapshot, run) {
@@ -38,6 +44,39 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
         .with_health(outcome_health(outcome))
         .since(Some(run.last_event_at));
     vec![alert]
+}
+
+/// Reports a cancelled run that reverts nothing and leaves no other symptom, until it is repeated.
+fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
+    let (id, request) = (run.id(), &run.plan().request);
+    let has_changed = match request {
+        Request::SetEndpoint(_) | Request::Reconfigure(_) => {
+            (run.progress()).any(|(_, it)| it.changes && it.state != StepState::Undone)
+        }
+        Request::Restore(_) => run.halts_on_cancel(),
+        _ => false,
+    };
+    let pool = request
+        .pool()
+        .filter(|it| has_changed && snapshot.fleet.pools.contains_key(*it))?;
+    let supersedes = |later: &Run| {
+        let other = &later.plan().request;
+        let is_repetition = match other {
+            Request::Restore(restore) if restore.verify_only => false,
+            Request::Destroy(_) => true,
+            _ => discriminant(other) == discriminant(request),
+        };
+        is_repetition
+            && other.pool() == Some(pool)
+            && (later.is_open() || later.outcome == Some(Outcome::Succeeded))
+    };
+    let mut later = snapshot.runs.range(id..).skip(1);
+    (!later.any(|(_, it)| supersedes(it))).then(|| {
+        let message = format!("cancelled partway: {}", run.plan().summary.title);
+        let hint = format!("to finish it, run `{request}`");
+        Alert::new(AlertTarget::Run(id), AlertKind::Incomplete, message, hint)
+            .since(Some(run.last_event_at))
+    })
 }
 
 /// Returns whether later runs have cleaned every server that this run failed to roll back.

@@ -175,7 +175,8 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> String {
     if !snapshot.is_enabled(name) {
         "enable the server so that it can be cleaned".to_owned()
     } else if observed.is_none_or(|it| it.error.is_some()) {
-        "restore SSH access so that it can be cleaned".to_owned()
+        runbook::replaced_control_plane(snapshot, name)
+            .unwrap_or_else(|| "restore SSH access so that it can be cleaned".to_owned())
     } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
         format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
     } else {

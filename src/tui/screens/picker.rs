@@ -24,7 +24,8 @@ use crate::{
         usage::{Resource, UsageScope},
     },
     plan::{
-        CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize, pods::risk::removal_risks,
+        CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize, endpoint::EndpointRequest,
+        pods::risk::removal_risks,
     },
     status::{
         FleetStatus, Health, ServerRow, format,
@@ -59,6 +60,7 @@ enum Focus {
     Cores,
     Memory,
     ControlPlanes,
+    Endpoint,
     Cni,
     Servers,
 }
@@ -72,6 +74,8 @@ pub struct Picker {
     /// In GiB.
     memory: TextInput,
     control_plane_count: u8,
+    /// A virtual IP, or `HOST:PORT` of a load balancer.
+    endpoint: TextInput,
     cni: Cni,
     /// Control planes that the operator picked. The planner selects the rest.
     control_planes: BTreeSet<ServerName>,
@@ -108,6 +112,13 @@ impl Screen for Picker {
                     (Command::Next, "next field"),
                     (Command::Down, "pick servers"),
                 ];
+            }
+            Focus::Endpoint => {
+                hints.extend([
+                    (Command::Next, "next field"),
+                    (Command::Down, "pick servers"),
+                ]);
+                return hints;
             }
             Focus::Servers => {
                 hints.push((Command::Mark, "toggle"));
@@ -183,6 +194,7 @@ impl Screen for Picker {
         let had_target = self.has_target();
         let consumed = match (self.focus, digit) {
             (Focus::Name, _) => self.name.edit(event),
+            (Focus::Endpoint, _) => self.endpoint.edit(event),
             (Focus::Cores, _) => self.cores.edit_with(event, |it| it.is_ascii_digit()),
             (Focus::Memory, _) => self
                 .memory
@@ -271,7 +283,11 @@ impl Screen for Picker {
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let is_tall = area.height >= 36;
-        self.render_target(ctx, take_top(&mut area, 3), buf);
+        self.render_target(
+            ctx,
+            take_top(&mut area, if self.pool.is_some() { 3 } else { 4 }),
+            buf,
+        );
         if let Some(row) = self
             .pool
             .as_ref()
@@ -397,7 +413,7 @@ impl Picker {
                 pod_cidr: None,
                 service_cidr: None,
                 cni: self.cni,
-                endpoint: crate::plan::endpoint::EndpointRequest::default(),
+                endpoint: EndpointRequest::from_field(self.endpoint.value())?,
                 sources: None,
             }
             .into()
@@ -434,6 +450,7 @@ impl Picker {
                 Focus::Cores,
                 Focus::Memory,
                 Focus::ControlPlanes,
+                Focus::Endpoint,
                 Focus::Cni,
                 Focus::Servers,
             ],
@@ -571,63 +588,56 @@ impl Picker {
     fn render_target(&self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let [before, after] = self.capacity(&ctx.status);
-        let is_narrow = area.width < if self.pool.is_none() { 100 } else { 80 };
-        let mut line = Line::default();
-        let mut field = |focus, label: &str, input: &TextInput, width, placeholder: String| {
+        let is_narrow = area.width < 80;
+        let field = |focus, label: &str, input: &TextInput, width, placeholder: &str| {
             let focused = self.focus == focus && !self.filter.editing;
-            line.push_span(Span::styled(
-                format!("{label} "),
-                if focused { theme.accent } else { Style::new() },
-            ));
-            line.extend(input.line(
-                theme,
-                width,
-                focused,
-                if after.cores > 0 { &placeholder } else { "" },
-            ));
-            line.push_span("  ");
+            let style = if focused { theme.accent } else { Style::new() };
+            let mut spans = vec![Span::styled(format!("{label} "), style)];
+            spans.extend(input.line(theme, width, focused, placeholder));
+            spans.push("  ".into());
+            spans
         };
-        if self.pool.is_none() {
-            field(
-                Focus::Name,
-                "Name",
-                &self.name,
-                usize::from(area.width / 8).max(8),
-                String::new(),
-            );
-        }
-        field(
-            Focus::Cores,
-            "Cores",
-            &self.cores,
-            5,
-            after.cores.to_string(),
-        );
-        field(
-            Focus::Memory,
-            if is_narrow { "GiB" } else { "Memory GiB" },
-            &self.memory,
-            5,
-            format::amount(after.memory.0, GIB),
-        );
-        if self.pool.is_none() {
-            let count = TextInput::new(self.control_plane_count.to_string());
-            field(
-                Focus::ControlPlanes,
-                if is_narrow { "CPs" } else { "Control planes" },
-                &count,
-                2,
-                String::new(),
-            );
-            let cni = TextInput::new(self.cni.to_string());
-            field(Focus::Cni, "CNI", &cni, 8, String::new());
-            line.spans.pop();
+        let (cores, memory) = match after.cores {
+            0 => Default::default(),
+            cores => (cores.to_string(), format::amount(after.memory.0, GIB)),
+        };
+        let label = if is_narrow { "GiB" } else { "Memory GiB" };
+        let size = [
+            field(Focus::Cores, "Cores", &self.cores, 5, &cores),
+            field(Focus::Memory, label, &self.memory, 5, &memory),
+        ]
+        .concat();
+        let lines = if self.pool.is_some() {
+            let now = theme.muted(format!("now {}", servers::size(before)));
+            vec![[size, vec![now]].concat()]
         } else {
-            line.push_span(theme.muted(format!("now {}", servers::size(before))));
-        }
+            let count = TextInput::new(self.control_plane_count.to_string());
+            let cni = TextInput::new(self.cni.to_string());
+            let (label, width) = if is_narrow {
+                ("CPs", 16)
+            } else {
+                ("Control planes", 22)
+            };
+            let cluster = [
+                field(Focus::ControlPlanes, label, &count, 2, ""),
+                field(
+                    Focus::Endpoint,
+                    "Endpoint",
+                    &self.endpoint,
+                    width,
+                    "VIP or HOST:PORT",
+                ),
+                field(Focus::Cni, "CNI", &cni, 8, ""),
+            ];
+            vec![
+                [field(Focus::Name, "Name", &self.name, 16, ""), size].concat(),
+                cluster.concat(),
+            ]
+        };
         let mut title = Line::from("Target");
         title.extend(pool::env_tag(ctx, self.pool.as_ref()));
-        render_lines([line], render_panel(panel(theme, title), area, buf), buf);
+        let inner = render_panel(panel(theme, title), area, buf);
+        render_lines(lines.into_iter().map(Line::from), inner, buf);
     }
 
     fn render_servers(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {

@@ -381,7 +381,8 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
     let Some(pool) = status.snapshot.fleet.pools.get(name) else {
         return;
     };
-    text.field("Kubernetes", &pool.version);
+    let version = status.pool(name).map(PoolRow::version_label);
+    text.field("Kubernetes", &or_dash(version));
     text.field(
         "Endpoint",
         &format!("{} ({})", pool.api(), pool.endpoint.label()),

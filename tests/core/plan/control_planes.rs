@@ -1,7 +1,7 @@
 //! Planning changes to the control planes and the API endpoint.
 
 use pooldeck::{
-    model::{Diagnostic, Endpoint},
+    model::{Diagnostic, Endpoint, Role},
     ops::{Create, Replace, Request, ResizeControlPlanes, SetEndpoint},
     plan::{Action, Confirmation, Plan, endpoint::EndpointRequest, lint::lint},
 };
@@ -172,6 +172,24 @@ fn old_virtual_ip_is_released_last() {
     assert!(
         !earlier.contains(&true) && last == [true; 3],
         "{releases:?}"
+    );
+}
+
+#[test]
+fn endpoint_that_cannot_be_a_load_balancer_is_rejected_or_reported() {
+    let fixture = web(1);
+    let request = |text: &str| new_pool("db", 1, EndpointRequest::from_field(text).unwrap());
+    let (_, member) = fixture.fleet.pools["web"]
+        .with_role(Role::ControlPlane)
+        .next()
+        .unwrap();
+    let api_server = format!("{}:6443", member.address);
+    assert!(rejection(&fixture, request(&api_server)).contains("pool \"web\""));
+    assert!(rejection(&fixture, request("0.0.0.0:6443")).contains("not the address of a host"));
+    let warnings = |text| checked(&fixture, request(text)).summary.warnings.len();
+    assert_eq!(
+        (warnings("lb.example:6443"), warnings("localhost:6443")),
+        (0, 1)
     );
 }
 

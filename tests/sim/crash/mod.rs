@@ -5,7 +5,7 @@
 //! and every poll of the event loop. Each command's connection is also cut. `cargo test` samples
 //! these points; `POOLDECK_CRASH=all` tries all of them and more pairs of crashes.
 
-mod control_planes;
+pub mod control_planes;
 pub mod final_state;
 mod injection;
 mod restore;

@@ -13,6 +13,7 @@ use pooldeck::{
 };
 use tokio::time::sleep;
 
+use crate::crash::control_planes::Change;
 use crate::support::site::TestSite;
 
 fn member(site: &TestSite, role: Role) -> ServerName {
@@ -157,6 +158,28 @@ async fn started_cycle_is_neither_withdrawn_nor_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn preview_counts_a_control_plane_that_was_just_powered_off_as_down() {
+    let site = Change::ThreeToOne.setup().await;
+    let (names, _captain) = (site.control_planes("ha"), site.captain());
+    site.wait_for_ready_control_planes("ha", 3).await;
+    let keeps_quorum = |mut snapshot: pooldeck::store::snapshot::Snapshot| {
+        // As if no probe had failed yet.
+        snapshot
+            .observed
+            .servers
+            .values_mut()
+            .for_each(|it| it.error = None);
+        let now = site.sim.clock.now();
+        let status = FleetStatus::new(snapshot, now);
+        let preview = PowerPreview::new(&status, &names[2], PowerAction::Off, now).unwrap();
+        preview.warnings.concat().contains("keeps etcd quorum")
+    };
+    assert!(keeps_quorum(site.snapshot()));
+    site.submit(confirmed(&names[1], PowerAction::Off)).await;
+    assert!(!keeps_quorum(site.snapshot()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn preview_reports_quorum_loss_and_protects_the_captain() {
     let site = TestSite::new(12, 3);
     let name = member(&site, Role::ControlPlane);
@@ -168,7 +191,7 @@ async fn preview_reports_quorum_loss_and_protects_the_captain() {
     status.snapshot.observed.servers.retain(|it, _| *it == name);
     let preview = PowerPreview::new(&status, &name, PowerAction::Cycle, now).unwrap();
     assert!(
-        preview.needs_name && preview.warnings.concat().contains("loses etcd quorum"),
+        preview.risk.is_some() && preview.warnings.concat().contains("loses etcd quorum"),
         "{preview:?}"
     );
     status.snapshot.inventory.captain_host = Some(name.clone());

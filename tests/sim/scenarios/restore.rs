@@ -1,14 +1,18 @@
 //! Restoring a pool from a backup.
 
-use std::{fs, sync::atomic::Ordering};
+use std::{fs, sync::atomic::Ordering, time::Duration};
 
 use pooldeck::{
     captain::ExitReason,
-    model::{BackupLocation, Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName},
+    model::{
+        BackupLocation, Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName,
+        power::{Fencing, PowerAction, fencing},
+    },
     ops::{Backup, Request, Restore},
     plan::{Action, Confirmation},
     run::{Outcome, StepState},
     sim::ScriptFault,
+    status::{FleetStatus, power::PowerPreview},
     store::{StoreError, command::CommandKind},
 };
 use tokio::task::JoinHandle;
@@ -102,6 +106,30 @@ impl Fixture {
     }
 }
 
+fn is_risky_to_start(site: &TestSite, name: &ServerName) -> bool {
+    let now = site.sim.clock.now();
+    let status = FleetStatus::new(site.snapshot(), now);
+    let preview = PowerPreview::new(&status, name, PowerAction::On, now).unwrap();
+    preview.risk.is_some()
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_state_of_lost_control_planes_stays_current_without_an_api() {
+    let it = Fixture::new(3, 1).await;
+    let site = &it.site;
+    for name in &it.old[..2] {
+        site.sim.power_off(name);
+    }
+    tokio::time::sleep(Duration::from_mins(3)).await;
+    let (snapshot, now) = (site.snapshot(), site.sim.clock.now());
+    for name in &it.old[..2] {
+        assert_eq!(
+            fencing(&snapshot.fleet, &snapshot.observed, name, now),
+            Fencing::Off
+        );
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn restore_onto_a_spare_reconciles_the_workers_and_cleans_the_old_control_plane() {
     let it = Fixture::new(1, 1).await;
@@ -118,8 +146,10 @@ async fn restore_onto_a_spare_reconciles_the_workers_and_cleans_the_old_control_
         cluster.nodes.values().any(|it| it.startup_taint)
     });
     assert_eq!(tainted, Some(false));
+    assert!(is_risky_to_start(site, &it.old[0]));
     site.sim.power_on(&it.old[0]);
     site.wait_for_cleanup(&it.old[0]).await;
+    assert!(!is_risky_to_start(site, &it.old[0]));
     it.assert_restored(1);
 }
 
@@ -265,7 +295,11 @@ async fn cancelling_a_failed_restore_keeps_all_data_and_a_second_restore_finishe
     assert_eq!(site.pool(POOL).unwrap().members, members);
     assert!(site.snapshot().fleet.pending_cleanups.is_empty());
     assert!(it.old[1..].iter().all(|name| it.has_old_data(name)));
+    assert!(is_risky_to_start(site, &it.old[0]) && !is_risky_to_start(site, &it.old[1]));
+    let alert = format!("run-{run}/incomplete");
+    assert!(site.has_alert(&alert));
     site.expect_success(it.start().await).await;
+    assert!(!site.has_alert(&alert));
     it.assert_restored(3);
 }
 

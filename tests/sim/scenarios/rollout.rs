@@ -147,9 +147,11 @@ async fn cancelled_upgrade_is_finished_by_repeating_it() {
         control_planes[..2]
     );
     assert_eq!(site.pool("fast").unwrap().version, OLD);
+    assert!(site.has_alert("fast/version-skew"));
 
     let run = site.start(upgrade("fast", false)).await;
     assert_outcome(&site, run, Outcome::Succeeded).await;
+    assert!(!site.has_alert("fast/version-skew"));
     assert!(
         !site
             .run(run)
@@ -231,9 +233,12 @@ async fn cancelled_reconfigure_records_only_what_it_applied() {
         ..Repos::default()
     };
     assert_eq!(site.pool("fast").unwrap().repos, applied);
+    let alert = format!("run-{run}/incomplete");
+    assert!(site.has_alert(&alert));
 
     let id = site.start(reconfigure("fast")).await;
     assert_outcome(&site, id, Outcome::Succeeded).await;
+    assert!(!site.has_alert(&alert));
     let run = site.run(id);
     let restarts = run
         .progress()

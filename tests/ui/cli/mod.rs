@@ -375,6 +375,21 @@ fn store_creation_is_reported() {
 }
 
 #[test]
+fn private_key_in_an_argument_is_not_printed() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = run(
+        "pool set web --backup-recipient AGE-SECRET-KEY-1CANARY",
+        &[],
+        dir.path(),
+    );
+    assert_eq!(output.code, 2, "{output:?}");
+    assert!(
+        output.stderr.contains("private key") && !output.stderr.contains("CANARY"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn dashboard_without_inventory_creates_no_store() {
     let dir = tempfile::tempdir().unwrap();
     let store = format!("sqlite:{}", dir.path().join("store.db").display());

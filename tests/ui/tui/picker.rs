@@ -168,11 +168,24 @@ fn digits_after_plus_do_not_become_a_smaller_total() {
 
 #[test]
 fn new_pool_can_be_created_without_a_cni() {
-    let plan = Driver::at("N db Tab 8 Tab Tab Tab")
+    let plan = Driver::at("N db Tab 8 Tab Tab Tab Tab")
         .shows("flannel")
         .press("Space Enter Y")
         .submitted_plan();
     assert!(plan.request.to_string().contains("--cni none"));
+}
+
+#[test]
+fn new_pool_can_be_created_with_an_endpoint() {
+    let plan = Driver::at("N db Tab 8 Tab Tab Tab lb.example")
+        .shows("invalid endpoint")
+        .press(":6443 Enter Y")
+        .submitted_plan();
+    assert!(
+        plan.request
+            .to_string()
+            .contains("--endpoint lb.example:6443")
+    );
 }
 
 #[test]
