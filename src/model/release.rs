@@ -36,6 +36,11 @@ impl Release {
             .filter(|it| (it.version.major, it.version.minor) == (version.major, version.minor))
     }
 
+    /// Returns the release of the minor version after `version`, if it is supported.
+    pub fn after(version: &Version) -> Option<&'static Self> {
+        Self::of(&Version::new(version.major, version.minor + 1, 0))
+    }
+
     /// Like [`Self::of`], but falls back to the closest release, because an existing pool can run
     /// any version.
     pub fn nearest(version: &Version) -> &'static Self {

@@ -25,6 +25,7 @@ use crate::{
         ServerName, ServerState,
         note::{EXPIRY_EXAMPLES, parse_expiry},
         power::PowerAction,
+        release::{self, Release},
     },
     ops::{
         Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, Reconfigure, RenewCerts,
@@ -408,7 +409,7 @@ fn upgrade(name: &PoolName, current: &str) -> Action {
     let pool = name.clone();
     let text = format!("The pool runs Kubernetes {current}. You review the plan first.");
     let dialog = Dialog::new(format!("Upgrade {name}"), &text, move |_, values| {
-        crate::model::release::parse_version(values[0])?;
+        release::parse_version(values[0])?;
         let surge = match values[2] {
             "" | "n" | "no" => false,
             "y" | "yes" => true,
@@ -426,9 +427,12 @@ fn upgrade(name: &PoolName, current: &str) -> Action {
         };
         Ok(Outcome::Review(Box::new(request.into())))
     });
+    let next = release::parse_version(current).ok();
+    let next = next.as_ref().and_then(Release::after);
     Action::dialog(
         dialog
-            .field("Version", "such as 1.37.3")
+            .field("Version", "a newer patch release or the next minor version")
+            .value(next.map(|it| it.version.to_string()).unwrap_or_default())
             .field("Workers at a time", "1")
             .field("Borrow spares", "no"),
     )

@@ -86,7 +86,7 @@ impl Operation for Restore {
         draft.policy.works_without_api = true;
         let (taken_at, version) = (time(archive), &archive.pool.version);
         let note = format!(
-            "{} was taken at {taken_at} from Kubernetes {version}",
+            "the backup {} was taken at {taken_at} from Kubernetes {version}",
             self.from
         );
         draft.summary.cautions.insert(0, note);
