@@ -55,7 +55,7 @@ class BackupScenario(Scenario):
             pods = json.loads(kubectl("get", "pods", "-l", "app=client", "-o", "json"))["items"]
             for pod in pods:
                 kubectl("exec", pod["metadata"]["name"], "--", "timeout", "5", "wget", "-qO-", "http://page")
-            return {pod["spec"]["nodeName"] for pod in pods} == set(self.lab.nodes(plane))
+            return {pod["spec"].get("nodeName") for pod in pods} == set(self.lab.nodes(plane))
 
         eventually("a pod on every node reaches the Service", every_node_reaches_the_service, 300, interval=3)
 
