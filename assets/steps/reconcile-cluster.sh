@@ -2,7 +2,7 @@
 # Brings a restored cluster in line with the pool as it is now. Runs on a restored control plane.
 # Deletes the Nodes that are not in POOLDECK_NODES or are no longer in POOLDECK_CONTROL_PLANES, with their pods. Leaves only
 # the cordons in POOLDECK_CORDONS (`NODE=RUN` words) of those that pooldeck had set. Updates kubeadm's configuration and,
-# with POOLDECK_UPGRADED, what `kubeadm upgrade` changed after the backup.
+# with POOLDECK_UPGRADED, what `kubeadm upgrade` changed after the backup. POOLDECK_ADDED has the new control planes.
 check() {
     has_marker "restore-reconciled-$POOLDECK_RUN" || { unsatisfied 'the cluster is not reconciled'; return; }
     nodes=$(list_nodes 2>&1) || inconclusive "$nodes"
@@ -27,6 +27,11 @@ apply() {
         k_local delete node "$node" --ignore-not-found || retry_later 'failed to delete a Node'
         # The pod garbage collector would take a minute.
         k_local delete pods -A --field-selector "spec.nodeName=$node" --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
+    done
+    # A new control plane can have the name of a Node in the backup. The kubelet then trusts the restored pod status and
+    # skips init containers, such as the one that installs the CNI configuration.
+    for node in ${POOLDECK_ADDED:-}; do
+        k_local delete pods -A --field-selector "spec.nodeName=$node" --wait=false >/dev/null || retry_later "failed to delete the old pods of $node"
     done
     reconcile_cordons
     store_cluster_configuration <"$RESTORE/cluster.yaml" || retry_later 'failed to update kubeadm-config'

@@ -61,7 +61,7 @@ impl Restoration<'_> {
             Action::ReconcileCluster,
             first,
             &restored,
-            self.reconcile_env(),
+            self.reconcile_env(incoming),
         );
         let connected = self.reconnect(&mut builder, first, reconciled);
         let tested = self.test(&mut builder, incoming, &connected);
@@ -164,7 +164,7 @@ impl Restoration<'_> {
         builder.add(Action::RestoreControlPlane, name, &needs, variables)
     }
 
-    fn reconcile_env(&self) -> Env {
+    fn reconcile_env(&self, incoming: &[ServerName]) -> Env {
         let (pool, fleet) = (self.pool, self.context.fleet);
         let cordons = pool.members.keys().filter_map(|name| {
             Some(format!(
@@ -176,6 +176,7 @@ impl Restoration<'_> {
         env([
             ("NODES", space_separated(pool.members.keys())),
             ("NODES_LOST", space_separated(self.awaiting_cleanup())),
+            ("ADDED", space_separated(incoming)),
             (
                 "CONTROL_PLANES",
                 space_separated(builder::control_planes(pool)),
