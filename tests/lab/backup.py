@@ -15,8 +15,11 @@ LIST_TEMP_FILES = "ls -d /run/pooldeck/backup.* /var/lib/pooldeck/backup.* /var/
 ENCRYPT_SECRETS = r"""
 mkdir /etc/secrets-key
 cat >/etc/secrets-key/config.yaml <<END
-{apiVersion: apiserver.config.k8s.io/v1, kind: EncryptionConfiguration, resources: [{resources: [secrets],
-  providers: [{secretbox: {keys: [{name: a, secret: $(head -c 32 /dev/urandom | base64)}]}}, {identity: {}}]}]}
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+  - resources: [secrets]
+    providers: [{secretbox: {keys: [{name: a, secret: $(head -c 32 /dev/urandom | base64)}]}}, {identity: {}}]
 END
 export KUBECONFIG=/etc/kubernetes/admin.conf
 kubectl -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}' |
@@ -25,7 +28,7 @@ kubectl -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterC
         "extraVolumes":[{"name":"key","hostPath":"/etc/secrets-key","mountPath":"/etc/secrets-key"}]}}' >/run/cluster.yaml
 kubectl -n kube-system create configmap kubeadm-config --from-file=ClusterConfiguration=/run/cluster.yaml --dry-run=client -o yaml | kubectl replace -f -
 address=$(sed -n 's/.*--advertise-address=//p' /etc/kubernetes/manifests/kube-apiserver.yaml)
-printf -- '---\n{apiVersion: kubeadm.k8s.io/v1beta4, kind: InitConfiguration, localAPIEndpoint: {advertiseAddress: %s}}\n' "$address" >>/run/cluster.yaml
+printf -- '---\napiVersion: kubeadm.k8s.io/v1beta4\nkind: InitConfiguration\nlocalAPIEndpoint: {advertiseAddress: %s}\n' "$address" >>/run/cluster.yaml
 kubeadm init phase control-plane apiserver --config /run/cluster.yaml
 """
 
