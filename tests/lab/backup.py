@@ -99,7 +99,7 @@ class Backup(BackupScenario):
         self.lab.pooldeck("pool", "restore", "web", *arguments, "--yes", "--wait")
         result = self.lab.json("pool", "show", "web")["restore_test"]
         self.assertTrue(result["succeeded"])
-        self.assertIn("2 Nodes", self.lab.pooldeck("run", "logs", result["run"]))
+        eventually("the log has the object counts", lambda: "2 Nodes" in self.lab.pooldeck("run", "logs", result["run"]), 30)
         self.assertEqual(self.lab.sh(PLANE, "pgrep -x etcd"), etcd)
         self.assertEqual(self.lab.sh(PLANE, LIST_TEMP_FILES), "")
 
