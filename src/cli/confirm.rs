@@ -72,6 +72,6 @@ fn mismatch(given: &str) -> CliError {
     CliError::failed(
         ErrorKind::InvalidInput,
         format!("confirmation \"{given}\" does not match; nothing was changed"),
-        "enter the name exactly as the confirmation prompt shows it",
+        "enter the name exactly as the prompt shows it; without `--confirm`, the command says which",
     )
 }

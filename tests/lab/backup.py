@@ -115,7 +115,9 @@ class Backup(BackupScenario):
         self.lab.ctl("off", PLANE)
         self.wait_for_probes(PLANE)
         arguments = ["--from", self.directory, "--identity", self.key]
-        self.assertIn(f"--confirm {PLANE}", self.lab.pooldeck("pool", "restore", "web", *arguments, "--confirm", "web", code=None))
+        attempt = lambda *flags: self.lab.pooldeck("pool", "restore", "web", *arguments, *flags, code=None)
+        self.assertIn("does not match", attempt("--confirm", "web"))
+        self.assertIn(f"--confirm {PLANE}", attempt("--yes"))
         self.restore(*arguments, confirm=PLANE)
         self.assert_restored([SPARE], [WORKER])
         self.lab.ctl("on", PLANE)

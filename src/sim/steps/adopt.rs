@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{ScriptCall, ScriptExit, Shell, claim, host};
 use crate::{
     model::Role,
-    sim::{host::SimHost, simulator::SimState},
+    sim::{host::SimHost, simulator::SimState, unmanaged::UNMANAGED},
 };
 
 /// Models the `api-` markers, which make the scripts accept the cluster's own endpoint.
@@ -112,5 +112,23 @@ pub async fn undo(shell: &Shell) -> Result<(), ScriptExit> {
     if shell.machine(|machine| has_other_claim(machine, shell.env("POOLDECK_POOL"))) == Some(true) {
         return Ok(());
     }
-    host::release(shell).await
+    host::release(shell).await?;
+    shell.world(|world| {
+        let machine = world.machines.get_mut(&shell.call.server);
+        let Some(kubernetes) = machine.and_then(|it| it.disk.kubernetes.as_mut()) else {
+            return Ok(());
+        };
+        UNMANAGED.clone_into(&mut kubernetes.pool);
+        let id = kubernetes.cluster;
+        let mut nodes = world
+            .machines
+            .values()
+            .filter_map(|it| it.disk.kubernetes.as_ref());
+        if nodes.all(|it| it.cluster != id || it.pool == UNMANAGED)
+            && let Some(cluster) = world.clusters.get_mut(&id)
+        {
+            UNMANAGED.clone_into(&mut cluster.pool);
+        }
+        Ok(())
+    })
 }
