@@ -186,6 +186,9 @@ class Adopted(PreviousRelease):
         self.configure()
         release = {"PREVIOUS_RELEASE": self.old.rsplit(".", 1)[0]}
         run(LAB_SOURCE.parent.parent / "benches/create-with-kubeadm", "create", "s26", "s27", env=self.lab.env | release)
+        # pooldeck does not manage containerd on adopted nodes, and the smoke test's registry has no TLS.
+        for name in ("s26", "s27"):
+            self.lab.sh(name, f"cd /etc/containerd/certs.d; mkdir {IMAGES}; echo 'server = \"http://{IMAGES}\"' >{IMAGES}/hosts.toml")
         self.lab.sh("s27", "echo 'podPidsLimit: 999' >>/var/lib/kubelet/config.yaml; systemctl restart kubelet")
         self.pool("adopt", "--from", "s26")
         self.deploy()
