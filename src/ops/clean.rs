@@ -176,8 +176,9 @@ fn etcd_address(server: &Server, facts: &Facts) -> Option<IpAddr> {
     address.filter(|_| has_data)
 }
 
-/// Returns the variables for removing a former control plane from etcd. After a rollback that
-/// failed, it can still be a voter that the pool's quorum depends on.
+/// Returns the script variables that remove a former control plane's etcd member.
+///
+/// A failed rollback can leave the server a voting member, so wiping it first could lose quorum.
 fn leave_etcd(pool: &Pool, name: &ServerName, address: IpAddr) -> Env {
     let voters = pool.with_role(Role::ControlPlane).map(|(_, it)| it.address);
     env([
@@ -269,7 +270,8 @@ fn summary(name: &ServerName, pool: Option<&PoolName>) -> PlanSummary {
     summary
 }
 
-/// Removes only the claim of an adopted node, because it may still be a member of its cluster.
+/// Plans the deletion of pooldeck's ownership file (the claim) from an adopted node. The node is not
+/// reset, because it may still be part of a running cluster.
 fn release_adopted(request: &Clean) -> Draft {
     let name = &request.server;
     let mut builder = StepBuilder::default();

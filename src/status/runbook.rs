@@ -52,8 +52,8 @@ pub fn replaced_control_plane(snapshot: &Snapshot, name: &ServerName) -> Option<
     })
 }
 
-/// Says whether to start an unreachable server: one that its BMC last reported off, or one that a
-/// restore has replaced.
+/// Returns the operator's hint for an unreachable server: a warning if it is a control plane that a
+/// restore replaced, or else the power-on command if its BMC last reported it off.
 pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
     let error = snapshot.observed.servers.get(name)?.error.as_ref()?;
     if error.kind.is_offline()

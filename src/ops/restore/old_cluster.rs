@@ -114,7 +114,8 @@ impl OldCluster {
     }
 }
 
-/// Returns the facts of a reachable server, even if its machine ID has changed.
+/// Returns the result of the server's latest SSH probe, or `None` if that probe failed. A changed
+/// `/etc/machine-id`, as after a reinstall, does not count as a failure.
 fn current_facts<'a>(context: &PlanContext<'a>, name: &ServerName) -> Option<&'a Facts> {
     let status = context.observed.servers.get(name)?;
     let error = status.error.as_ref();

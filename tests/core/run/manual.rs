@@ -366,6 +366,16 @@ fn worker_in_a_large_run_stores_only_its_own_steps() {
     assert!(partial.contains(&format!("The full procedure is on {control_plane}")));
 }
 
+fn pending_cleanup() -> PendingCleanup {
+    PendingCleanup {
+        pool: pool("web"),
+        machine: pooldeck::model::MachineId("0".repeat(32)),
+        run: RunId(1),
+        since: now(),
+        reason: "unreachable".to_owned(),
+    }
+}
+
 #[test]
 fn finished_run_lists_only_pending_cleanups() {
     use Action::{Clean, Release, RemoveNode, Reset, StopKubelet, VerifyClean};
@@ -378,14 +388,9 @@ fn finished_run_lists_only_pending_cleanups() {
             .sections
             .is_empty()
     );
-    let cleanup = PendingCleanup {
-        pool: pool("web"),
-        machine: pooldeck::model::MachineId("0".repeat(32)),
-        run: RunId(1),
-        since: now(),
-        reason: "unreachable".to_owned(),
-    };
-    fleet.pending_cleanups.insert(name("s02"), cleanup);
+    fleet
+        .pending_cleanups
+        .insert(name("s02"), pending_cleanup());
     let sections = ManualProcedure::new(&driver.run, &fleet).sections;
     let [
         ManualSection {
@@ -412,14 +417,9 @@ fn cleanup_of_a_control_plane_first_removes_it_from_etcd() {
     let mut driver = RunDriver::new(plan);
     driver.run_to_end(&[]);
     let mut fleet = web().fleet;
-    let cleanup = PendingCleanup {
-        pool: pool("web"),
-        machine: pooldeck::model::MachineId("0".repeat(32)),
-        run: RunId(1),
-        since: now(),
-        reason: "unreachable".to_owned(),
-    };
-    fleet.pending_cleanups.insert(server.clone(), cleanup);
+    fleet
+        .pending_cleanups
+        .insert(server.clone(), pending_cleanup());
     let sections = ManualProcedure::new(&driver.run, &fleet).sections;
     let first = &sections[0].steps[0];
     assert_eq!(first.action, Action::RemoveEtcdMember);
