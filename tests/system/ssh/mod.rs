@@ -33,8 +33,12 @@ fn scripts(name: &str) -> Option<&'static str> {
         "slow" => {
             "apply() { echo begun; while [ -e \"$POOLDECK_HOLD\" ]; do sleep 0.1; done; echo done; }"
         }
+        // Listing a directory is not atomic: without the lock, it can see both a session that has
+        // just ended and its successor.
         "crowd" => {
-            "check() { touch \"$POOLDECK_DIR/$$\"; set -- \"$POOLDECK_DIR\"/*; echo $#; sleep 0.2; rm \"$POOLDECK_DIR/$$\"; }"
+            r#"locked() { (flock 9 && "$@") 9<"$POOLDECK_DIR"; }
+               enter() { touch "$POOLDECK_DIR/$$"; set -- "$POOLDECK_DIR"/*; echo $#; }
+               check() { locked enter; sleep 0.2; locked rm "$POOLDECK_DIR/$$"; }"#
         }
         "probe" => "true",
         "who" => "check() { echo \"root: ${AS_ROOT:-no}\"; }",
