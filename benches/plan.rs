@@ -89,6 +89,7 @@ fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan
         pod_cidr: None,
         service_cidr: None,
         cni: Cni::Flannel,
+        addons: pooldeck::plan::addons::AddonSelection::default(),
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         sources: None,
         accept_less: false,

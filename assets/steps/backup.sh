@@ -121,11 +121,7 @@ add_configuration() {
         cat /var/lib/kubelet/config.yaml >"$folder/kubelet.yaml"
     fi
     # Files such as the EncryptionConfiguration, without which the snapshot's Secrets cannot be read.
-    for manifest in /etc/kubernetes/manifests/kube-*.yaml; do
-        sed -nE '/--(audit-log-path|log-file)=/d; s|^ *- --[a-z0-9-]*=(/[A-Za-z0-9_./-]*)$|\1|p' "$manifest" | host_paths "$manifest"
-    done | { cat; find /etc/kubernetes/patches -type f 2>/dev/null || :; } | sort -u | while read -r file; do
-        case $file in /etc/kubernetes/pki/* | /etc/kubernetes/controller-manager.conf | /etc/kubernetes/scheduler.conf | *.log | /var/log/*) continue ;; esac
-        [ -f "$file" ] || continue
+    control_plane_files | grep -v '^/etc/kubernetes/pki/' | while read -r file; do
         mkdir -p "$folder/files${file%/*}"
         ln -s "$file" "$folder/files$file"
     done

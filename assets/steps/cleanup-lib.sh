@@ -29,7 +29,9 @@ remove_kubernetes() {
     remove_images
     remove_mounts
     remove_interfaces
+    remove_policy_rules
     remove_chains 'KUBE-|CNI-|FLANNEL-'
+    remove_cni_addons
     for family in ip ip6; do ! has nft || nft delete table "$family" kube-proxy 2>/dev/null || :; done
     # kube-proxy enables this, and its firewall rule that protects loopback services is now gone. An adopted node has no saved value.
     [ "$(claim_value origin)" != adopted ] || echo 0 >/proc/sys/net/ipv4/conf/all/route_localnet
@@ -88,8 +90,32 @@ remove_interfaces() {
     for link in /sys/class/net/cni0/brif/*; do [ ! -e "$link" ] || ip link delete "${link##*/}" 2>/dev/null || :; done
     for link in cni0 flannel.1 kube-ipvs0; do [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"; done
 }
+# Removes what the add-on network-policy (kube-router) leaves on a node. Its final ACCEPT rules are in the built-in chains.
+remove_policy_rules() {
+    remove_chains 'KUBE-ROUTER-|KUBE-POD-FW-|KUBE-NWPLCY-' 'to explicitly ACCEPT traffic that compl'
+    remove_ip_sets 'KUBE-(SRC|DST)-|kube-router-'
+}
+# remove_ip_sets PATTERN. Without the `ipset` program they stay, unused, until the next boot.
+remove_ip_sets() {
+    ! has ipset || ipset list -n 2>/dev/null | grep -E "^(inet6:)?($1)" | while read -r ip_set; do ipset destroy "$ip_set" || :; done
+}
+# Removes what Calico and Cilium leave on a node. Their pods' interfaces went away with the pods.
+remove_cni_addons() {
+    if [ -e /sys/class/net/vxlan.calico ] || [ -d /var/lib/calico ]; then
+        remove_chains cali- cali:
+        remove_ip_sets cali
+        # Felix marks its routes with protocol 80.
+        ip route flush proto 80
+        rm -rf /var/lib/calico /var/log/calico /opt/cni/bin/calico /opt/cni/bin/calico-ipam /run/calico/*.sock
+    fi
+    if [ -e /sys/class/net/cilium_host ] || [ -d /run/cilium ]; then
+        remove_chains '(OLD_)?CILIUM_'
+        rm -rf /sys/fs/bpf/cilium /sys/fs/bpf/tc/globals/cilium_* /opt/cni/bin/cilium-cni /run/cilium/state /etc/sysctl.d/99-zzz-override_cilium.conf
+    fi
+    for link in vxlan.calico cilium_host cilium_vxlan; do [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"; done
+}
 remove_files() {
-    rm -rf /etc/kubernetes /var/lib/cni /run/flannel /var/log/pods /var/log/containers
+    rm -rf /etc/kubernetes /var/lib/cni /run/flannel /var/log/pods /var/log/containers /var/log/kube-apiserver
     [ ! -d /var/lib/kubelet ] || find /var/lib/kubelet -xdev -mindepth 1 -delete
     # The CNI plugin leaves its configuration and cluster credentials here. Preflight verified
     # that the directory was empty before the server joined.
@@ -97,7 +123,9 @@ remove_files() {
     ! has_marker kubernetes || rm -f /opt/cni/bin/flannel
     [ ! -d /var/lib/etcd ] || ! has_marker etcd || { find /var/lib/etcd/ -mindepth 1 -delete; rmdir /var/lib/etcd 2>/dev/null || :; }
     rm -rf /run/pooldeck/init /run/pooldeck/join /run/pooldeck/prepare /run/pooldeck/kubectl /run/pooldeck/backup.*
-    rm -rf "$STATE/backed-up" "$STATE/backup"
+    rm -rf "$STATE/backed-up" "$STATE/backup" "$STATE/addons"
+    clear_marker 'addons-.*'
+    clear_marker kubelet-serving-restart
     remembered restored-files | while read -r file; do rm -f "$file"; done
     remove_loaded_backup
 }
@@ -162,10 +190,11 @@ restore_swap() {
 iptables_tools() {
     for tool in iptables-nft iptables-legacy ip6tables-nft ip6tables-legacy iptables ip6tables; do ! has "$tool-save" || say "$tool"; done
 }
-# remove_chains PATTERN: deletes the matching chains and the rules that jump to them, and nothing else.
+# remove_chains PATTERN [COMMENT]: deletes the matching chains, the rules that jump to them, and the rules whose comment
+# contains COMMENT. Nothing else changes.
 remove_chains() {
     for tool in $(iptables_tools); do
-        "$tool-save" 2>/dev/null | awk -v own="^($1)" '
+        "$tool-save" 2>/dev/null | awk -v own="^($1)" -v comment="${2:-}" '
             /^\*/ { table = $0; n = 0; chains = rules = ends = "" }
             /^:/ {
                 name = substr($1, 2)
@@ -175,6 +204,7 @@ remove_chains() {
                     ends = ends "-X " name "\n"
                 }
             }
+            /^-A/ && $2 !~ own && comment != "" && index($0, comment) { rules = rules "-D" substr($0, 3) "\n"; next }
             /^-A/ && $2 !~ own {
                 rule = $0
                 gsub(/"[^"]*"/, "", rule)

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Prints the cluster's identity, kubeadm settings and nodes for `pooldeck recover`. Read-only.
+# Prints the cluster's identity, kubeadm settings, add-ons and nodes for `pooldeck recover`. Read-only.
 # Facts: kubeadm stores its configuration as YAML in a ConfigMap. The UID of kube-system is stable for the cluster's lifetime.
 fetch() {
     [ -r /etc/kubernetes/admin.conf ] || { say 'no admin.conf on this server' >&2; return 1; }
@@ -9,6 +9,8 @@ fetch() {
     nodes=$(nodes) || return
     flannel=$(k -n kube-flannel get daemonsets -l app.kubernetes.io/managed-by=pooldeck -o name) || return
     [ -z "$flannel" ] || say 'cni flannel'
+    k -n kube-system get configmaps -l pooldeck/addon-record \
+        -o 'jsonpath={range .items[*]}addon {.metadata.labels.pooldeck/addon-record} {.data.installed}/{.data.ready} {.data.record}{"\n"}{end}' || return
     printf 'cluster %s\n' "$uid"
     printf '%s\n' "$config" | sed -n 's/^ *\(controlPlaneEndpoint\|kubernetesVersion\|podSubnet\|serviceSubnet\): *"\{0,1\}\([^"]*\)"\{0,1\}$/config \1 \2/p'
     # A cluster that pooldeck created has its internal name among the certSANs, whatever its endpoint.

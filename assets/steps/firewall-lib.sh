@@ -22,6 +22,7 @@ firewall_ports() {
         network=${network%/32} && network=${network#0.0.0.0/0}
         say "10250/tcp $network"
         [ "${POOLDECK_CNI:-flannel}" != flannel ] || say "8472/udp $network"
+        for addon_port in ${POOLDECK_ADDON_PORTS:-}; do say "$addon_port $network"; done
         [ "$POOLDECK_ROLE" = worker ] || printf '%s\n' "2379/tcp $network" "2380/tcp $network"
     done
 }

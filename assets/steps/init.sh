@@ -26,6 +26,7 @@ apply() {
     write_file "$work/kubeadm.yaml" 600 "$POOLDECK_KUBEADM"
     write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
     write_coredns_patch
+    write_api_server_files
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
@@ -33,6 +34,52 @@ apply() {
     wait_until 60 k get --raw=/readyz || retry_later 'the API is not ready yet' 'the step is retried automatically'
     k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
     set_marker initialised
+}
+
+# The files that src/plan/kubeadm.rs names in the API server's flags. Other control planes get them when they join.
+write_api_server_files() {
+    files=/etc/kubernetes/apiserver
+    # `identity` is last, so it only reads. The key passes through shell builtins, never through argv.
+    write_file $files/encryption.yaml 600 "apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+  - resources: [secrets]
+    providers:
+      - secretbox:
+          keys: [{name: key1, secret: \"$(head -c 32 /dev/urandom | base64)\"}]
+      - identity: {}"
+    write_file $files/admission.yaml 600 'apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+  - name: PodSecurity
+    configuration:
+      apiVersion: pod-security.admission.config.k8s.io/v1
+      kind: PodSecurityConfiguration
+      defaults: {enforce: privileged, warn: baseline, audit: baseline}
+      exemptions: {namespaces: [kube-system]}'
+    # The Metadata level records who did what, and never the body of a request, which may be a Secret.
+    write_file $files/audit-policy.yaml 600 'apiVersion: audit.k8s.io/v1
+kind: Policy
+omitStages: [RequestReceived]
+rules:
+  - level: Metadata
+    resources: [{group: "", resources: [secrets]}]
+  - level: None
+    nonResourceURLs: ["/healthz*", "/livez*", "/readyz*", /version, /metrics, /api, /apis, "/openapi/*"]
+  - level: None
+    verbs: [get, create, update, patch]
+    resources: [{group: coordination.k8s.io, resources: [leases]}, {group: "", resources: [events]}, {group: events.k8s.io}]
+  # Reads by Kubernetes itself, and the polls of the captain.
+  - level: None
+    verbs: [get, list, watch]
+    users: [system:apiserver, system:kube-controller-manager, system:kube-scheduler]
+  - level: None
+    verbs: [get, list, watch]
+    userGroups: [system:nodes, "system:serviceaccounts:kube-system"]
+  - level: None
+    verbs: [list, watch]
+    users: [kubernetes-admin]
+  - level: Metadata'
 }
 
 # Resets an interrupted init. Deleting its etcd data is safe because the pool was never ready.

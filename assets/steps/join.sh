@@ -1,6 +1,6 @@
 # shellcheck shell=sh
 # Runs `kubeadm join` for a worker or an additional control plane. Undo resets a partial or complete join.
-# The credentials arrive on stdin as one JSON line {token, ca, server, key}. They exist only in a 0600 file on tmpfs
+# The credentials arrive on stdin as one JSON line {token, ca, server, key, files}. They exist only in a 0600 file on tmpfs
 # while kubeadm runs, never on disk, in argv or in the output.
 # Apply never resets a node that has joined. An etcd member is removed from the cluster before it is stopped.
 # Facts: POOLDECK_KUBEADM refers to discovery.conf and the kubelet drop-in; the discovery token also serves
@@ -29,6 +29,7 @@ apply() {
     if [ -n "${POOLDECK_ETCD:-}" ]; then
         [ -e /var/lib/etcd/member ] || set_marker etcd
         document="${document%%POOLDECK_KEY*}$(field key)${document#*POOLDECK_KEY}"
+        receive_files
     fi
     write_file "$work/kubeadm.yaml" 600 "$document"
     write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
@@ -41,6 +42,14 @@ apply() {
     rm -rf "$work"
     [ -z "${failed:-}" ] || kubeadm_failed join retry_later
     set_marker joined
+}
+# Unlike the credentials, these files are meant for the disk: the API server reads them at every start.
+receive_files() {
+    rm -rf "$work/files"
+    mkdir -p "$work/files"
+    field files | base64 -d | tar -C "$work/files" --no-same-owner -xzf - ||
+        retry_later "failed to receive the files that the control plane's flags name"
+    install_control_plane_files "$work/files"
 }
 # Fails fast on a firewall between servers, which preflight cannot see and kubeadm reports only as a timeout.
 api_reachable() {

@@ -284,6 +284,32 @@ host_paths() {
             if (best != "") print mounts[best] substr($2, length(best) + 1)
         }'
 }
+# Prints the existing files that the control plane's flags name, and kubeadm's patches. Omits logs and the certificates and
+# kubeconfigs that kubeadm manages.
+control_plane_files() {
+    for manifest in /etc/kubernetes/manifests/kube-*.yaml; do
+        sed -nE '/--(audit-log-path|log-file)=/d; s|^ *- --[a-z0-9-]*=(/[A-Za-z0-9_./-]*)$|\1|p' "$manifest" | host_paths "$manifest"
+    done | { cat; find /etc/kubernetes/patches -type f 2>/dev/null || :; } | sort -u |
+        grep -vE '^/etc/kubernetes/((controller-manager|scheduler)\.conf|pki/(etcd/.*|(ca|sa|front-proxy-(ca|client)|apiserver(-(kubelet|etcd)-client)?)\.(crt|key|pub)))$|\.log$|^/var/log/' |
+        while read -r file; do [ ! -f "$file" ] || say "$file"; done
+}
+# install_control_plane_files DIRECTORY: copies the files below it to /. Outside /etc/kubernetes, an existing file belongs
+# to the site.
+install_control_plane_files() {
+    [ -d "$1" ] || return 0
+    mkdir -p "$STATE/kept"
+    find "$1" -type f -printf '/%P\n' | while read -r file; do
+        case $file in
+            /etc/kubernetes/*) ;;
+            *)
+                [ ! -e "$file" ] || { say "kept the existing $file"; continue; }
+                remember restored-files "$file"
+                ;;
+        esac
+        install -D -m 600 "$1$file" "$file"
+        sync "$file"
+    done
+}
 is_own_address() { [ -n "$(ip -o addr show to "$1")" ]; }
 without_proxy() { env -u http_proxy -u https_proxy -u HTTP_PROXY -u HTTPS_PROXY "$@"; }
 # Whether this server's Node is Ready in the current boot.

@@ -114,12 +114,8 @@ neighbor() { ip neigh show to "$1" dev "$interface" nud reachable | awk '{ print
 install_packages() {
     missing=$(for name in haproxy keepalived; do has "$name" || say "$name"; done)
     [ -n "$missing" ] || return 0
-    # An air-gapped site may keep distribution packages in its Kubernetes repository.
-    packages_begin
-    packages_add_repository packages "$POOLDECK_PACKAGES" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
     # shellcheck disable=SC2086 # one word per package
-    packages install $missing
-    packages_end
+    install_distribution_packages $missing
     # shellcheck disable=SC2086
     systemctl -q disable --now $missing || :
 }

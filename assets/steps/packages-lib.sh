@@ -92,6 +92,14 @@ keys found: $(pgp_keys "$key_file.all" | cut -d ' ' -f 1 | grep . || say none)" 
     packages add_repository "$1" "$2" "$key_file"
 }
 
+# install_distribution_packages NAME... An air-gapped site may keep them in its Kubernetes repository.
+install_distribution_packages() {
+    packages_begin
+    packages_add_repository packages "$POOLDECK_PACKAGES" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
+    packages install "$@"
+    packages_end
+}
+
 # Like `available`, but oldest first and without prereleases.
 packages_offered() { packages available "$1" | grep -v '^[0-9.]*~' | sort -uV; }
 # packages_select NAME PREFIX: sets selected_version and selected_spec to the newest release whose version starts with PREFIX.

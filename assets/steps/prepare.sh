@@ -34,7 +34,7 @@ configure_network_manager() {
     [ -d /etc/NetworkManager ] || return 0
     replace_file /etc/NetworkManager/conf.d/pooldeck.conf 644 "# $MARK
 [device-pooldeck]
-match-device=interface-name:cni0;interface-name:flannel*
+match-device=interface-name:cni0;interface-name:flannel*;interface-name:cali*;interface-name:vxlan.calico;interface-name:cilium*
 managed=0"
     reload_network_manager
 }

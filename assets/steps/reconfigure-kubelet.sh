@@ -2,21 +2,14 @@
 # Updates the kubelet's drop-in and restarts the kubelet if that changes it. If it does not start, the drop-in is restored.
 # A node that pooldeck joined gets POOLDECK_KUBELET_PATCH, which includes its reservations. An adopted node gets only
 # POOLDECK_KUBELET_OVERRIDES, which is empty if there are none.
-# Facts: the kubelet merges the *.conf files of --config-dir over its main configuration file, and has no default for it.
-flags_file=/var/lib/kubelet/kubeadm-flags.env
-default_dir=/etc/kubernetes/kubelet.conf.d
 previous=$STATE/kept/kubelet-drop-in
 
-config_dir() {
-    { tr '\0' ' ' <"/proc/$(kubelet_pid)/cmdline"; cat "$flags_file" /etc/default/kubelet /etc/sysconfig/kubelet; } 2>/dev/null |
-        sed -n 's/^[^#]*--config-dir[= ]\([^ "]*\).*/\1/p' | head -n 1
-}
 # Sets drop_in and wanted.
 select_drop_in() {
-    drop_in=$default_dir/50-pooldeck.conf wanted=$POOLDECK_KUBELET_PATCH
+    drop_in=$KUBELET_CONFIG_DIR/50-pooldeck.conf wanted=$POOLDECK_KUBELET_PATCH
     [ ! -e "$drop_in" ] || return 0
-    directory=$(config_dir)
-    drop_in=${directory:-$default_dir}/90-pooldeck-overrides.conf wanted=${POOLDECK_KUBELET_OVERRIDES:+"# $MARK
+    directory=$(kubelet_config_dir)
+    drop_in=${directory:-$KUBELET_CONFIG_DIR}/90-pooldeck-overrides.conf wanted=${POOLDECK_KUBELET_OVERRIDES:+"# $MARK
 $POOLDECK_KUBELET_OVERRIDES"}
 }
 current() { [ ! -e "$drop_in" ] || cat "$drop_in"; }
@@ -34,11 +27,10 @@ apply() {
     # This file also records the pending restart.
     [ -e "$previous" ] || write_file "$previous" 600 "$(current)"
     [ "$wanted" = "$POOLDECK_KUBELET_PATCH" ] || keep_file "$drop_in"
-    mkdir -p "${drop_in%/*}"
-    [ -n "$(config_dir)" ] || rewrite "$flags_file" sed "s|^KUBELET_KUBEADM_ARGS=\"|&--config-dir=$default_dir |" "$flags_file"
+    enable_kubelet_config_dir
     put "$wanted"
     restart_kubelet || roll_back "$reason"
-    [ -z "$wanted" ] || grep -qaF -e --config-dir "/proc/$(kubelet_pid)/cmdline" || roll_back "the kubelet's unit ignores $flags_file"
+    [ -z "$wanted" ] || grep -qaF -e --config-dir "/proc/$(kubelet_pid)/cmdline" || roll_back "the kubelet's unit ignores $KUBELET_FLAGS"
     await 180 local_control_plane_ready || roll_back "$reason"
     rm -f "$previous"
 }

@@ -60,28 +60,12 @@ install_control_plane() {
     for name in apiserver apiserver-kubelet-client apiserver-etcd-client front-proxy-client etcd/server etcd/peer etcd/healthcheck-client; do
         rm -f "/etc/kubernetes/pki/$name.crt" "/etc/kubernetes/pki/$name.key"
     done
-    install_files
+    install_control_plane_files "$RESTORE/files"
     [ -e /var/lib/kubelet/config.yaml ] || write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
     phase certs all
     phase kubeconfig all
     phase etcd local
     phase control-plane all
-}
-
-# Installs the files that the control plane's flags name. Outside /etc/kubernetes, an existing file belongs to the site.
-install_files() {
-    [ -d "$RESTORE/files" ] || return 0
-    mkdir -p "$STATE/kept"
-    find "$RESTORE/files" -type f -printf '/%P\n' | while read -r file; do
-        case $file in
-            /etc/kubernetes/*) ;;
-            *)
-                [ ! -e "$file" ] || { say "kept the existing $file"; continue; }
-                remember restored-files "$file"
-                ;;
-        esac
-        install -D -m 600 "$RESTORE/files$file" "$file"
-    done
 }
 
 # A Node that was a control plane in the backup keeps its taints, which the operator may have removed.

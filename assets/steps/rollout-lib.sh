@@ -87,6 +87,19 @@ upgrade_packages() {
 }
 
 kubelet_pid() { systemctl show -p MainPID --value kubelet; }
+# The kubelet merges the *.conf files of --config-dir over its main configuration file, and has no default for it.
+KUBELET_FLAGS=/var/lib/kubelet/kubeadm-flags.env
+KUBELET_CONFIG_DIR=/etc/kubernetes/kubelet.conf.d
+kubelet_config_dir() {
+    { tr '\0' ' ' <"/proc/$(kubelet_pid)/cmdline"; cat "$KUBELET_FLAGS" /etc/default/kubelet /etc/sysconfig/kubelet; } 2>/dev/null |
+        sed -n 's/^[^#]*--config-dir[= ]\([^ "]*\).*/\1/p' | head -n 1
+}
+# An adopted node may lack the flag.
+enable_kubelet_config_dir() {
+    drop_ins=$(kubelet_config_dir)
+    mkdir -p "${drop_ins:-$KUBELET_CONFIG_DIR}"
+    [ -n "$drop_ins" ] || rewrite "$KUBELET_FLAGS" sed "s|^KUBELET_KUBEADM_ARGS=\"|&--config-dir=$KUBELET_CONFIG_DIR |" "$KUBELET_FLAGS"
+}
 kubelet_heartbeat() { k_node -n kube-node-lease get lease "$POOLDECK_NODE" -o 'jsonpath={.spec.renewTime}' 2>/dev/null || :; }
 # Restarts the kubelet and waits until it has run for ten seconds, renewed its lease and is Ready. On failure, sets `reason`.
 # Ready alone proves nothing, because a Node keeps that condition for 40 s after its kubelet has stopped.

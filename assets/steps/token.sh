@@ -1,6 +1,7 @@
 # shellcheck shell=sh
-# Creates a bootstrap token for one join and prints {token, ca, server, key} as one JSON line. For a control plane it
-# also uploads the encrypted cluster certificates; `key` decrypts them.
+# Creates a bootstrap token for one join and prints {token, ca, server, key, files} as one JSON line. For a control plane
+# it also uploads the encrypted cluster certificates; `key` decrypts them. `files` is then a base64 tar.gz of the files that
+# the control plane's flags name, such as the EncryptionConfiguration, which kubeadm does not distribute.
 # The token must never reach argv, a log or a disk. It has no signing usage, so a join does not wait for the bootstrap
 # signer or need a public cluster-info.
 # Facts: POOLDECK_TTL is in seconds; await-ready deletes the Secrets, or they expire; kubeadm looks up a version on the
@@ -10,16 +11,30 @@ certificate_key() {
         kubeadm init phase upload-certs --upload-certs --config /dev/stdin 2>/dev/null | grep -xE '[0-9a-f]{64}'
 }
 
+# A new API server gets its flags from kubeadm-config. Without this one, it could not read any Secret.
+require_shared_encryption() {
+    [ -n "$(encryption_config /etc/kubernetes/manifests/kube-apiserver.yaml)" ] || return 0
+    configured=$(cluster_configuration) || retry_later 'the API server is unreachable'
+    say "$configured" | grep -q 'encryption-provider-config' ||
+        fail 'encryption at rest is only in the manifest of kube-apiserver' 'add its flag and volume to `cluster_configuration`, and run `pooldeck pool reconfigure`'
+}
+
 fetch() {
     id=$(tr -dc a-z0-9 </dev/urandom | head -c 6)
     secret=$(tr -dc a-z0-9 </dev/urandom | head -c 16)
     ca=$(base64 -w 0 /etc/kubernetes/pki/ca.crt) || { say 'CA certificate not found: this server is not a control plane' >&2; return 1; }
     server=$(sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf)
-    key=
-    [ "${POOLDECK_ROLE:-}" != control-plane ] || key=$(certificate_key) || { say 'failed to upload the cluster certificates' >&2; return 75; }
+    key='' files=''
+    if [ "${POOLDECK_ROLE:-}" = control-plane ]; then
+        require_shared_encryption >&2
+        # Trailing text makes the test below fail.
+        files=$(control_plane_files | { tar -C / -czhf - -T - 2>/dev/null || say failed; } | base64 -w 0)
+        say "$files" | base64 -d | gzip -t || { say "failed to read the files that the control plane's flags name" >&2; return 75; }
+        key=$(certificate_key) || { say 'failed to upload the cluster certificates' >&2; return 75; }
+    fi
     # printf is a shell builtin, so the token never appears in a process's argv.
     printf '{"apiVersion":"v1","kind":"Secret","type":"bootstrap.kubernetes.io/token","metadata":{"namespace":"kube-system","name":"bootstrap-token-%s","labels":{"pooldeck/joins":"%s"}},"stringData":{"token-id":"%s","token-secret":"%s","description":"pooldeck run %s","expiration":"%s","usage-bootstrap-authentication":"true","auth-extra-groups":"system:bootstrappers:kubeadm:default-node-token"}}\n' \
         "$id" "$POOLDECK_SERVER" "$id" "$secret" "$POOLDECK_RUN" "$(date -u -d "+${POOLDECK_TTL:-900} seconds" +%Y-%m-%dT%H:%M:%SZ)" |
         k create -f - >&2 || return 75
-    printf '{"token":"%s.%s","ca":"%s","server":"%s","key":"%s"}\n' "$id" "$secret" "$ca" "$server" "$key"
+    printf '{"token":"%s.%s","ca":"%s","server":"%s","key":"%s","files":"%s"}\n' "$id" "$secret" "$ca" "$server" "$key" "$files"
 }

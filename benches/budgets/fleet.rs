@@ -227,6 +227,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         pod_cidr: "10.16.0.0/16".parse().unwrap(),
         service_cidr: "10.17.0.0/16".parse().unwrap(),
         cni: Cni::Flannel,
+        addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
         env: Some("PROD".to_owned()),
         protected: true,

@@ -80,6 +80,7 @@ fn large_cluster() -> bool {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut fleet = fleet::generate(1250, 1, Clock::starting(Timestamp::now(), 1)).unwrap();
     let template = PoolTemplate {
+        addons: &[],
         name: "web",
         env: None,
         protected: false,

@@ -114,7 +114,8 @@ async fn download<T: Transport>(
     Ok(file)
 }
 
-async fn transfer<T: Transport>(
+/// Runs a script that sends or receives data, and turns its failure into an error.
+pub(crate) async fn transfer<T: Transport>(
     transport: &T,
     server: &Server,
     script: &Script,

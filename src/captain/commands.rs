@@ -59,6 +59,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         if is_expired(command, now)
             && !self.probe_waits.contains_key(key)
             && !self.backup_queries.has_taken(key)
+            && !self.download_checks.has_taken(key)
             && !self.power.has_taken(&self.state.snapshot, key)
         {
             let result = Diagnostic::new(
@@ -76,7 +77,17 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             return respond(&mut self.state, CommandResult::Rejected(reason));
         }
         match &command.kind {
-            CommandKind::Confirm { .. } | CommandKind::Check(_) | CommandKind::Resume(_) => {
+            CommandKind::Confirm { plan, .. } => {
+                match self
+                    .download_checks
+                    .poll(key, plan, &self.options.downloader)
+                {
+                    None => Ok(()),
+                    Some(Ok(())) => self.probe_then_execute(key, command, now),
+                    Some(Err(reason)) => respond(&mut self.state, CommandResult::Rejected(reason)),
+                }
+            }
+            CommandKind::Check(_) | CommandKind::Resume(_) => {
                 self.probe_then_execute(key, command, now)
             }
             CommandKind::Pause(run) | CommandKind::Cancel(run) | CommandKind::Rollback(run) => {

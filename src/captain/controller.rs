@@ -22,6 +22,7 @@ use super::{
     cluster_watch::ClusterWatches,
     commands,
     commands::ProbeWait,
+    download_checks::DownloadChecks,
     engine::Engine,
     external_change, fence,
     fence::FenceOutcome,
@@ -34,6 +35,7 @@ use super::{
     power::PowerControl,
     prober::{ProbeResult, Prober, merge_probe},
     reconcile, retention,
+    serving_certificates::ServingCertificates,
     state::ControllerState,
     usage_recorder::UsageRecorder,
     workload_outcome,
@@ -65,7 +67,7 @@ pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Event loop state for one epoch.
 pub struct Controller<T, C> {
     pub(super) state: ControllerState,
-    options: ControllerOptions,
+    pub(super) options: ControllerOptions,
     pub(super) transport: Arc<T>,
     cluster: Arc<C>,
     engine: Engine<T>,
@@ -80,6 +82,8 @@ pub struct Controller<T, C> {
     inventory: inventory_watch::InventoryLoader,
     backup: StateBackup,
     pool_backups: BackupSchedule,
+    serving_certificates: ServingCertificates,
+    pub(super) download_checks: DownloadChecks,
     pub(super) backup_queries: BackupQueries,
     notifier: Option<Notifier>,
     manuals: ManualUploader,
@@ -110,6 +114,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         Ok(Self {
             usage,
             pool_backups: BackupSchedule::new(&state),
+            serving_certificates: ServingCertificates::default(),
+            download_checks: DownloadChecks::default(),
             backup_queries: BackupQueries::default(),
             state,
             engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
@@ -272,6 +278,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let commands = &self.state.snapshot.commands;
         self.probe_waits.retain(|key, _| commands.contains_key(key));
         self.backup_queries.prune(&self.state);
+        self.download_checks.prune(&self.state);
         self.power.collect(&mut self.state, &mut self.cache, now)?;
         for (key, command) in commands::pending_commands(&self.state) {
             self.handle_command(&key, &command, now)?;
@@ -319,6 +326,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         );
         self.pool_backups
             .tick(&self.state, &self.transport, &self.options.holder, now);
+        if !self.is_suspended() {
+            self.serving_certificates
+                .tick(&self.state, &self.transport, &self.options.holder, now);
+        }
         self.manuals
             .tick(&self.state, &self.transport, &self.options, now);
         self.usage

@@ -22,6 +22,7 @@ use super::{
     transfer,
 };
 use crate::{
+    download::Downloader,
     model::{
         RunId, Script, ScriptVerb, Server, ServerName,
         power::{Fencing, fencing},
@@ -41,6 +42,7 @@ pub struct Engine<T> {
     /// The running tasks, each with the sender that interrupts it.
     running: BTreeMap<(RunId, StepId), watch::Sender<bool>>,
     clock: Clock,
+    downloader: Arc<dyn Downloader>,
     unreachable_timeout: Duration,
     last_scan: Option<CompletedScan>,
     /// Ready steps that wait for a server to be fenced, with that server.
@@ -59,6 +61,7 @@ impl<T: Transport> Engine<T> {
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
             clock: Arc::clone(&options.clock),
+            downloader: Arc::clone(&options.downloader),
             unreachable_timeout: options.unreachable_timeout,
             last_scan: None,
             awaiting_fence: BTreeMap::new(),
@@ -319,6 +322,7 @@ impl<T: Transport> Engine<T> {
             script: action_script,
             secret_script: secret_script
                 .map(|(secret_script, control_plane)| bind(secret_script, control_plane)),
+            downloader: Arc::clone(&self.downloader),
             backup_holder: match step.policy.transfer.as_deref() {
                 Some(Transfer::Load(source)) => transfer::holder(state, &source.location),
                 _ => None,

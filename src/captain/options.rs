@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::{gateway, gateway::GatewayProbe};
 use crate::{
+    download::{Downloader, NetworkDownloader},
     model::{MachineId, Server, ServerName},
     power::{BmcConnector, NetworkBmcs},
 };
@@ -74,6 +75,7 @@ pub struct ControllerOptions {
     pub clock: Clock,
     pub gateway: GatewayProbe,
     pub bmcs: Arc<dyn BmcConnector>,
+    pub downloader: Arc<dyn Downloader>,
 }
 
 impl ControllerOptions {
@@ -104,6 +106,7 @@ impl ControllerOptions {
             clock: Arc::new(Timestamp::now),
             gateway: Arc::new(gateway::probe_default_gateway),
             bmcs: Arc::new(NetworkBmcs),
+            downloader: Arc::new(NetworkDownloader),
         }
     }
 }

@@ -24,6 +24,7 @@ use super::{
     transfer,
 };
 use crate::{
+    download::Downloader,
     model::{
         ConnectErrorKind, Diagnostic, ErrorKind, Script, ScriptVerb, Server, ServerName,
         script::exit,
@@ -74,6 +75,7 @@ pub struct StepTask<T> {
     pub secret_script: Option<Script>,
     /// Set if the step loads a backup that a server keeps.
     pub backup_holder: Option<transfer::Holder>,
+    pub downloader: Arc<dyn Downloader>,
     pub env: RunEnv,
     /// The server that the step changes.
     pub target: Server,
@@ -189,23 +191,24 @@ impl<T: Transport> StepTask<T> {
         Ok(())
     }
 
-    /// Moves the step's backup, if it has one. After a crash, the resumed attempt finds no unit, so
+    /// Moves the step's files, if it has any. After a crash, the resumed attempt finds no unit, so
     /// the next attempt repeats the transfer.
     async fn transfer(&mut self) -> Result<(), Diagnostic> {
         let limit = self.time_left();
         let (Some(transfer), Some(pool)) = (&self.step.policy.transfer, &self.env.pool) else {
             return Ok(());
         };
-        let host = (&self.target, &mut self.script);
+        let server = self.host().clone();
+        let host = (&server, &mut self.script);
         let moved = transfer::run(
-            &*self.transport,
+            (&*self.transport, &*self.downloader),
             (transfer, self.backup_holder.as_ref()),
             host,
             (pool, self.env.now),
         );
-        let line = timeout(limit, moved).await.map_err(|_| {
-            Diagnostic::new(ErrorKind::Timeout, "the transfer of the backup timed out")
-        })?;
+        let line = timeout(limit, moved)
+            .await
+            .map_err(|_| Diagnostic::new(ErrorKind::Timeout, "the file transfer timed out"))?;
         // Anything but a lost connection counts towards the limit on identical failures.
         let line = line.map_err(|error| match error.kind {
             ErrorKind::Unavailable => error,

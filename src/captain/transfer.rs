@@ -1,4 +1,4 @@
-//! The captain's part of a step that moves a backup, done before the step's script starts.
+//! The captain's part of a step that moves a backup or an add-on's files, done before the step's script starts.
 
 use std::path::Path;
 
@@ -7,9 +7,13 @@ use jiff::Timestamp;
 use super::state::ControllerState;
 use crate::{
     backup::{self, Archive, Source},
-    model::{BackupLocation, Diagnostic, ErrorKind, PoolName, Script, ScriptVerb, Server},
+    download::Downloader,
+    model::{
+        BackupLocation, Diagnostic, ErrorKind, PoolName, Script, ScriptVerb, Server, checksum,
+        plural::count,
+    },
     plan::policy::Transfer,
-    ssh::{Transport, fence_env},
+    ssh::{Stream, Transport, fence_env},
 };
 
 /// A server that keeps a backup on its disk, and the script that prints it.
@@ -49,7 +53,7 @@ pub async fn open<T: Transport>(
 /// Performs the transfer with the `fetch` verb of `script`, and gives `script` what it needs to
 /// finish the step. Returns a line for the step's log.
 pub async fn run<T: Transport>(
-    transport: &T,
+    (transport, downloader): (&T, &dyn Downloader),
     (transfer, holder): (&Transfer, Option<&Holder>),
     (server, script): (&Server, &mut Script),
     (pool, now): (&PoolName, Timestamp),
@@ -75,6 +79,27 @@ pub async fn run<T: Transport>(
             }
             archive.upload(transport, server, &fetch).await?;
             Ok(format!("uploaded {location}"))
+        }
+        Transfer::Download(downloads) => {
+            for file in &downloads.files {
+                let content = downloader.fetch(file, downloads).await?;
+                let upload = fetch
+                    .clone()
+                    .with("POOLDECK_FILE", &file.file_name())
+                    .with("POOLDECK_FILE_SIZE", &content.len())
+                    .with("POOLDECK_FILE_SHA256", &checksum::sha256(&content));
+                backup::transfer(
+                    transport,
+                    server,
+                    &upload,
+                    Stream::Upload(&mut &content[..]),
+                )
+                .await?;
+            }
+            Ok(format!(
+                "verified and uploaded {}",
+                count(downloads.files.len(), "file")
+            ))
         }
     }
 }

@@ -101,7 +101,7 @@ struct RootArgs {
     global: GlobalFlags,
 }
 
-fn example(args: &str) -> String {
+pub(super) fn example(args: &str) -> String {
     format!("Example:\n  pooldeck {args}")
 }
 
@@ -154,6 +154,9 @@ pub enum FleetCommand {
     /// Create, inspect and change pools
     #[command(subcommand)]
     Pool(PoolCommand),
+    /// Give pools a load balancer, ingress, storage and monitoring
+    #[command(subcommand)]
+    Addon(super::addon::AddonCommand),
     /// Inspect and maintain servers
     #[command(subcommand)]
     Server(ServerCommand),
@@ -206,7 +209,7 @@ pub enum PoolCommand {
     /// Create a pool from spare servers
     #[command(args = flags::operation())]
     #[command(after_help = example("pool create web --cores 48 --memory 192GiB"))]
-    Create(CreateArgs),
+    Create(Box<CreateArgs>),
     /// Take over an existing kubeadm cluster without restarting anything
     #[command(args = flags::operation(), after_help = example("pool adopt legacy --from s01 --plan-only"))]
     Adopt(crate::ops::Adopt),
@@ -304,6 +307,8 @@ pub struct CreateArgs {
     pub cni: Cni,
     #[command(flatten)]
     pub endpoint: crate::plan::endpoint::EndpointRequest,
+    #[command(flatten)]
+    pub addons: crate::plan::addons::AddonSelection,
     /// Accept up to 5% less than the requested size
     #[arg(long)]
     pub accept_less: bool,

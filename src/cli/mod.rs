@@ -1,5 +1,6 @@
 //! The command-line interface: argument parsing, confirmation prompts, tables and JSON output.
 
+mod addon;
 mod alert;
 mod args;
 mod automation;
@@ -48,6 +49,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
     match command {
         FleetCommand::Init { hosts, disabled } => init::init(ctx, hosts, !disabled),
         FleetCommand::Pool(command) => pool::dispatch(ctx, command),
+        FleetCommand::Addon(command) => addon::dispatch(ctx, command),
         FleetCommand::Server(command) => server::dispatch(ctx, command),
         FleetCommand::Fleet(command) => fleet::dispatch(ctx, command),
         FleetCommand::Run(command) => run::dispatch(ctx, command),

@@ -24,7 +24,8 @@ use crate::{
     ops::ResizeControlPlanes,
     plan::{Create, Destroy, Request, Resize},
     status::{
-        FleetStatus, PoolRow, ResourceTotals, Total, automation, backups, certificate_expiries,
+        FleetStatus, PoolRow, ResourceTotals, Total, addons, automation, backups,
+        certificate_expiries,
         format::{amount, exact_age},
     },
     store::{Commit, record::key, snapshot},
@@ -86,6 +87,7 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateArgs) -> CliResult {
         service_cidr: args.service_cidr,
         cni: args.cni,
         endpoint: args.endpoint.clone(),
+        addons: args.addons.clone(),
         sources: None,
         accept_less: args.accept_less,
     };
@@ -337,6 +339,15 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         field("Last backup", backup_text(&row.backup, now)),
         field("Backups", BackupSettings::describe(pool.backups.as_ref())),
     ];
+    for row in addons::rows(&status.snapshot, pool, now) {
+        let settings = row.installed.settings.iter();
+        let settings: Vec<_> = settings
+            .map(|(key, value)| format!(" {key}={value}"))
+            .collect();
+        let (name, version) = (row.name, &row.installed.version);
+        let text = format!("{name} {version}{}: {}", settings.concat(), row.describe());
+        lines.push(field("Add-on", text));
+    }
     let schedule = backups::schedule(&status.snapshot, pool);
     let failure = schedule.and_then(|it| it.failure.as_ref());
     lines.extend(failure.map(|it| field("Backup error", it.error.summary())));

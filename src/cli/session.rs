@@ -151,6 +151,14 @@ pub fn open_for_dashboard(
     Ok(Some((opened, launcher)))
 }
 
+/// Returns whether there is an inventory or a store to open.
+pub(super) fn has_fleet(ctx: &CliContext<'_>) -> bool {
+    let url = ctx.global.store.as_deref();
+    let location = DefaultLocations::detect().and_then(|it| StoreLocation::resolve(url, &it));
+    let is_new = location.is_ok_and(|it| it.file().is_some_and(|file| !file.exists()));
+    !is_new || inventory_path(ctx).is_some()
+}
+
 fn open_store(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     let url = ctx.global.store.as_deref();
     if ctx.global.read_only {

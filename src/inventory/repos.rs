@@ -56,6 +56,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
         flannel_image: fields.get("flannel_image", image_reference),
         flannel_cni_plugin_image: fields.get("flannel_cni_plugin_image", image_reference),
         smoke_image: fields.get("smoke_image", image_reference),
+        addon_mirror: fields.get("addon_mirror", url_or_directory),
         insecure_registry: fields.get("insecure_registry", boolean) == Some(true),
         registry_mirrors: fields.get("registry_mirrors", |key, node, errors| {
             by_registry(key, node, errors, mirrors)
@@ -249,6 +250,14 @@ fn url(key: &str, node: &YamlNode, errors: &mut Errors, extras: &[&str]) -> Opti
 
 fn key_url(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     url(key, node, errors, &PLACEHOLDERS)
+}
+
+fn url_or_directory(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
+    if text(key, node, errors)?.contains("://") {
+        url(key, node, errors, &[])
+    } else {
+        Some(path(key, node, errors)?.display().to_string())
+    }
 }
 
 /// Reads `URL` or `URL SUITE COMPONENT...`.

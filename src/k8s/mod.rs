@@ -1,9 +1,11 @@
 //! Read-only view of Kubernetes clusters. All writes go through step scripts.
 
+mod addons;
 mod constraints;
 mod pdb;
 mod pods;
 mod requests;
+mod serving_requests;
 pub mod snapshot;
 mod templates;
 mod volumes;

@@ -20,7 +20,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, pdb, pods, snapshot, volumes, warnings::WarningCache, watch_cache::WatchCache,
+    ClusterApi, addons, pdb, pods, snapshot, volumes, warnings::WarningCache,
+    watch_cache::WatchCache,
 };
 use crate::{
     model::{ClusterStatus, Pool, Server, endpoint::API_PORT},
@@ -162,6 +163,7 @@ pub async fn stream_snapshots(
     // Filter on the server: about 90% of events are not warnings.
     let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
     let mut warnings = WarningCache::default();
+    let (mut addon_polls, mut addons) = (addons::poll(client.clone()), None);
     let mut snapshot_timer = interval(SNAPSHOT_INTERVAL);
     snapshot_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut ping_timer = interval(PING_INTERVAL);
@@ -190,6 +192,10 @@ pub async fn stream_snapshots(
             event = warning_events.try_next() => {
                 apply_with(event, |event| warnings.apply(event))
             }
+            Some(polled) = addon_polls.next() => {
+                changed |= addons::replace(&mut addons, polled);
+                Ok(None)
+            }
             _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
@@ -214,7 +220,7 @@ pub async fn stream_snapshots(
         }
         // Publish the first snapshot immediately and then at most one per interval.
         if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.items(), pods.items()) {
-            on_update(snapshot::build_status(
+            let status = snapshot::build_status(
                 snapshot::CachedObjects {
                     nodes,
                     pods,
@@ -224,7 +230,11 @@ pub async fn stream_snapshots(
                 },
                 warnings.recent(observed_at),
                 observed_at,
-            ));
+            );
+            on_update(ClusterStatus {
+                addons: addons.clone(),
+                ..status
+            });
             (changed, due) = (false, false);
         }
     }

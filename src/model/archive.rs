@@ -6,7 +6,7 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Capacity, Cni, Endpoint, Member, Pool, PoolName, ServerName};
+use super::{Capacity, Cni, Endpoint, Member, Pool, PoolName, ServerName, addon::Addons};
 
 /// The archive's `pool.json`: the part of a pool's record that is needed to restore it.
 ///
@@ -23,6 +23,9 @@ pub struct ArchivedPool {
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
     pub cni: Cni,
+    /// Read them through [`super::addon::from_untrusted`].
+    #[serde(default)]
+    pub addons: Addons,
     pub members: BTreeMap<ServerName, Member>,
 }
 
@@ -38,6 +41,7 @@ impl From<&Pool> for ArchivedPool {
             pod_cidr: pool.pod_cidr,
             service_cidr: pool.service_cidr,
             cni: pool.cni,
+            addons: pool.addons.clone(),
             members: pool.members.clone(),
         }
     }

@@ -2,12 +2,14 @@
 //!
 //! This module performs no I/O and never reads the clock.
 
+pub mod addon;
 pub mod archive;
 pub mod automation;
 pub mod backup;
 pub mod backup_settings;
 pub mod blocked_pod;
 pub mod capacity;
+pub mod checksum;
 pub mod claim;
 pub mod cluster_health;
 pub mod cni;
@@ -36,11 +38,15 @@ pub mod script;
 pub mod script_output;
 pub mod server;
 pub mod server_state;
+pub mod serving_request;
 pub mod settings;
 mod ssh_option;
 pub mod usage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -87,6 +93,8 @@ const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
 pub struct Fleet {
     pub id: FleetId,
     pub settings: FleetSettings,
+    #[serde(default)]
+    pub addons: Arc<addon::AddonCatalog>,
     /// Includes pool members that have been removed from the inventory.
     pub servers: BTreeMap<ServerName, Server>,
     pub pools: BTreeMap<PoolName, Pool>,
@@ -115,6 +123,7 @@ impl Fleet {
         Self {
             id,
             settings: FleetSettings::default(),
+            addons: Arc::default(),
             servers: BTreeMap::new(),
             pools: BTreeMap::new(),
             pending_cleanups: BTreeMap::new(),

@@ -77,6 +77,11 @@ name!(
     PoolName,
     validate_pool_name
 );
+name!(
+    /// An add-on's name, also used for its Helm release and in the labels of its objects.
+    AddonName,
+    validate_addon_name
+);
 
 impl ServerName {
     /// Derives the node name from an inventory name, such as `web-01` from `Web_01`.
@@ -139,6 +144,17 @@ fn validate_pool_name(text: &str) -> Result<(), Diagnostic> {
         _ if is_label(text) => Ok(()),
         _ => Err(invalid_name(text)),
     }
+}
+
+/// Helm limits the name of a release to 53 characters.
+fn validate_addon_name(text: &str) -> Result<(), Diagnostic> {
+    if is_label(text) && text.len() <= 53 && text != "none" {
+        return Ok(());
+    }
+    Err(Diagnostic::invalid_input(
+        format!("invalid add-on name `{}`", text.escape_debug()),
+        "use up to 53 lowercase letters, digits and `-`; `pooldeck addon list` shows the add-ons",
+    ))
 }
 
 fn invalid_name(text: &str) -> Diagnostic {

@@ -9,6 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    addon::AddonObservations,
     backup::BackupStatus,
     capacity::{Bytes, Capacity},
     claim::Claim,
@@ -358,6 +359,8 @@ pub struct ClusterStatus {
     pub daemon_sets: Vec<TemplateId>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
     pub volumes_known: bool,
+    /// `None` until the first poll, and after a failed one.
+    pub addons: Option<Arc<AddonObservations>>,
 }
 
 impl ClusterStatus {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AutomationSettings, BackupSettings, Diagnostic, ErrorKind,
+    addon::{Addons, NodeRequirements},
     capacity::Capacity,
     cni::Cni,
     endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
@@ -64,6 +65,8 @@ pub struct Pool {
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
     pub cni: Cni,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub addons: Addons,
     pub repos: Repos,
     /// Environment tag shown next to the name, such as `PROD`.
     pub env: Option<String>,
@@ -144,9 +147,17 @@ impl Pool {
             .max(present.saturating_sub(1) / 2 * 2 + 1)
     }
 
-    /// Returns whether automation or a backup schedule needs a captain that keeps running.
+    /// Returns whether automation, a backup schedule or the renewal of the kubelets' serving
+    /// certificates needs a captain that keeps running.
     pub fn needs_captain(&self) -> bool {
-        self.automation.needs_captain() || self.backups.is_some()
+        self.automation.needs_captain()
+            || self.backups.is_some()
+            || self.addons.values().any(|it| it.nodes.serving_certificates)
+    }
+
+    /// Returns what the pool's add-ons together need on every node.
+    pub fn node_requirements(&self) -> NodeRequirements {
+        self.addons.values().map(|it| &it.nodes).collect()
     }
 
     pub fn is_control_plane(&self, name: &ServerName) -> bool {

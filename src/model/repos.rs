@@ -46,6 +46,9 @@ pub struct Repos {
     pub flannel_cni_plugin_image: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub smoke_image: Option<String>,
+    /// URL, or directory on the captain's host, that has the add-ons' manifests and charts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub addon_mirror: Option<String>,
     /// Allows `images` to use plain HTTP. Has no effect on packages.
     #[serde(skip_serializing_if = "is_default")]
     pub insecure_registry: bool,

@@ -229,6 +229,7 @@ impl Adopt {
             pod_cidr: cidr("podSubnet", &settings.pod_subnet)?,
             service_cidr: cidr("serviceSubnet", &settings.service_subnet)?,
             cni: Cni::None,
+            addons: BTreeMap::new(),
             repos: Repos {
                 // The inventory's overrides were never applied to this cluster.
                 cluster_configuration: Overrides::default(),

@@ -13,7 +13,9 @@ use crate::{
         ServerName, error::ErrorKind,
     },
     plan::{
-        PlanError, Request, ServerGroup, builder,
+        PlanError, Request, ServerGroup,
+        addons::{AddonSelection, Installation},
+        builder::{self, StepBuilder},
         candidates::{Exclusion, Survey},
         cidr,
         command::CommandLine,
@@ -49,6 +51,8 @@ pub struct Create {
     pub cni: Cni,
     #[serde(default)]
     pub endpoint: EndpointRequest,
+    #[serde(default)]
+    pub addons: AddonSelection,
     /// Overrides the inventory's repositories.
     pub sources: Option<Box<Repos>>,
     /// Accept up to 5% less capacity than requested.
@@ -93,7 +97,7 @@ impl Operation for Create {
             .option("service-cidr", self.service_cidr)
             .option("cni", (self.cni != Cni::default()).then_some(self.cni))
             .flag("accept-less", self.accept_less);
-        self.endpoint.add_options(command)
+        self.addons.add_options(self.endpoint.add_options(command))
     }
 
     fn pool(&self) -> Option<&PoolName> {
@@ -200,7 +204,8 @@ fn finish(
     survey: &Survey<'_>,
 ) -> Result<Draft, PlanError> {
     let hardware: Capacity = placement.workers.iter().map(|it| it.capacity).sum();
-    let (pool, incoming) = new_pool(context, request, &placement, hardware)?;
+    let (mut pool, incoming) = new_pool(context, request, &placement, hardware)?;
+    let addons = request.addons.resolve(context, &mut pool)?;
     let desired = pool.desired;
     let awaits_cni = pool.cni == Cni::None;
     let steps = builder::change(&builder::MembershipChange {
@@ -213,7 +218,20 @@ fn finish(
         unavailable: &[],
         accepted_losses: "",
         awaits_cni,
+        cni: addons.cni(),
     });
+    let mut builder = StepBuilder::after(steps);
+    if let Some(verify) = builder.steps.last().cloned() {
+        addons.check_exports(&mut builder);
+        let installed = addons.cni().map(Installation::name);
+        addons.add_steps(
+            &mut builder,
+            &pool,
+            (&verify.target, &[verify.id]),
+            installed,
+        );
+    }
+    let steps = builder.steps;
     let workers: Vec<_> = placement.workers.iter().map(worker_option).collect();
     let all = request.control_planes;
     let reason = |name: &ServerName, role: Role| match role {
@@ -251,6 +269,10 @@ fn finish(
     control_planes::note_fault_tolerance(&mut draft, context, &pool);
     let protected = "new pools are protected: removing servers requires typing the pool name";
     draft.summary.notes.push(protected.to_owned());
+    addons.describe(&mut draft, context);
+    if !addons.0.is_empty() {
+        draft.note_rollback("if an add-on fails to start, the pool is kept");
+    }
     draft.note_survey(survey);
     Ok(draft)
 }
@@ -288,6 +310,7 @@ fn new_pool(
         pod_cidr,
         service_cidr,
         cni: request.cni,
+        addons: BTreeMap::new(),
         repos: placement.sources.clone(),
         env: None,
         protected: true,

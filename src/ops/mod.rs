@@ -3,6 +3,7 @@
 //! To add an operation, write a module whose argument struct implements `Operation`, list it in
 //! `operations!` below, and add its subcommand to the CLI.
 
+pub mod addon;
 pub mod adopt;
 pub mod backup;
 pub mod clean;
@@ -119,6 +120,9 @@ operations! {
     maintain::Return,
     backup::Backup,
     restore::Restore,
+    addon::EnableAddons,
+    addon::UpgradeAddons,
+    addon::DisableAddons,
 }
 
 impl Request {

@@ -274,6 +274,11 @@ fn reconfigure_nodes(
     })
 }
 
+fn encryption_file(configuration: &Value) -> Option<&Value> {
+    let mut arguments = configuration["apiServer"]["extraArgs"].as_array()?.iter();
+    arguments.find(|it| it["name"] == "encryption-provider-config")
+}
+
 /// `wanted` is what the inventory has, and `new` is the part of it that takes effect.
 fn effects(pool: &Pool, new: &Repos, wanted: &Repos) -> Vec<String> {
     let old = &pool.repos;
@@ -287,6 +292,10 @@ fn effects(pool: &Pool, new: &Repos, wanted: &Repos) -> Vec<String> {
         (
             before != after,
             "backs up the pool, then restarts the control-plane components whose settings change",
+        ),
+        (
+            encryption_file(before) != encryption_file(after),
+            "`encryption-provider-config` changes: Secrets become unreadable unless the new file has every key that is in use",
         ),
         (
             before != after && pool.adopted,

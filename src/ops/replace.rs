@@ -93,6 +93,7 @@ impl Operation for Replace {
                 unavailable: &context.unavailable(pool, outgoing),
                 accepted_losses: &impact.accepted_losses(),
                 awaits_cni,
+                cni: None,
             })
         };
 

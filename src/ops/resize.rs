@@ -381,6 +381,7 @@ impl Resolution<'_> {
             unavailable: &context.unavailable(self.pool, &self.outgoing),
             accepted_losses: &pods.accepted_losses(),
             awaits_cni: context.observed.awaits_cni(self.pool),
+            cni: None,
         })
     }
 

@@ -4,10 +4,14 @@ use std::net::IpAddr;
 
 use super::{
     Action, Maintain, OnFailure, StateChange, Step, StepId, StepPolicy, StepScope, UndoRule,
-    endpoint, env, env::Env, pods::ANY_WORKLOAD, repos::ResolvedRepos,
+    addons::{self, Installation},
+    endpoint, env,
+    env::Env,
+    pods::ANY_WORKLOAD,
+    repos::ResolvedRepos,
 };
 use crate::{
-    model::{Cni, Fleet, Member, Pool, Role, RunId, ServerName},
+    model::{Cni, Fleet, Member, Pool, Role, RunId, ServerName, addon::NodeRequirements},
     steps::DRAIN_SECONDS,
 };
 
@@ -29,6 +33,8 @@ pub(crate) struct MembershipChange<'a> {
     pub accepted_losses: &'a str,
     /// The pool has no CNI yet, so new nodes are neither tainted nor tested.
     pub awaits_cni: bool,
+    /// The add-on that gives a new pool its network.
+    pub cni: Option<&'a Installation>,
 }
 
 /// Collects steps and assigns their IDs.
@@ -44,6 +50,14 @@ impl StepBuilder {
         Self {
             steps: Vec::new(),
             on_failure,
+        }
+    }
+
+    /// Continues after `steps`.
+    pub const fn after(steps: Vec<Step>) -> Self {
+        Self {
+            steps,
+            on_failure: OnFailure::Stop,
         }
     }
 
@@ -350,6 +364,9 @@ pub(crate) fn join_servers(
         if others.is_empty() && change.pool.cni == Cni::Flannel {
             network.push(builder.add(Action::Network, name, &[joined], Env::new()));
         }
+        if let ([], Some(cni)) = (others, change.cni) {
+            network.push(cni.install_cni(builder, change.pool, (name, &[joined])));
+        }
         let node_ready = builder.add(
             Action::AwaitReady,
             name,
@@ -447,14 +464,13 @@ pub(crate) fn prepare(
 ) -> Vec<StepId> {
     let claim = builder.add(Action::Claim, name, &[], Env::new());
     builder.policy(claim).on_undo.push(StateChange::Release);
-    builder.chain(
-        name,
-        &[claim],
-        [
-            (Action::Preflight, Env::new()),
-            (Action::Prepare, env::prepare(pool, member)),
-        ],
-    )
+    let steps = [
+        (Action::Preflight, Env::new()),
+        (Action::Prepare, env::prepare(pool, member)),
+    ];
+    let addons = (pool.node_requirements() != NodeRequirements::default())
+        .then(|| (Action::PrepareAddons, addons::steps::node_env(pool, name)));
+    builder.chain(name, &[claim], steps.into_iter().chain(addons))
 }
 
 fn await_env(

@@ -63,6 +63,9 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
     }
     if let (Some(old), Some(new)) = (old.target_pool(), new.target_pool()) {
         found.extend(old.repos.changes(&new.repos));
+        if old.addons != new.addons {
+            found.push("an add-on or its definition has changed".to_owned());
+        }
     }
     if let (Confirmation::Yes, Confirmation::TypeName { reason, .. }) =
         (&old.summary.confirm, &new.summary.confirm)

@@ -226,6 +226,7 @@ impl ControlPlaneChange<'_> {
             unavailable: &context.unavailable(pool, &outgoing),
             accepted_losses: &impact.accepted_losses(),
             awaits_cni: context.observed.awaits_cni(pool),
+            cni: None,
         };
         let steps = self.steps(context, &change, &present);
 

@@ -13,7 +13,7 @@ use super::{
     repos::{ResolvedRepos, untested},
     reservation::Reservation,
 };
-use crate::model::{Cni, Fleet, PlanId, Pool, Role, ServerName, release};
+use crate::model::{Cni, Fleet, PlanId, Pool, Role, ServerName, addon::Capability, release};
 
 /// A plan without its ID.
 pub(crate) struct Draft {
@@ -114,8 +114,12 @@ impl Draft {
             pool.api()
         ));
         if pool.cni == Cni::Flannel {
-            let note = "CNI: Flannel (VXLAN, UDP port 8472), which does not enforce NetworkPolicy";
-            self.summary.notes.push(note.to_owned());
+            let mut capabilities = pool.addons.values().flat_map(|it| &it.provides);
+            let mut note = "CNI: Flannel (VXLAN, UDP port 8472)".to_owned();
+            if !capabilities.any(|it| *it == Capability::NetworkPolicy) {
+                note.push_str("; NetworkPolicies need the add-on network-policy");
+            }
+            self.summary.notes.push(note);
         }
         self.allow_node_networks(context);
         self.note_smoke_test();

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Action, OnFailure, PlanContext, PlanError, StepId, StepScope, UndoRule, WarningKind,
+    addons::addresses,
     builder::{self, StepBuilder},
     command::CommandLine,
     draft::Draft,
@@ -108,6 +109,7 @@ impl EndpointRequest {
         };
         let user = others()
             .find(|it| it.api().host == address.to_string())
+            .or_else(|| addresses::owner(context.fleet, address))
             .map(|it| format!("pool \"{}\"", it.name))
             .or_else(|| host_with(context, address).filter(|_| current.vip() != Some(address)));
         if let Some(user) = user {

@@ -14,6 +14,36 @@ const API: &str = "kubeadm.k8s.io/v1beta4";
 const SOCKET: &str = "unix:///run/containerd/containerd.sock";
 const KUBELET_API: &str = "kubelet.config.k8s.io/v1beta1";
 
+/// The secure defaults. `assets/steps/init.sh` writes the files. The audit log takes at most 1.1 GB.
+const API_SERVER_ARGS: [(&str, &str); 7] = [
+    (
+        "encryption-provider-config",
+        "/etc/kubernetes/apiserver/encryption.yaml",
+    ),
+    (
+        "admission-control-config-file",
+        "/etc/kubernetes/apiserver/admission.yaml",
+    ),
+    (
+        "audit-policy-file",
+        "/etc/kubernetes/apiserver/audit-policy.yaml",
+    ),
+    ("audit-log-path", "/var/log/kube-apiserver/audit.log"),
+    ("audit-log-maxsize", "100"),
+    ("audit-log-maxbackup", "10"),
+    ("audit-log-maxage", "30"),
+];
+
+fn host_directory(name: &str, path: &str, read_only: bool) -> Value {
+    json!({
+        "name": name,
+        "hostPath": path,
+        "mountPath": path,
+        "readOnly": read_only,
+        "pathType": "DirectoryOrCreate",
+    })
+}
+
 /// Returns the configuration documents for `kubeadm init`.
 pub(crate) fn init(
     pool: &Pool,
@@ -89,7 +119,14 @@ pub(crate) fn cluster_configuration(pool: &Pool, member: &Member, repos: &Resolv
         "kubernetesVersion": pool.version,
         // Set even for one control plane: it cannot be added later.
         "controlPlaneEndpoint": pool.api(),
-        "apiServer": {"certSANs": [pool.internal_name(), member.address]},
+        "apiServer": {
+            "certSANs": [pool.internal_name(), member.address],
+            "extraArgs": API_SERVER_ARGS.map(|(name, value)| json!({"name": name, "value": value})),
+            "extraVolumes": [
+                host_directory("pooldeck-config", "/etc/kubernetes/apiserver", true),
+                host_directory("pooldeck-audit-log", "/var/log/kube-apiserver", false),
+            ],
+        },
         "networking": {
             "podSubnet": pool.pod_cidr,
             "serviceSubnet": pool.service_cidr,

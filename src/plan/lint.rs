@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Confirmation, OnCancel, Plan, Step, StepId, pods::ANY_WORKLOAD};
 use crate::{
     model::{Capacity, Pool, Role, ServerName},
-    steps::{Action, AppliesTo, RunsOn},
+    steps::{Action, AppliesTo, Phase, RunsOn},
 };
 
 /// Describes every violated invariant. Empty for a valid plan.
@@ -199,9 +199,11 @@ impl<'a> Linter<'a> {
             }
         }
         if let Some(verify) = self.steps(Action::VerifyPool).last() {
-            // A restore deletes the old cluster only after the verification.
+            // A restore deletes the old cluster, and add-ons are installed, only after the verification.
             let restores = self.restores();
-            let is_earlier = |step: &&Step| step.id < verify.id || step.id > verify.id && !restores;
+            let may_follow = |step: &Step| restores || step.action.phase() == Phase::Addons;
+            let is_earlier =
+                |step: &&Step| step.id < verify.id || step.id > verify.id && !may_follow(step);
             self.require_after(verify, plan.steps.iter().filter(is_earlier));
         } else if self.changes_membership() && !plan.destroys_pool() {
             self.report("the membership changes but the pool is not verified");

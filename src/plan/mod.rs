@@ -3,6 +3,7 @@
 //! Planning is pure: the same fleet, observations and request give the same plan. It reads no
 //! clock, file or network.
 
+pub mod addons;
 mod availability;
 pub(crate) mod backup;
 pub mod builder;
@@ -138,6 +139,18 @@ impl Plan {
             .rescheduling
             .as_ref()
             .filter(|it| !it.workloads.is_empty())
+    }
+
+    /// Returns the add-on files that the steps need.
+    pub fn downloads(&self) -> impl Iterator<Item = &policy::Downloads> {
+        let transfers = self
+            .steps
+            .iter()
+            .filter_map(|it| it.policy.transfer.as_deref());
+        transfers.filter_map(|transfer| match transfer {
+            policy::Transfer::Download(downloads) => Some(downloads),
+            _ => None,
+        })
     }
 
     pub fn step(&self, id: StepId) -> Option<&Step> {

@@ -10,7 +10,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{IfBlocked, Plan, StepId};
-use crate::model::{BackupLocation, BackupTarget, Capacity, Endpoint, Pool, Repos, ServerName};
+use crate::model::{
+    BackupLocation, BackupTarget, Capacity, Endpoint, Pool, Repos, ServerName,
+    addon::{AddonName, Chart, InstalledAddon, Manifest},
+};
 
 /// Rules that apply to a whole run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,7 +122,7 @@ pub struct StepPolicy {
     pub undo: UndoRule,
 }
 
-/// A backup that the captain moves, through the `fetch` verb of a step's script, before `apply`.
+/// Files that the captain moves, through the `fetch` verb of a step's script, before `apply`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Transfer {
@@ -127,6 +130,39 @@ pub enum Transfer {
     Store(BackupTarget),
     /// Uploads a backup to the step's server, decrypted.
     Load(ArchiveSource),
+    /// Fetches an add-on's files, verifies them, and uploads them to the server that runs the step.
+    Download(Downloads),
+}
+
+/// Files of an add-on, and where the captain gets them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Downloads {
+    pub files: Vec<Download>,
+    /// A URL or absolute directory that replaces the files' own URLs.
+    pub mirror: Option<String>,
+    /// PEM blocks to trust besides the system's roots.
+    pub ca_certificates: Vec<String>,
+}
+
+/// One file of an add-on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Download {
+    Manifest(Manifest),
+    Chart(Chart),
+    /// The `helm` program of the captain's host.
+    Helm,
+}
+
+impl Download {
+    /// Returns the name under which the scripts expect the file.
+    pub fn file_name(&self) -> String {
+        match self {
+            Self::Manifest(manifest) => format!("{}.yaml", manifest.sha256),
+            Self::Chart(_) => "chart.tgz".to_owned(),
+            Self::Helm => "helm".to_owned(),
+        }
+    }
 }
 
 /// The backup that a restore uses.
@@ -189,6 +225,8 @@ pub enum StateChange {
     SetEndpoint(Endpoint),
     /// Sets the desired number of control planes.
     SetControlPlanes(u8),
+    /// Replaces the record of an add-on, or removes it.
+    SetAddon(AddonName, Option<Box<InstalledAddon>>),
 }
 
 impl StateChange {
@@ -199,6 +237,10 @@ impl StateChange {
             Self::SetRepos(repos) => pool.repos.clone_from(repos),
             Self::SetEndpoint(endpoint) => pool.endpoint = endpoint.clone(),
             Self::SetControlPlanes(count) => pool.control_planes = *count,
+            Self::SetAddon(name, Some(addon)) => {
+                pool.addons.insert(name.clone(), (**addon).clone());
+            }
+            Self::SetAddon(name, None) => drop(pool.addons.remove(name)),
             _ => (),
         }
     }

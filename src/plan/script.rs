@@ -144,10 +144,18 @@ fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
     }
     let pool_env = match step.action {
         Action::ConfigureEndpoint => sources(pool, &step.target).unwrap_or_default(),
-        Action::Preflight | Action::Prepare | Action::UpdateSources | Action::LoadBalancer => {
+        Action::Preflight
+        | Action::Prepare
+        | Action::PrepareAddons
+        | Action::UpdateSources
+        | Action::LoadBalancer => {
             script.extend(sources(pool, &step.target).unwrap_or_default());
             variables([
                 ("CNI", pool.cni.to_string()),
+                (
+                    "ADDON_PORTS",
+                    space_separated(pool.node_requirements().ports),
+                ),
                 ("NODE_NETWORKS", space_separated(&plan.policy.node_networks)),
                 (
                     "EXTRA_IMAGES",

@@ -108,6 +108,7 @@ impl Surge {
             unavailable: &[],
             accepted_losses: "",
             awaits_cni: false,
+            cni: None,
         };
         let borrowed = self.nodes().into_iter().map(|(_, size)| size).sum();
         let own_capacity = pool.capacity().saturating_sub(borrowed);

@@ -9,6 +9,7 @@ use crate::{
     model::{
         Bytes, Capacity, Claim, Cni, Endpoint, Epoch, Facts, FleetId, HostPort, MachineId,
         Maintenance, Member, PoolName, Quarantine, Role, RunId, Server, ServerName,
+        addon::{AddonName, Addons, InstalledAddon},
         endpoint::VIP_PORT,
         error::{Diagnostic, ErrorKind},
         plural::count,
@@ -125,6 +126,8 @@ pub struct PoolSettings {
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
     pub cni: Cni,
+    /// Read them through [`crate::model::addon::from_untrusted`].
+    pub addons: Addons,
     pub endpoint: Endpoint,
     pub adopted: bool,
     pub external_etcd: bool,
@@ -277,6 +280,7 @@ impl FetchedBackup {
                     pod_cidr: pool.pod_cidr,
                     service_cidr: pool.service_cidr,
                     cni: pool.cni,
+                    addons: pool.addons,
                     endpoint: pool.endpoint,
                     adopted: pool.adopted,
                     external_etcd: pool.external_etcd,
@@ -418,6 +422,7 @@ impl ClusterDescription {
                 .map(|node| Endpoint::Direct(node.address))
                 .ok_or("the cluster has neither an endpoint nor a control plane")?,
         };
+        let addons: Addons = text.lines().filter_map(parse_addon).collect();
         let has_internal_name = lines.iter().any(|line| line[..] == ["san", &internal_name]);
         Ok(Self {
             uid: field(&["cluster"])?,
@@ -428,8 +433,14 @@ impl ClusterDescription {
                 cni: if field(&["cni"]).is_ok() {
                     Cni::Flannel
                 } else {
-                    Cni::None
+                    let is_installed =
+                        |it: &Cni| it.addon().is_some_and(|it| addons.contains_key(&it));
+                    [Cni::Calico, Cni::Cilium]
+                        .into_iter()
+                        .find(is_installed)
+                        .unwrap_or(Cni::None)
                 },
+                addons,
                 adopted: !has_internal_name && endpoint != Endpoint::Hosts,
                 endpoint,
                 external_etcd: field(&["etcd"]).is_ok(),
@@ -441,6 +452,18 @@ impl ClusterDescription {
     pub fn node_of(&self, machine: &MachineId) -> Option<&NodeDescription> {
         self.nodes.iter().find(|node| node.machine == *machine)
     }
+}
+
+/// Parses `addon NAME INSTALLED/READY RECORD`, where the middle word has two run numbers.
+fn parse_addon(line: &str) -> Option<(AddonName, InstalledAddon)> {
+    let (name, rest) = line.strip_prefix("addon ")?.split_once(' ')?;
+    let (runs, record) = rest.split_once(' ')?;
+    let (installed, ready) = runs.split_once('/')?;
+    let addon = InstalledAddon {
+        complete: !ready.is_empty() && installed == ready,
+        ..serde_json::from_str(record).ok()?
+    };
+    Some((name.parse().ok()?, addon))
 }
 
 /// `router_id` is from the control plane's keepalived configuration, if it has one.

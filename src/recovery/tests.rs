@@ -137,6 +137,7 @@ fn settings(version: &str, pod_cidr: Ipv4Net) -> PoolSettings {
         pod_cidr,
         service_cidr: "10.200.0.0/16".parse().unwrap(),
         cni: Cni::Flannel,
+        addons: std::collections::BTreeMap::new(),
         endpoint: Endpoint::Hosts,
         adopted: false,
         external_etcd: false,

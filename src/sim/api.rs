@@ -77,6 +77,9 @@ pub(super) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatu
         warnings: Some(warnings(cluster, heartbeat.unwrap_or(now))),
         budgets: Some(cluster.all_budgets(now)),
         volumes_known: true,
+        addons: Some(Arc::new(
+            cluster.observe_addons(heartbeat.unwrap_or(now), now),
+        )),
         ..ClusterStatus::default()
     };
     let mut distinct: Vec<&SimPod> = Vec::new();

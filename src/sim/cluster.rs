@@ -91,6 +91,7 @@ pub struct SimCluster {
     pub pool: String,
     /// No node is Ready without one.
     pub cni: Option<SimCni>,
+    pub addons: super::addons::SimAddons,
     /// Selected fields of kubeadm's `ClusterConfiguration`.
     pub config: BTreeMap<&'static str, String>,
     /// `controlPlaneEndpoint`.
@@ -132,6 +133,7 @@ impl SimCluster {
             pool,
             config: BTreeMap::new(),
             cni: None,
+            addons: super::addons::SimAddons::default(),
             etcd: BTreeMap::from([(control_plane, true)]),
             nodes: BTreeMap::new(),
             pods: Vec::new(),

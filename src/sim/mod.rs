@@ -1,5 +1,6 @@
 //! An in-memory simulator of servers, clusters and faults. Used only by the demo and tests.
 
+pub mod addons;
 mod api;
 pub mod bmc;
 pub mod clock;

@@ -14,7 +14,9 @@ use super::{
 use crate::{
     model::{
         AutomationSettings, Bytes, Capacity, Claim, Cni, FleetId, Member, Pool, PoolName, Repos,
-        Role, ServerName, release::DEFAULT_VERSION,
+        Role, ServerName,
+        addon::{AddonCatalog, AddonName, InstalledAddon},
+        release::DEFAULT_VERSION,
     },
     plan::flannel,
     store::{
@@ -38,6 +40,8 @@ pub struct PoolTemplate {
     pub env: Option<&'static str>,
     pub protected: bool,
     pub workers: usize,
+    /// Built-in add-ons, each with one setting or none.
+    pub addons: &'static [(&'static str, Option<(&'static str, &'static str)>)],
 }
 
 /// Adds the default pools and anomalies. Pools already in the store take precedence.
@@ -50,6 +54,7 @@ pub fn populate(sim_fleet: &mut SimFleet, store: &dyn Store) -> Result<Vec<Pool>
             env,
             protected,
             workers: (total * share / 100).clamp(if number == 2 { 1 } else { 2 }, 200),
+            addons: &[],
         })
         .collect();
     let anomalies = Anomalies {
@@ -93,6 +98,8 @@ pub fn populate_with_workloads(
         };
         let mut pool = pool(sim_fleet, name, number, control_plane, &workers);
         (pool.env, pool.protected) = (template.env.map(str::to_owned), template.protected);
+        let addons = template.addons.iter().filter_map(|it| addon(&pool, *it));
+        pool.addons = addons.collect();
         pools.push(pool);
     }
     add_anomalies(sim_fleet, &mut large, anomalies);
@@ -143,6 +150,7 @@ fn pool(
         pod_cidr: range(100 + number),
         service_cidr: range(200 + number),
         cni: Cni::Flannel,
+        addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
         env: None,
         protected: true,
@@ -154,6 +162,22 @@ fn pool(
     let capacity = pool.capacity();
     pool.desired = Capacity::new(capacity.cores, Bytes(capacity.memory.0 >> 30 << 30));
     pool
+}
+
+fn addon(
+    pool: &Pool,
+    (name, setting): (&str, Option<(&str, &str)>),
+) -> Option<(AddonName, InstalledAddon)> {
+    let name = name.parse().ok()?;
+    let settings = setting.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let rendered = AddonCatalog::default()
+        .get(&name)?
+        .render(pool, &settings.into_iter().collect());
+    let installed = InstalledAddon {
+        complete: true,
+        ..rendered.ok()?.record
+    };
+    Some((name, installed))
 }
 
 /// Creates the pool's cluster, host state and workloads.
@@ -178,8 +202,12 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut S
                 ("serviceSubnet", pool.service_cidr.to_string()),
             ]
             .into();
-            cluster.cni = (pool.cni == Cni::Flannel)
-                .then(|| SimCni::Flannel(flannel::images(&pool.repos).join(" ")));
+            cluster.cni = match pool.cni {
+                Cni::Flannel => Some(SimCni::Flannel(flannel::images(&pool.repos).join(" "))),
+                Cni::Calico | Cni::Cilium => Some(SimCni::Other),
+                Cni::None => None,
+            };
+            cluster.addons = super::addons::SimAddons::of(pool);
             for node in cluster.nodes.values_mut() {
                 node.annotations
                     .insert("pooldeck/joined", "true".to_owned());

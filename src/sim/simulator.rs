@@ -229,6 +229,8 @@ pub struct SimState {
     pub snapshots: Vec<(u64, SimCluster)>,
     /// Old etcd members that were still running when a restored cluster started.
     pub split_brains: Vec<ServerName>,
+    /// Fault injection: the files of add-ons do not have their checksums.
+    pub altered_downloads: bool,
     pub prng: Prng,
     /// Number of commands sent. Probes are excluded because their timing varies.
     pub commands: u64,
@@ -271,6 +273,7 @@ impl SimState {
             clusters: BTreeMap::new(),
             snapshots: Vec::new(),
             split_brains: Vec::new(),
+            altered_downloads: false,
             prng: Prng::new(seed),
             commands: 0,
             disconnects: BTreeMap::new(),

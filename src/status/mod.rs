@@ -2,6 +2,7 @@
 //!
 //! Nothing here depends on a terminal, and the current time is always a parameter.
 
+pub mod addons;
 mod alerts;
 pub mod automation;
 pub mod backups;

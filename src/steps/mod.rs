@@ -13,6 +13,7 @@ macro_rules! script {
     };
 }
 
+mod addon;
 mod backup;
 mod certificates;
 mod control_plane;
@@ -106,10 +107,15 @@ registry! {
     ReconcileCluster => backup::RECONCILE_CLUSTER,
     ReconnectNode => backup::RECONNECT_NODE,
     FinishRestore => backup::FINISH_RESTORE,
+    PrepareAddons => addon::PREPARE_ADDONS,
+    InstallAddon => addon::INSTALL_ADDON,
+    InstallCni => addon::INSTALL_CNI,
+    AwaitAddon => addon::AWAIT_ADDON,
+    RemoveAddon => addon::REMOVE_ADDON,
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 12] = [
+pub const LIBRARIES: [&str; 13] = [
     "lib",
     "etcd-lib",
     "packages-lib",
@@ -121,11 +127,14 @@ pub const LIBRARIES: [&str; 12] = [
     "install-lib",
     "certificates-lib",
     "rollout-lib",
+    "addon-lib",
     "cleanup-lib",
 ];
 
 /// Libraries, and scripts that run outside plans.
 const SUPPORT_SCRIPTS: &[ScriptFile] = &[
+    script!("addon-lib"),
+    script!("approve-certificates"),
     script!("fetch-backup"),
     script!("describe-pool"),
     script!("discover-cluster"),

@@ -154,6 +154,7 @@ pub enum Phase {
     Reset,
     Clean,
     Verify,
+    Addons,
 }
 
 impl Phase {

@@ -136,8 +136,11 @@ pub enum CommandKind {
 
 impl CommandKind {
     /// Returns how long a client waits for the result.
-    pub const fn timeout(&self) -> SignedDuration {
+    pub fn timeout(&self) -> SignedDuration {
         match self {
+            Self::Confirm { plan, .. } if plan.downloads().next().is_some() => {
+                SignedDuration::from_mins(10)
+            }
             // An archive can have several gigabytes.
             Self::ReadBackups(_) => SignedDuration::from_mins(45),
             _ => COMMAND_RESULT_TIMEOUT,

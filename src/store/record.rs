@@ -26,6 +26,8 @@ pub mod key {
     pub const STOP: &str = "stop";
     /// Key of [`crate::model::FleetSettings`].
     pub const SETTINGS: &str = "settings";
+    /// Key of [`crate::model::addon::AddonCatalog`].
+    pub const ADDONS: &str = "addons";
     /// Key of [`super::RecoveryRecord`].
     pub const RECOVERED: &str = "recovered";
     /// The demo's parameters. A real controller refuses a store that has this key.

@@ -127,6 +127,8 @@ impl Snapshot {
             self.stop = decode_optional(name, value)?;
         } else if name == key::SETTINGS {
             self.fleet.settings = decode_optional(name, value)?.unwrap_or_default();
+        } else if name == key::ADDONS {
+            self.fleet.addons = decode_optional(name, value)?.unwrap_or_default();
         } else if name == key::RECOVERED {
             self.recovered = decode_optional(name, value)?;
         } else if let Some(server) = name.strip_prefix(key::SERVERS) {

@@ -7,11 +7,12 @@ use std::{collections::BTreeSet, num::NonZeroUsize};
 use jiff::Timestamp;
 
 use super::{
-    automation, backups,
+    addons, automation, backups,
     context::Context,
     keymap::Command,
     screens::{
         Screen,
+        addons::AddonsPage,
         dialog::{Dialog, Outcome},
         enable::{self, EnableReview},
         picker::Picker,
@@ -23,6 +24,7 @@ use crate::{
     model::{
         ConnectErrorKind, Diagnostic, FleetSettingsUpdate, Note, Pool, PoolName, Role, RunId,
         ServerName, ServerState,
+        addon::AddonName,
         note::{EXPIRY_EXAMPLES, parse_expiry},
         power::PowerAction,
         release::{self, Release},
@@ -81,6 +83,7 @@ impl Action {
 pub enum Target {
     Fleet,
     Pool(PoolName, Option<ServerName>),
+    Addon(PoolName, AddonName),
     Servers(BTreeSet<ServerName>),
     Run(RunId, Option<ServerName>),
     Alert(AlertId),
@@ -106,6 +109,7 @@ impl Target {
         match self {
             Self::Fleet => "fleet".to_owned(),
             Self::Pool(name, _) => name.to_string(),
+            Self::Addon(_, name) => name.to_string(),
             Self::Servers(servers) => names(servers),
             Self::Run(id, _) => format!("run {id}"),
             Self::Alert(id) => id.to_string(),
@@ -135,7 +139,7 @@ impl Target {
     pub fn pool(&self, status: &FleetStatus) -> Option<PoolName> {
         let name = match self {
             Self::Fleet => return None,
-            Self::Pool(name, _) => name,
+            Self::Pool(name, _) | Self::Addon(name, _) => name,
             Self::Servers(servers) => {
                 let mut pools = servers
                     .iter()
@@ -156,6 +160,7 @@ impl Target {
         let mut actions = automation::proposals(ctx, self);
         match self {
             Self::Fleet => (),
+            Self::Addon(pool, name) => return addons::actions(ctx, pool, name),
             Self::Pool(name, server) => {
                 actions.extend(for_pool(ctx, name));
                 actions.extend(
@@ -228,6 +233,10 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
             .map(|run| Action::new(format!("Follow run {}", run.id()), RunPage::new(run.id()))),
     );
     actions.push(resize(status, name));
+    actions.push(Action::new(
+        format!("Add-ons of {name}"),
+        AddonsPage::new(name.clone()),
+    ));
     actions.extend(backups::actions(pool));
     actions.extend(reboots(name, &[]));
     actions.push(Action::new(

@@ -5,6 +5,7 @@
 //! store and submits commands to the captain; it never connects to a server itself.
 
 mod actions;
+mod addons;
 mod app;
 mod automation;
 mod backups;

@@ -38,6 +38,7 @@ async fn watch_reports_closed_ssh_connection() {
         pod_cidr: "10.1.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
         cni: Cni::Flannel,
+        addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
         env: None,
         protected: true,

@@ -142,6 +142,7 @@ pub struct PoolDetailJson {
     pod_cidr: String,
     service_cidr: String,
     cni: Cni,
+    addons: Vec<super::EnabledAddonJson>,
     /// Host name of the API server.
     endpoint: String,
     /// Whether the cluster was created outside pooldeck.
@@ -180,6 +181,7 @@ impl PoolDetailJson {
             pod_cidr: pool.pod_cidr.to_string(),
             service_cidr: pool.service_cidr.to_string(),
             cni: pool.cni,
+            addons: super::EnabledAddonJson::of_pool(&status.snapshot, pool, now),
             endpoint: pool.api().to_string(),
             adopted: pool.adopted,
             external_etcd: pool.external_etcd,

@@ -131,6 +131,7 @@ async fn run_captain(fleet: SimFleet, store: Arc<dyn Store>) -> Result<ExitReaso
         forwarded_agent: false,
         gateway: Arc::new(|| None),
         bmcs: sim.clone(),
+        downloader: sim.clone(),
         ..captain::ControllerOptions::for_this_host(
             InventoryProvider::Fixed(fleet.inventory),
             false,

@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 
 use super::DemoOptions;
 use crate::{
-    model::{Bytes, Diagnostic, Pool, PreflightFinding, Role},
+    model::{Bytes, Diagnostic, Pool, PreflightFinding, Role, addon::Capability},
     sim::{
         Clock,
         cluster::{PodController, SimCluster},
@@ -37,6 +37,22 @@ const WORKLOADS: [(&str, &str, u64, u64, u64); 10] = [
     ("batch", "reports/render", 2, 12, 12),
     ("lab", "ci/runner", 3, 14, 9),
     ("lab", "staging/shop", 2, 6, 5),
+];
+
+const WEB_ADDONS: [(&str, Option<(&str, &str)>); 4] = [
+    ("metallb", Some(("addresses", "198.18.0.230-198.18.0.239"))),
+    ("traefik", None),
+    ("metrics-server", None),
+    ("network-policy", None),
+];
+
+/// What uses the add-ons of `web`.
+const CONSUMERS: [(Capability, &str); 5] = [
+    (Capability::LoadBalancer, "traefik/traefik"),
+    (Capability::Ingress, "shop/frontend"),
+    (Capability::Ingress, "search/query"),
+    (Capability::Metrics, "shop/api"),
+    (Capability::NetworkPolicy, "shop/checkout"),
 ];
 
 /// Deployment, reason and message of recurring Warning events.
@@ -83,6 +99,10 @@ pub fn build(
         env: (name == "web").then_some("PROD"),
         protected: name != "lab",
         workers: (servers * percent / 100).clamp(min, MAX_WORKERS),
+        addons: match name {
+            "web" => &WEB_ADDONS,
+            _ => &[("metrics-server", None)],
+        },
     };
     let mut templates = vec![pool("web", 21, 2), pool("batch", 13, 1)];
     templates.extend((servers >= 10).then(|| pool("lab", 8, 2)));
@@ -149,6 +169,13 @@ fn preflight_findings() -> Vec<PreflightFinding> {
 }
 
 fn deploy(cluster: &mut SimCluster, pool: &Pool) {
+    for (capability, name) in CONSUMERS
+        .into_iter()
+        .filter(|_| pool.name.as_str() == "web")
+    {
+        let consumers = cluster.addons.consumers.entry(capability).or_default();
+        consumers.push(name.to_owned());
+    }
     let (capacity, workers) = (pool.capacity(), pool.with_role(Role::Worker).count());
     let name = pool.name.as_str();
     // Even a small `web` must have room for the pods of one worker.

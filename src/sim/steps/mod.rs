@@ -3,6 +3,7 @@
 //! A model must reject everything that the real script rejects. A step needs a model only if it
 //! affects other steps; `generic.rs` handles the rest.
 
+mod addons;
 mod adopt;
 pub mod backup;
 mod certificates;
@@ -45,6 +46,7 @@ const TIMED_OUT: i32 = 124;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ScriptKind {
     Step(Action),
+    ApproveCertificates,
     DescribePool,
     DiscoverCluster,
     Fence,
@@ -61,6 +63,7 @@ enum ScriptKind {
 impl ScriptKind {
     fn from_name(name: &str) -> Self {
         match name {
+            "approve-certificates" => Self::ApproveCertificates,
             "describe-pool" => Self::DescribePool,
             "discover-cluster" => Self::DiscoverCluster,
             "fence" => Self::Fence,
@@ -212,6 +215,7 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
     sim.with(|world| {
         begin_fetch(world, call)?;
         match call.kind {
+            ScriptKind::ApproveCertificates => addons::approve(world, call),
             ScriptKind::Token => kubeadm::token(world, call),
             ScriptKind::Kubeconfig => kubeadm::kubeconfig(world, call),
             ScriptKind::FetchState => recovery::fetch_backup(world, call),
@@ -241,6 +245,7 @@ pub async fn transfer(
                 restore::receive(world, call, received);
                 Ok(Vec::new())
             }
+            ScriptKind::Step(Action::InstallAddon | Action::RemoveAddon) => Ok(Vec::new()),
             ScriptKind::FetchBackup => backup::kept_archive(world, call),
             _ => Err(call.unsupported()),
         }
@@ -300,6 +305,9 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Preflight => preflight::check(machine),
         Action::Prepare => host::is_prepared(machine, call),
         Action::Prewarm => host::is_prewarmed(machine, call),
+        Action::InstallAddon => addons::is_installed(world, call),
+        Action::AwaitAddon => addons::is_ready(world, call),
+        Action::RemoveAddon => addons::is_removed(world, call),
         Action::Network => network::is_installed(world, call),
         Action::SmokeTest => network::is_tested(world, call),
         Action::Init => {
@@ -373,6 +381,10 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Prepare, Apply) => host::prepare(shell).await,
         (Action::Prewarm, Apply) => host::prewarm(shell).await,
         (Action::Prepare | Action::Prewarm, Undo) => host::undo_prepare(shell).await,
+        (Action::PrepareAddons, Apply) => addons::prepare(shell).await,
+        (Action::InstallAddon, Apply) => addons::install(shell).await,
+        (Action::AwaitAddon, Apply) => addons::await_ready(shell).await,
+        (Action::RemoveAddon, Apply) => addons::remove(shell).await,
         (Action::Network, Apply) => network::install(shell).await,
         (Action::SmokeTest, Apply) => network::smoke_test(shell).await,
         (Action::Init, Apply) => kubeadm::init(shell).await,

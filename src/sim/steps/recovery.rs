@@ -79,6 +79,13 @@ pub fn describe_pool(world: &SimState, call: &ScriptCall) -> Result<SecretString
     if matches!(cluster.cni, Some(SimCni::Flannel(_))) {
         lines.push("cni flannel".to_owned());
     }
+    lines.extend(
+        cluster
+            .addons
+            .installed
+            .iter()
+            .map(|(name, it)| format!("addon {name} {}/{} {}", it.installed, it.ready, it.record)),
+    );
     let config = cluster.config.iter();
     lines.extend(config.map(|(key, value)| format!("config {key} {value}")));
     let nodes = cluster.nodes.iter();

@@ -2,6 +2,7 @@
 //!
 //! These rules run on every status update. [`super::doctor`] adds consistency checks on demand.
 
+mod addons;
 mod automation;
 pub(super) mod fleet;
 mod pools;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Health, PoolRow, ServerCondition, ServerRow};
 use crate::{
-    model::{Note, PoolName, RunId, ServerName},
+    model::{Note, PoolName, RunId, ServerName, addon::AddonName},
     store::{
         metadata::{AlertId, Severity},
         snapshot::Snapshot,
@@ -87,6 +88,10 @@ pub enum AlertKind {
     VersionSkew,
     EndOfLife,
     Backup,
+    #[strum(to_string = "addon-{0}")]
+    Addon(AddonName),
+    NetworkPolicy,
+    ServingCertificate,
     UnmanagedNode,
 
     #[strum(to_string = "{0}")]
@@ -138,6 +143,9 @@ impl AlertKind {
             | Self::VersionSkew
             | Self::EndOfLife
             | Self::Backup
+            | Self::Addon(_)
+            | Self::NetworkPolicy
+            | Self::ServingCertificate
             | Self::UnmanagedNode => Area::Pools,
             Self::Server(_)
             | Self::MaintenanceExpired

@@ -50,6 +50,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
             alerts.extend(api_unreachable(snapshot, pool, cluster, now));
         }
     }
+    alerts.extend(super::addons::detect(snapshot, pool, now));
     alerts.extend(certificate(snapshot, pool, now));
     alerts.extend(end_of_life(pool, row, now));
     if pool.backups.is_some() {

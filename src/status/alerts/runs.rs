@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    plan::Request,
+    plan::{Phase, Request},
     run::{Outcome, Run, StepState},
     status::{Health, outcome_health},
     store::snapshot::Snapshot,
@@ -20,7 +20,7 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
         return blockers(run);
     };
     // A failed repair leaves nothing behind, and the worker has an alert of its own.
-    if matches!(run.plan().request, Request::Repair(_)) {
+    if matches!(run.plan().request, Request::Repair(_)) || failed_only_in_addons(run) {
         return Vec::new();
     }
     let (kind, error) = match outcome {
@@ -44,6 +44,18 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
         .with_health(outcome_health(outcome))
         .since(Some(run.last_event_at));
     vec![alert]
+}
+
+/// An incomplete add-on has an alert of its own, which ends when it is repaired or disabled.
+fn failed_only_in_addons(run: &Run) -> bool {
+    let mut unfinished = run
+        .progress()
+        .filter(|(_, it)| it.state != StepState::Verified);
+    match run.plan().request {
+        Request::EnableAddons(_) | Request::UpgradeAddons(_) | Request::DisableAddons(_) => true,
+        Request::Create(_) => unfinished.all(|(step, _)| step.action.phase() == Phase::Addons),
+        _ => false,
+    }
 }
 
 /// Reports a cancelled run that reverts nothing and leaves no other symptom, until it is repeated.

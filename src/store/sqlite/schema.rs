@@ -19,7 +19,7 @@ pub(super) struct Schema {
 /// never repeats a revision.
 pub(super) const DURABLE: Schema = Schema {
     application_id: u32::from_be_bytes(*b"pool"),
-    version: 7,
+    version: 8,
     tables: "
         CREATE TABLE store (one INTEGER PRIMARY KEY CHECK (one = 1), fleet TEXT NOT NULL,
             revision INTEGER NOT NULL DEFAULT 0) STRICT;

@@ -41,8 +41,8 @@ type Complete = dyn Fn(&Context, &[&str]) -> Result<Outcome, Diagnostic>;
 type Describe = dyn Fn(&Context) -> String;
 
 struct Field {
-    label: &'static str,
-    placeholder: &'static str,
+    label: String,
+    placeholder: String,
     input: TextInput,
     /// Text that must be typed, not pasted, to confirm.
     required: Option<String>,
@@ -94,10 +94,10 @@ impl Dialog {
         }
     }
 
-    pub fn field(mut self, label: &'static str, placeholder: &'static str) -> Self {
+    pub fn field(mut self, label: &str, placeholder: &str) -> Self {
         self.fields.push(Field {
-            label,
-            placeholder,
+            label: label.to_owned(),
+            placeholder: placeholder.to_owned(),
             input: TextInput::default(),
             required: None,
         });
@@ -115,8 +115,8 @@ impl Dialog {
     /// Adds a field in which `required` must be typed.
     pub fn typed_confirmation(mut self, required: String) -> Self {
         self.fields.push(Field {
-            label: "",
-            placeholder: "",
+            label: String::new(),
+            placeholder: String::new(),
             input: TextInput::default(),
             required: Some(required),
         });
@@ -232,7 +232,7 @@ impl Screen for Dialog {
             line.extend(
                 field
                     .input
-                    .line(theme, space, index == self.focus, field.placeholder),
+                    .line(theme, space, index == self.focus, &field.placeholder),
             );
             form.line(line);
         }

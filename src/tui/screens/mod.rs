@@ -1,5 +1,6 @@
 //! The dashboard's screens. Each module holds one screen's state, update and view.
 
+pub mod addons;
 pub mod alerts;
 pub mod dialog;
 pub mod enable;

@@ -24,8 +24,8 @@ use crate::{
         usage::{Resource, UsageScope},
     },
     plan::{
-        CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize, endpoint::EndpointRequest,
-        pods::risk::removal_risks,
+        self, CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize, addons::AddonSelection,
+        endpoint::EndpointRequest, pods::risk::removal_risks,
     },
     status::{
         FleetStatus, Health, ServerRow, format,
@@ -62,6 +62,7 @@ enum Focus {
     ControlPlanes,
     Endpoint,
     Cni,
+    Addons,
     Servers,
 }
 
@@ -77,6 +78,8 @@ pub struct Picker {
     /// A virtual IP, or `HOST:PORT` of a load balancer.
     endpoint: TextInput,
     cni: Cni,
+    /// Names and settings, separated by spaces.
+    addons: TextInput,
     /// Control planes that the operator picked. The planner selects the rest.
     control_planes: BTreeSet<ServerName>,
     /// The pool's current workers.
@@ -113,7 +116,7 @@ impl Screen for Picker {
                     (Command::Down, "pick servers"),
                 ];
             }
-            Focus::Endpoint => {
+            Focus::Endpoint | Focus::Addons => {
                 hints.extend([
                     (Command::Next, "next field"),
                     (Command::Down, "pick servers"),
@@ -132,7 +135,7 @@ impl Screen for Picker {
         }
         let step = match self.focus {
             Focus::ControlPlanes => "1, 3 or 5",
-            Focus::Cni => "flannel or none",
+            Focus::Cni => "next CNI",
             _ => "one server",
         };
         hints.extend([(Command::Add, ""), (Command::Remove, step)]);
@@ -195,6 +198,7 @@ impl Screen for Picker {
         let consumed = match (self.focus, digit) {
             (Focus::Name, _) => self.name.edit(event),
             (Focus::Endpoint, _) => self.endpoint.edit(event),
+            (Focus::Addons, _) => self.addons.edit(event),
             (Focus::Cores, _) => self.cores.edit_with(event, |it| it.is_ascii_digit()),
             (Focus::Memory, _) => self
                 .memory
@@ -232,10 +236,14 @@ impl Screen for Picker {
                 self.control_plane_count = self.control_plane_count.max(3) - 2;
             }
             (Command::Add | Command::Remove | Command::Mark, Focus::Cni) => {
-                self.cni = match self.cni {
-                    Cni::Flannel => Cni::None,
-                    Cni::None => Cni::Flannel,
+                let all = <Cni as clap::ValueEnum>::value_variants();
+                let step = if command == Command::Remove {
+                    all.len() - 1
+                } else {
+                    1
                 };
+                let index = all.iter().position(|it| *it == self.cni).unwrap_or(0);
+                self.cni = all[(index + step) % all.len()];
             }
             (Command::Add | Command::Remove, _) => self.step(ctx, command == Command::Add),
             (Command::BestFit, _) => self.best_fit(&ctx.status),
@@ -285,7 +293,7 @@ impl Screen for Picker {
         let is_tall = area.height >= 36;
         self.render_target(
             ctx,
-            take_top(&mut area, if self.pool.is_some() { 3 } else { 4 }),
+            take_top(&mut area, if self.pool.is_some() { 3 } else { 5 }),
             buf,
         );
         if let Some(row) = self
@@ -414,6 +422,7 @@ impl Picker {
                 service_cidr: None,
                 cni: self.cni,
                 endpoint: EndpointRequest::from_field(self.endpoint.value())?,
+                addons: AddonSelection::from_field(self.addons.value())?,
                 sources: None,
             }
             .into()
@@ -452,6 +461,7 @@ impl Picker {
                 Focus::ControlPlanes,
                 Focus::Endpoint,
                 Focus::Cni,
+                Focus::Addons,
                 Focus::Servers,
             ],
         };
@@ -629,9 +639,18 @@ impl Picker {
                 ),
                 field(Focus::Cni, "CNI", &cni, 8, ""),
             ];
+            let placeholder = match &ctx.status.snapshot.fleet.addons.defaults[..] {
+                [] => "names and ADDON.KEY=VALUE settings".to_owned(),
+                defaults => format!(
+                    "{} by default; add more, or type none",
+                    plan::format::list(defaults, 3)
+                ),
+            };
+            let width = usize::from(area.width).saturating_sub(15).min(100);
             vec![
                 [field(Focus::Name, "Name", &self.name, 16, ""), size].concat(),
                 cluster.concat(),
+                field(Focus::Addons, "Add-ons", &self.addons, width, &placeholder),
             ]
         };
         let mut title = Line::from("Target");

@@ -8,7 +8,7 @@ use ratatui::{
 };
 
 use super::{
-    Hint, Screen, WIDE, or_dash, runs,
+    Hint, Screen, WIDE, addons, or_dash, runs,
     server::{self, ServerPage},
     servers,
     text_page::TextPage,
@@ -21,8 +21,8 @@ use crate::{
         usage::{Resource, UsageScope},
     },
     status::{
-        AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, automation,
-        certificate_expiries, format,
+        AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, addons::AddonState,
+        automation, certificate_expiries, format,
     },
     tui::{
         Subscription,
@@ -337,6 +337,23 @@ fn summary(ctx: &Context, row: &PoolRow) -> Line<'static> {
             alert_style(ctx, row, &AlertKind::Certificate),
         ),
     ]);
+    let addons = addons::enabled(ctx, &row.name);
+    if let Some(worst) = addons.iter().map(|it| it.state.health()).max() {
+        let healthy = addons
+            .iter()
+            .filter(|it| it.state == AddonState::Healthy)
+            .count();
+        let healthy = or_dash((worst != Health::Unknown).then_some(healthy));
+        let style = if worst == Health::Ok {
+            Style::new()
+        } else {
+            theme.health(worst)
+        };
+        line.extend([
+            theme.muted("  add-ons "),
+            Span::styled(format!("{healthy}/{}", addons.len()), style),
+        ]);
+    }
     line
 }
 
@@ -395,6 +412,12 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
             pool.pod_cidr, pool.service_cidr, pool.cni
         ),
     );
+    let addons = addons::enabled(ctx, name);
+    let addons = addons.iter().map(|it| match it.state {
+        AddonState::Healthy => it.name.to_string(),
+        state => format!("{} ({state})", it.name),
+    });
+    text.field("Add-ons", &addons.collect::<Vec<_>>().join(", "));
     for (label, value) in automation::fields(&status.snapshot, pool, ctx.now) {
         text.field(label, &ctx.hint(&value));
     }

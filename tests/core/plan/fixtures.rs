@@ -294,6 +294,7 @@ pub fn create(text: &str, cores: u32, gib: u64) -> Create {
         pod_cidr: None,
         service_cidr: None,
         cni: Cni::Flannel,
+        addons: pooldeck::plan::addons::AddonSelection::default(),
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         sources: None,
         accept_less: false,

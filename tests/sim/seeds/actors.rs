@@ -348,6 +348,7 @@ fn random_create(prng: &mut Prng) -> Request {
         pod_cidr: None,
         service_cidr: None,
         cni: Cni::Flannel,
+        addons: pooldeck::plan::addons::AddonSelection::default(),
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         sources: None,
         accept_less: false,

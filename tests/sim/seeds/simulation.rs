@@ -225,6 +225,7 @@ fn small_site(seed: u64, prng: &mut Prng) -> TestSite {
     let size = usize::try_from(prng.between(6, 9)).unwrap();
     let generated = fleet::generate(size, seed, clock).unwrap();
     let wanted = PoolTemplate {
+        addons: &[],
         name: "web",
         env: None,
         protected: prng.chance(50),

@@ -69,6 +69,7 @@ impl TestSite {
         let templates: Vec<_> = pools
             .iter()
             .map(|&(name, workers)| PoolTemplate {
+                addons: &[],
                 name,
                 env: None,
                 protected: true,

@@ -19,6 +19,7 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
         pod_cidr: None,
         service_cidr: None,
         cni: Cni::Flannel,
+        addons: pooldeck::plan::addons::AddonSelection::default(),
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         sources: None,
         accept_less: false,

@@ -81,6 +81,7 @@ impl CliFleet {
         let options = ControllerOptions {
             machine: None,
             bmcs: Arc::new(rack.clone()),
+            downloader: Arc::new(rack.clone()),
             retention,
             ..options
         };

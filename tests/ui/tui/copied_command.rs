@@ -124,6 +124,7 @@ fn requests() -> impl Strategy<Value = Request> {
             pod_cidr: None,
             service_cidr: None,
             cni: Cni::Flannel,
+            addons: pooldeck::plan::addons::AddonSelection::default(),
             sources: None,
             accept_less,
         })

@@ -1,0 +1,43 @@
+# shellcheck shell=sh disable=SC2154 # addon-lib.sh sets addon_dir and addon_record
+# Deletes what an add-on's record lists, except namespaces, CRDs, claims and volumes. Helm deletes a chart's claims too,
+# so their volumes are first set to Retain. The record goes last.
+
+fetch() { receive_addon_file; }
+
+check() {
+    found=$(k -n kube-system get configmap "$addon_record" --ignore-not-found -o name 2>&1) || inconclusive "$found"
+    [ -z "$found" ] || unsatisfied "$POOLDECK_ADDON is still installed"
+}
+
+apply() {
+    require_our_cluster
+    objects=$(addon_field objects) && namespace=$(addon_field helm) || retry_later 'the API server is unreachable'
+    if [ -n "$namespace" ]; then uninstall_chart; else delete_objects "$objects"; fi
+    await 30 all_gone || keep_waiting "$(say "$reason" | tail -n 1)" 'check the finalizers of that object'
+    k -n kube-system delete configmap "$addon_record" --ignore-not-found >/dev/null || retry_later 'the API server is unreachable'
+    rm -rf "$addon_dir"
+    say "removed $POOLDECK_ADDON"
+}
+
+uninstall_chart() {
+    find_helm
+    release=$(k -n "$namespace" get secrets -l "owner=helm,name=$POOLDECK_ADDON" -o name) || retry_later 'the API server is unreachable'
+    own=
+    if [ -n "$release" ]; then
+        # The record lacks the objects of an installation that failed.
+        manifest=$(run_helm "$namespace" get manifest "$POOLDECK_ADDON") && own=$(say "$manifest" | list_objects "$namespace") ||
+            retry_later "cannot read the Helm release $POOLDECK_ADDON"
+        # Objects from `configure` go first, while their controller still runs. What is left of the chart's is meant to stay.
+        objects=$(say "$objects" | grep -vxF -e "${own:--}" || :)
+        set_addon_field objects "$objects"
+    fi
+    delete_objects "$objects"
+    [ -n "$release" ] || return 0
+    retain_volumes "$own"
+    run_helm "$namespace" uninstall "$POOLDECK_ADDON" || retry_later "Helm failed to uninstall $POOLDECK_ADDON" 'see the output above'
+}
+
+all_gone() {
+    left=$(say "$objects" | without_data_objects | on_objects get --ignore-not-found -o name) || return
+    [ -z "$left" ] || { say "$(say "$left" | head -n 1) is still being deleted"; return 1; }
+}

@@ -1,0 +1,364 @@
+//! `pooldeck addon`: lists, defines, enables, upgrades and disables add-ons.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use clap::Subcommand;
+
+use super::{
+    CliContext, CliError, CliResult,
+    args::example,
+    flags,
+    json::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
+    operation, pool, session,
+    table::{Align::Left, field, or_dash, table},
+};
+use crate::{
+    client,
+    model::{
+        Diagnostic, ErrorKind, Fleet, Pool, PoolName,
+        addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
+    },
+    ops::{DisableAddons, EnableAddons, UpgradeAddons},
+    plan::addons::{self as planning, sources},
+    status::{addons, format},
+    store::{Commit, json, record::key},
+};
+
+#[derive(Debug, Subcommand)]
+pub enum AddonCommand {
+    /// List the available add-ons, and the health of the enabled ones
+    #[command(arg = flags::output(), after_help = example("addon list web"))]
+    List {
+        /// Show only this pool's add-ons
+        pool: Option<PoolName>,
+    },
+    /// Show an add-on's settings
+    #[command(arg = flags::output(), after_help = example("addon show metallb"))]
+    Show {
+        /// Add-on name
+        #[arg(value_name = "ADDON")]
+        name: AddonName,
+        /// Print its definition as YAML, to base your own on it
+        #[arg(long, conflicts_with = "output")]
+        definition: bool,
+    },
+    /// Install add-ons in a pool, or change their settings
+    #[command(args = flags::operation())]
+    #[command(after_help = example("addon enable web metallb traefik --set metallb.addresses=10.0.0.200-10.0.0.220"))]
+    Enable(EnableAddons),
+    /// Upgrade a pool's add-ons to their current definitions
+    #[command(args = flags::operation(), after_help = example("addon upgrade web --plan-only"))]
+    Upgrade(UpgradeAddons),
+    /// Remove add-ons from a pool, keeping volume data
+    #[command(args = flags::operation(), after_help = example("addon disable web traefik"))]
+    Disable(DisableAddons),
+    /// Replace the set of add-ons that new pools get
+    #[command(arg = flags::output(), after_help = example("addon set-defaults metrics-server network-policy"))]
+    SetDefaults {
+        /// Add-on names
+        #[arg(value_name = "ADDON", required_unless_present = "none")]
+        addons: Vec<AddonName>,
+        /// Setting for new pools (repeatable)
+        #[arg(long, value_name = "[ADDON.]KEY=VALUE")]
+        set: Vec<Assignment>,
+        /// Give new pools no add-ons
+        #[arg(long, conflicts_with_all = ["addons", "set"])]
+        none: bool,
+    },
+    /// Define your own add-on, or replace its definition
+    #[command(arg = flags::output(), after_help = example("addon add cert-manager.yaml"))]
+    Add {
+        /// YAML definition; see docs/reference/addons.md
+        file: PathBuf,
+    },
+    /// Delete the definition of your own add-on
+    #[command(arg = flags::output(), after_help = example("addon remove cert-manager"))]
+    Remove {
+        /// Add-on name
+        #[arg(value_name = "ADDON")]
+        name: AddonName,
+    },
+    /// List the files, images and packages that an air-gapped site must mirror
+    #[command(arg = flags::output(), after_help = example("addon sources metallb traefik"))]
+    Sources {
+        /// Add-on names [default: all]
+        #[arg(value_name = "ADDON")]
+        addons: Vec<AddonName>,
+    },
+}
+
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &AddonCommand) -> CliResult {
+    match command {
+        AddonCommand::List { pool } => list(ctx, pool.as_ref()),
+        AddonCommand::Show { name, definition } => show(ctx, name, *definition),
+        AddonCommand::Enable(args) => operation::run(ctx, &args.clone().into()),
+        AddonCommand::Upgrade(args) => operation::run(ctx, &args.clone().into()),
+        AddonCommand::Disable(args) => operation::run(ctx, &args.clone().into()),
+        AddonCommand::SetDefaults { addons, set, .. } => set_defaults(ctx, addons, set),
+        AddonCommand::Add { file } => add(ctx, file),
+        AddonCommand::Remove { name } => remove(ctx, name),
+        AddonCommand::Sources { addons } => list_sources(ctx, addons),
+    }
+}
+
+/// The built-in add-ons can be read before there is a fleet.
+fn catalog(ctx: &mut CliContext<'_>) -> CliResult<Arc<AddonCatalog>> {
+    if !session::has_fleet(ctx) {
+        return Ok(Arc::default());
+    }
+    Ok(session::open(ctx)?.snapshot()?.fleet.addons)
+}
+
+fn list(ctx: &mut CliContext<'_>, only: Option<&PoolName>) -> CliResult {
+    let has_fleet = only.is_some() || session::has_fleet(ctx);
+    let status = has_fleet.then(|| session::status(ctx)).transpose()?;
+    let (snapshot, now) = (status.as_ref().map(|it| &it.snapshot), ctx.now());
+    let catalog = snapshot
+        .map(|it| Arc::clone(&it.fleet.addons))
+        .unwrap_or_default();
+    let mut pools: Vec<(_, &Pool)> = Vec::new();
+    if let Some(snapshot) = snapshot {
+        match only {
+            Some(name) => pools.push((snapshot, pool::find(&snapshot.fleet, name)?)),
+            None => pools.extend(snapshot.fleet.pools.values().map(|it| (snapshot, it))),
+        }
+    }
+    if ctx.flags.json {
+        let enabled = pools.iter().map(|(snapshot, pool)| {
+            let addons = EnabledAddonJson::of_pool(snapshot, pool, now);
+            (pool.name.to_string(), addons)
+        });
+        return ctx.print_json(&AddonListJson {
+            available: catalog
+                .all()
+                .map(|it| AddonJson::new(&catalog, it))
+                .collect(),
+            enabled: enabled.collect(),
+        });
+    }
+    let available = catalog.all().map(|it| {
+        let is_default = catalog.defaults.contains(&it.name);
+        [
+            it.name.to_string(),
+            it.version.clone(),
+            catalog.support(it).to_owned(),
+            if is_default { "yes" } else { "no" }.to_owned(),
+            it.description.clone(),
+        ]
+    });
+    let heading = ["ADDON", "VERSION", "SUPPORT", "DEFAULT", "DESCRIPTION"];
+    let mut lines = table(heading.map(|it| (it, Left)), &available.collect::<Vec<_>>());
+    let enabled = pools.iter().flat_map(|(snapshot, pool)| {
+        addons::rows(snapshot, pool, now).into_iter().map(|row| {
+            [
+                pool.name.to_string(),
+                row.name.to_string(),
+                row.installed.version.clone(),
+                or_dash(row.upgrade(snapshot)),
+                row.describe(),
+            ]
+        })
+    });
+    let enabled: Vec<_> = enabled.collect();
+    lines.push(String::new());
+    if enabled.is_empty() {
+        lines.push("No add-on is enabled.".to_owned());
+    } else {
+        let heading = ["POOL", "ADDON", "VERSION", "UPGRADE", "STATE"];
+        lines.extend(table(heading.map(|it| (it, Left)), &enabled));
+    }
+    ctx.print_all(lines)
+}
+
+fn show(ctx: &mut CliContext<'_>, name: &AddonName, as_yaml: bool) -> CliResult {
+    let catalog = catalog(ctx)?;
+    let definition = catalog.find(name)?;
+    if as_yaml {
+        let yaml = serde_yaml::to_string(definition).map_err(io::Error::other)?;
+        return ctx.print_all(yaml.lines());
+    }
+    if ctx.flags.json {
+        return ctx.print_json(&AddonJson::new(&catalog, definition));
+    }
+    let provides: Vec<_> = definition
+        .provides
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    let mut lines = vec![
+        format!("{name}  {}", definition.description),
+        field("Version", &definition.version),
+        field("Support", catalog.support(definition)),
+        field("Provides", provides.join(", ")),
+    ];
+    let defaults = catalog.default_settings.iter();
+    let defaults = defaults.filter(|it| it.addon.as_ref() == Some(name));
+    lines.extend(defaults.map(|it| field("For new pools", format!("{}={}", it.key, it.value))));
+    let settings = definition.settings.iter().map(|(key, spec)| {
+        let choices = match &spec.choices[..] {
+            [] => String::new(),
+            choices => format!(": {}", choices.join(" or ")),
+        };
+        [
+            key.clone(),
+            spec.default
+                .clone()
+                .unwrap_or_else(|| "(required)".to_owned()),
+            format!("{}{choices}", spec.description),
+        ]
+    });
+    if !definition.settings.is_empty() {
+        let heading = ["SETTING", "DEFAULT", "DESCRIPTION"].map(|it| (it, Left));
+        lines.push(String::new());
+        lines.extend(table(heading, &settings.collect::<Vec<_>>()));
+    }
+    ctx.print_all(lines)
+}
+
+fn list_sources(ctx: &mut CliContext<'_>, names: &[AddonName]) -> CliResult {
+    let catalog = catalog(ctx)?;
+    let mut sources = sources::of_pool();
+    if names.is_empty() {
+        sources.extend(catalog.all().flat_map(sources::of_addon));
+    }
+    for name in names {
+        sources.extend(sources::of_addon(catalog.find(name)?));
+    }
+    ctx.hint(
+        "pools also need the package repositories and kubeadm's images; see docs/guides/sources.md",
+    )?;
+    if ctx.flags.json {
+        return ctx.print_json(&SourceListJson { sources });
+    }
+    let rows = sources.into_iter().map(|it| {
+        let (kind, sha256) = (it.kind.to_string(), it.sha256.unwrap_or_default());
+        [it.used_by, kind, it.source, sha256]
+    });
+    let heading = ["USED BY", "KIND", "SOURCE", "SHA256"].map(|it| (it, Left));
+    ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
+}
+
+/// Changes the stored catalog. `change` returns the message for the operator and the audit log.
+fn update(
+    ctx: &mut CliContext<'_>,
+    change: impl FnOnce(&mut AddonCatalog, &Fleet) -> Result<String, Diagnostic>,
+) -> CliResult {
+    let opened = session::open_writable(ctx)?;
+    let snapshot = opened.snapshot()?;
+    let mut catalog = (*snapshot.fleet.addons).clone();
+    let message = change(&mut catalog, &snapshot.fleet).map_err(CliError::Usage)?;
+    let mut commit = Commit::default();
+    commit.put(&snapshot, key::ADDONS.to_owned(), Some(json(&catalog)?));
+    client::audit(&mut commit, &message)?;
+    opened.store.commit(&commit)?;
+    ctx.done(message)
+}
+
+fn set_defaults(ctx: &mut CliContext<'_>, names: &[AddonName], set: &[Assignment]) -> CliResult {
+    update(ctx, |catalog, _| {
+        for name in names {
+            if catalog.find(name)?.provides.contains(&Capability::Cni) {
+                return Err(Diagnostic::invalid_input(
+                    format!("{name} is a CNI, and cannot be a default add-on"),
+                    "choose it with `pooldeck pool create --cni`",
+                ));
+            }
+        }
+        let set = planning::qualify(set, names)?;
+        for Assignment { addon, key, value } in &set {
+            let addon = addon.as_ref().filter(|it| names.contains(it));
+            let spec = addon.and_then(|it| catalog.get(it)?.settings.get(key));
+            let spec = spec.ok_or_else(|| {
+                Diagnostic::invalid_input(
+                    format!("`{key}` is not a setting of the named add-ons"),
+                    "list the settings with `pooldeck addon show ADDON`",
+                )
+            })?;
+            spec.parse(value).map_err(|error| error.context(key))?;
+        }
+        (catalog.defaults, catalog.default_settings) = (names.to_vec(), set);
+        Ok(match names {
+            [] => "new pools get no add-ons".to_owned(),
+            _ => format!(
+                "new pools get {}",
+                crate::plan::format::list(names, usize::MAX)
+            ),
+        })
+    })
+}
+
+fn read_definition(file: &Path) -> Result<AddonDefinition, Diagnostic> {
+    let unreadable = |path: &Path, error| {
+        Diagnostic::new(
+            ErrorKind::InvalidInput,
+            format!("cannot read {}", path.display()),
+        )
+        .with_cause(error)
+    };
+    let text = fs::read_to_string(file).map_err(|error| unreadable(file, error))?;
+    let mut definition = AddonDefinition::parse(&text).map_err(|it| it.context(file.display()))?;
+    // The captain has another working directory.
+    if let Some(helm) = definition.helm.as_mut().filter(|it| it.chart.is_local()) {
+        let path = file.with_file_name(&helm.chart.name);
+        let absolute = fs::canonicalize(&path).map_err(|error| {
+            unreadable(&path, error)
+                .with_hint("a chart without `repository` is a path, relative to the definition")
+        })?;
+        helm.chart.name = absolute.display().to_string();
+    }
+    Ok(definition)
+}
+
+fn add(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
+    let definition = read_definition(file).map_err(CliError::Usage)?;
+    update(ctx, |catalog, fleet| {
+        let (name, version) = (definition.name.clone(), definition.version.clone());
+        if catalog.get(&name).is_some() && !catalog.custom.contains_key(&name) {
+            return Err(Diagnostic::invalid_input(
+                format!("{name} is a built-in add-on"),
+                "give yours another `name`",
+            ));
+        }
+        let digest = definition.digest();
+        let installed = fleet.pools.values().filter_map(|it| it.addons.get(&name));
+        let upgrades = match installed.filter(|it| it.definition != digest).count() {
+            0 => String::new(),
+            count => format!(
+                "; `addon upgrade` applies it to {}",
+                format::count(count, "pool")
+            ),
+        };
+        catalog.custom.insert(name.clone(), definition);
+        Ok(format!("defined add-on {name} {version}{upgrades}"))
+    })
+}
+
+fn remove(ctx: &mut CliContext<'_>, name: &AddonName) -> CliResult {
+    update(ctx, |catalog, fleet| {
+        catalog.find(name)?;
+        let refuse = |reason: String, hint: String| {
+            Err(Diagnostic::invalid_input(
+                format!("cannot remove {name}: {reason}"),
+                hint,
+            ))
+        };
+        if catalog.custom.remove(name).is_none() {
+            let hint =
+                format!("to remove it from a pool, run `pooldeck addon disable POOL {name}`");
+            return refuse("it is built in".to_owned(), hint);
+        }
+        if let Some(pool) = fleet.pools.values().find(|it| it.addons.contains_key(name)) {
+            let hint = format!("run `pooldeck addon disable {} {name}` first", pool.name);
+            return refuse(format!("it is enabled in pool \"{}\"", pool.name), hint);
+        }
+        if catalog.defaults.contains(name) {
+            let hint = "change the defaults with `pooldeck addon set-defaults` first".to_owned();
+            return refuse("new pools get it".to_owned(), hint);
+        }
+        Ok(format!("removed the definition of add-on {name}"))
+    })
+}

@@ -1,0 +1,15 @@
+//! Checksums in the form that `sha256sum` prints.
+
+use std::fmt::Write;
+
+use sha2::{Digest, Sha256};
+
+/// Returns the SHA-256 of `data` as 64 lowercase hex digits.
+pub fn sha256(data: impl AsRef<[u8]>) -> String {
+    let hash = Sha256::digest(data);
+    hash.iter().fold(String::new(), |mut hex, byte| {
+        // Writing to a string cannot fail.
+        write!(hex, "{byte:02x}").ok();
+        hex
+    })
+}
