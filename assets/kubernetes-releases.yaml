@@ -4,7 +4,20 @@
 # end_of_life: the last day of upstream support, from https://kubernetes.io/releases/
 # containerd:  the oldest containerd 2 in the "Kubernetes Support" table of containerd's RELEASES.md
 # containerd_series: the tested LTS series, which is installed if the repository has it
-- { version: 1.35.12, end_of_life: 2027-02-28, containerd: 2.1.5, containerd_series: "2.3" }
-- { version: 1.36.8, end_of_life: 2027-06-28, containerd: 2.2.0, containerd_series: "2.3" }
+# images:      what `kubeadm config images list` prints for `version`, besides the kube-* images
+- version: 1.35.12
+  end_of_life: 2027-02-28
+  containerd: 2.1.5
+  containerd_series: "2.3"
+  images: ["etcd:3.6.6-0", "coredns/coredns:v1.13.1", "pause:3.10.1"]
+- version: 1.36.8
+  end_of_life: 2027-06-28
+  containerd: 2.2.0
+  containerd_series: "2.3"
+  images: ["etcd:3.6.8-0", "coredns/coredns:v1.14.2", "pause:3.10.2"]
 # containerd's table of August 2026 does not list 1.37, so this repeats the minimum of 1.36.
-- { version: 1.37.3, end_of_life: 2027-10-28, containerd: 2.2.0, containerd_series: "2.3" }
+- version: 1.37.3
+  end_of_life: 2027-10-28
+  containerd: 2.2.0
+  containerd_series: "2.3"
+  images: ["etcd:3.7.0-0", "coredns/coredns:v1.14.6", "pause:3.10.2"]

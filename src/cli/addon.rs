@@ -21,6 +21,7 @@ use crate::{
     model::{
         Diagnostic, ErrorKind, Fleet, Pool, PoolName,
         addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
+        release::DEFAULT_VERSION,
     },
     ops::{DisableAddons, EnableAddons, UpgradeAddons},
     plan::addons::{self as planning, sources},
@@ -82,12 +83,15 @@ pub enum AddonCommand {
         #[arg(value_name = "ADDON")]
         name: AddonName,
     },
-    /// List the files, images and packages that an air-gapped site must mirror
+    /// List the repositories, images and files that an air-gapped site must mirror
     #[command(arg = flags::output(), after_help = example("addon sources metallb traefik"))]
     Sources {
         /// Add-on names [default: all]
         #[arg(value_name = "ADDON")]
         addons: Vec<AddonName>,
+        /// Kubernetes version of the pools, such as 1.36
+        #[arg(long, default_value = DEFAULT_VERSION)]
+        version: String,
     },
 }
 
@@ -101,7 +105,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &AddonCommand) -> CliResult {
         AddonCommand::SetDefaults { addons, set, .. } => set_defaults(ctx, addons, set),
         AddonCommand::Add { file } => add(ctx, file),
         AddonCommand::Remove { name } => remove(ctx, name),
-        AddonCommand::Sources { addons } => list_sources(ctx, addons),
+        AddonCommand::Sources { addons, version } => list_sources(ctx, addons, version),
     }
 }
 
@@ -219,18 +223,15 @@ fn show(ctx: &mut CliContext<'_>, name: &AddonName, as_yaml: bool) -> CliResult 
     ctx.print_all(lines)
 }
 
-fn list_sources(ctx: &mut CliContext<'_>, names: &[AddonName]) -> CliResult {
+fn list_sources(ctx: &mut CliContext<'_>, names: &[AddonName], version: &str) -> CliResult {
     let catalog = catalog(ctx)?;
-    let mut sources = sources::of_pool();
+    let mut sources = sources::of_pool(version)?;
     if names.is_empty() {
         sources.extend(catalog.all().flat_map(sources::of_addon));
     }
     for name in names {
         sources.extend(sources::of_addon(catalog.find(name)?));
     }
-    ctx.hint(
-        "pools also need the package repositories and kubeadm's images; see docs/guides/sources.md",
-    )?;
     if ctx.flags.json {
         return ctx.print_json(&SourceListJson { sources });
     }

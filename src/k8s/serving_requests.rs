@@ -107,3 +107,61 @@ fn read_names(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use base64::{Engine, prelude::BASE64_STANDARD};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const KUBELET: &str = include_str!("testdata/kubelet.csr");
+
+    fn read(pem: &str, change: impl Fn(&mut Value)) -> Option<ServingRequest> {
+        let mut object = json!({
+            "metadata": {"name": "csr-a", "uid": "1", "creationTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {
+                "request": BASE64_STANDARD.encode(pem),
+                "signerName": SIGNER,
+                "username": "system:node:s01",
+                "groups": [NODES, "system:authenticated"],
+                "usages": ["digital signature", "server auth"],
+            },
+        });
+        change(&mut object);
+        pending(&serde_json::from_value(object).unwrap())
+    }
+
+    #[test]
+    fn reads_the_names_of_a_pending_request() {
+        let request = read(KUBELET, |_| ()).unwrap();
+        assert_eq!(request.defect, None);
+        assert_eq!(request.dns_names, ["s01"]);
+        assert_eq!(request.addresses, [IpAddr::from([10, 0, 0, 1])]);
+        let denied = json!({"conditions": [{"type": "Denied", "status": "True"}]});
+        assert_eq!(read(KUBELET, |it| it["status"] = denied.clone()), None);
+    }
+
+    #[test]
+    fn anything_that_a_kubelet_would_not_request_is_a_defect() {
+        let (uri, ca) = (
+            include_str!("testdata/uri.csr"),
+            include_str!("testdata/ca.csr"),
+        );
+        let masters = include_str!("testdata/masters.csr");
+        for pem in [uri, ca, masters, "text", &format!("{KUBELET}{masters}")] {
+            assert!(read(pem, |_| ()).unwrap().defect.is_some(), "{pem}");
+        }
+        for (pointer, value) in [
+            ("/spec/username", json!("system:node:s02")),
+            ("/spec/groups", json!([])),
+            ("/spec/usages", json!(["client auth"])),
+            ("/metadata/name", json!("csr-a b")),
+        ] {
+            let request = read(KUBELET, |it| {
+                *it.pointer_mut(pointer).unwrap() = value.clone()
+            });
+            assert!(request.unwrap().defect.is_some(), "{pointer}");
+        }
+    }
+}

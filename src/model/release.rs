@@ -27,6 +27,8 @@ pub struct Release {
     pub containerd: Version,
     /// The containerd minor version to install if the repository has it, such as `2.3`.
     pub containerd_series: String,
+    /// kubeadm's images for `version` that have tags of their own, without the registry.
+    pub images: Vec<String>,
 }
 
 impl Release {

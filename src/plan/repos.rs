@@ -175,6 +175,22 @@ impl ResolvedRepos {
         url.split(' ').next().unwrap_or_default().to_owned()
     }
 
+    /// Returns the URL and signing key of each package repository, for deb and for rpm.
+    pub fn repositories(&self) -> Vec<String> {
+        let repos = self
+            .repos
+            .package_repos()
+            .into_iter()
+            .zip([KUBERNETES, DOCKER]);
+        let resolved = repos.flat_map(|(repo, upstream)| {
+            let [urls, keys, _] = self.resolve(repo, &upstream);
+            urls.into_iter().chain(keys)
+        });
+        let mut all: Vec<String> = resolved.collect();
+        all.dedup();
+        all
+    }
+
     /// Returns the URLs that preflight must reach, separated by spaces.
     pub fn mirrors(&self) -> String {
         let repos = &self.repos;

@@ -11,16 +11,10 @@ from harness.lab import eventually, run
 PLANE, WORKER, SPARE = "s31", "s32", "s33"
 # Lists files that may exist only while a backup is being taken or verified.
 LIST_TEMP_FILES = "ls -d /run/pooldeck/backup.* /var/lib/pooldeck/backup.* /var/lib/pooldeck/restore* 2>/dev/null || true"
-# Encrypts Secrets with a key outside /etc/kubernetes/pki, as an operator would by hand.
+# Moves the encryption key outside /etc/kubernetes, where an operator may keep it.
 ENCRYPT_SECRETS = r"""
 mkdir /etc/secrets-key
-cat >/etc/secrets-key/config.yaml <<END
-apiVersion: apiserver.config.k8s.io/v1
-kind: EncryptionConfiguration
-resources:
-  - resources: [secrets]
-    providers: [{secretbox: {keys: [{name: a, secret: $(head -c 32 /dev/urandom | base64)}]}}, {identity: {}}]
-END
+mv /etc/kubernetes/apiserver/encryption.yaml /etc/secrets-key/config.yaml
 export KUBECONFIG=/etc/kubernetes/admin.conf
 kubectl -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}' |
     kubectl patch --local -f - --type=merge -o yaml -p '{"apiServer":{

@@ -4,14 +4,18 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
+    model::release::Release,
     model::{Repos, addon::AddonDefinition},
-    plan::env,
+    plan::{
+        PlanError, env, flannel,
+        repos::{ResolvedRepos, parse_version},
+    },
 };
 
 /// One thing to mirror.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Source {
-    /// The add-on that needs it, or `pool` for what every pool with the default settings needs.
+    /// The add-on that needs it, or `pool` for what every pool needs.
     pub used_by: String,
     pub kind: SourceKind,
     /// A URL, an image reference, a chart or a package name.
@@ -25,6 +29,8 @@ pub struct Source {
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum SourceKind {
+    /// A package repository or its signing key. `{format}` and the like depend on the server.
+    Repository,
     Manifest,
     Chart,
     Image,
@@ -44,14 +50,37 @@ impl Source {
     }
 }
 
-/// Returns the images that pooldeck runs in a pool besides those of kubeadm and of add-ons.
-pub fn of_pool() -> Vec<Source> {
-    let repos = Repos::default();
-    let images = crate::plan::flannel::images(&repos).into_iter();
-    images
-        .chain([env::smoke_image(&repos)])
-        .map(|image| Source::new("pool", SourceKind::Image, image))
-        .collect()
+/// Returns the repositories and images of a pool without add-ons, as upstream publishes them.
+///
+/// # Errors
+/// If `version` is not the default patch release of a supported minor version, such as `1.37`.
+pub fn of_pool(version: &str) -> Result<Vec<Source>, PlanError> {
+    let (repos, version) = (Repos::default(), parse_version(version)?);
+    let release = Release::of(&version).filter(|it| it.version == version);
+    let release = release.ok_or_else(|| {
+        PlanError::invalid(
+            format!("the images of Kubernetes v{version} are not known"),
+            "pass a minor version such as 1.37, and compare with `kubeadm config images list`",
+        )
+    })?;
+    let resolved = ResolvedRepos::of(&repos, &version)?;
+    let components = ["apiserver", "controller-manager", "scheduler", "proxy"];
+    let kubeadm = components.iter().map(|it| format!("kube-{it}:v{version}"));
+    let kubeadm = kubeadm.chain(release.images.clone());
+    let own = flannel::images(&repos)
+        .into_iter()
+        .chain([env::smoke_image(&repos)]);
+    let images = kubeadm.map(|it| format!("{}/{it}", resolved.images));
+    let images = images
+        .chain(own.map(str::to_owned))
+        .map(|it| (SourceKind::Image, it));
+    let repositories = resolved.repositories().into_iter();
+    let all = repositories
+        .map(|it| (SourceKind::Repository, it))
+        .chain(images);
+    Ok(all
+        .map(|(kind, source)| Source::new("pool", kind, &source))
+        .collect())
 }
 
 /// Returns the files, images and distribution packages of an add-on. A local chart is omitted.

@@ -1,5 +1,6 @@
 //! Planner tests.
 
+mod addons;
 mod adopt;
 mod compare;
 mod control_planes;

@@ -143,6 +143,15 @@ fn crash_during_adoption_or_renewal_reaches_baseline_state() {
 }
 
 #[test]
+fn crash_during_addon_change_reaches_baseline_state() {
+    check_crashes(&[
+        Scenario::CreateWithAddons,
+        Scenario::EnableAddons,
+        Scenario::DisableAddons,
+    ]);
+}
+
+#[test]
 fn crash_during_rollout_reaches_baseline_state() {
     let baselines = record_baselines(&ROLLOUTS);
     let limits = if is_exhaustive() {

@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
+use crate::support::requests::enable_addons;
 use pooldeck::{
+    model::Cni,
     model::{Bytes, Claim, ErrorKind, PendingCleanup, Role, RunId, ScriptVerb, ServerName},
+    ops::DisableAddons,
     ops::{Create, Move, Prewarm},
+    plan::addons::AddonSelection,
     plan::{Action, Request, Return},
     run::{AnswerRequest, Outcome, Reply, Run, StepState},
     sim::{Clock, ScriptFault, fleet, host::Prepared},
@@ -45,6 +49,10 @@ pub enum Scenario {
     HaShrink,
     HaReboot,
     HaDestroy,
+    /// Creates a pool with Calico and three add-ons.
+    CreateWithAddons,
+    EnableAddons,
+    DisableAddons,
     Adopt,
     /// Cancels an adoption once a control plane is claimed.
     AdoptCancelled,
@@ -74,6 +82,8 @@ pub enum Scenario {
     ControlPlanes(Change),
     Recovery(Recovery),
 }
+
+const ADDONS: &str = "metrics-server traefik metallb metallb.addresses=198.18.0.240";
 
 /// Scenarios without operator intervention.
 pub const REQUESTS: [Scenario; 15] = [
@@ -185,7 +195,9 @@ impl Scenario {
     /// Creates the initial state of the scenario.
     pub async fn setup(self) -> TestSite {
         let mut site = match self {
-            Self::Create | Self::Cancelled | Self::Paused => build_site(12, 1, 2, true),
+            Self::Create | Self::CreateWithAddons | Self::Cancelled | Self::Paused => {
+                build_site(12, 1, 2, true)
+            }
             Self::Grow | Self::RolledBack => build_site(12, 0, 2, true),
             Self::Move => build_site(12, 1, 1, true),
             Self::Prewarm | Self::Clean | Self::SurgeUpgrade => build_site(12, 0, 1, true),
@@ -276,6 +288,12 @@ impl Scenario {
                 assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
                 captain.abort();
             }
+            Self::DisableAddons => {
+                let captain = site.captain();
+                let run = site.start(enable_addons("web", ADDONS)).await;
+                assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+                captain.abort();
+            }
             Self::Return => {
                 let captain = site.captain();
                 let run = site.start(maintenance_request(&site).1).await;
@@ -310,6 +328,21 @@ impl Scenario {
             Self::Grow | Self::RolledBack => resize("web", "+4"),
             Self::Shrink | Self::ForcedDrain => remove_worker(site, "web"),
             Self::Destroy => destroy("web"),
+            Self::CreateWithAddons => {
+                let Request::Create(request) = create("fast", 4, 4) else {
+                    unreachable!()
+                };
+                Request::Create(Create {
+                    cni: Cni::Calico,
+                    addons: AddonSelection::from_field(ADDONS).unwrap(),
+                    ..request
+                })
+            }
+            Self::EnableAddons => enable_addons("web", ADDONS),
+            Self::DisableAddons => Request::DisableAddons(DisableAddons {
+                pool: "web".parse().unwrap(),
+                addons: AddonSelection::from_field(ADDONS).unwrap().addons,
+            }),
             Self::Prewarm => {
                 let web = site.pool("web").unwrap();
                 let spares = site

@@ -1,5 +1,6 @@
 //! Scripted simulator scenarios, one module per feature.
 
+mod addons;
 pub mod adopt;
 mod auto_heal;
 mod autoscale;

@@ -3,7 +3,7 @@
 pub mod automation;
 pub mod backups;
 pub mod control_planes;
-mod requests;
+pub mod requests;
 pub mod site;
 pub mod store;
 pub mod transport;

@@ -57,3 +57,14 @@ pub fn reboot(pool: &str, max_unavailable: usize, update_os: bool) -> Request {
         servers: Vec::new(),
     })
 }
+
+/// `words` are names and `ADDON.KEY=VALUE` settings.
+pub fn enable_addons(pool: &str, words: &str) -> Request {
+    let selection = pooldeck::plan::addons::AddonSelection::from_field(words).unwrap();
+    Request::EnableAddons(pooldeck::ops::EnableAddons {
+        pool: pool.parse().unwrap(),
+        addons: selection.addons,
+        set: selection.set,
+        reinstall: false,
+    })
+}

@@ -1,5 +1,6 @@
 //! End-to-end tests of the `pooldeck` binary against a simulated fleet.
 
+mod addons;
 mod automation;
 mod backups;
 mod blocked_drain;

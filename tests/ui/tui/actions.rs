@@ -306,3 +306,19 @@ fn adoption_asks_the_captain_to_inspect_the_cluster_and_follows_the_result() {
     })))
     .shows("connection refused");
 }
+
+#[test]
+fn addon_settings_are_validated_and_reviewed() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Add-ons of web")
+        .press("Enter Enter")
+        .shows("required");
+    ui.press("10.9 Enter Enter").shows("invalid address range");
+    ui.press("Up .0.5 Enter Enter")
+        .shows("enable metallb in web")
+        .wrote_nothing();
+    assert_eq!(
+        ui.press("Y").submitted_plan().request.to_string(),
+        "pooldeck addon enable web metallb --set addresses=10.9.0.5"
+    );
+}

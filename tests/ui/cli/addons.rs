@@ -1,0 +1,91 @@
+//! The `addon` commands.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{
+    json::assert_matches_schema,
+    support::{CliFleet, run},
+};
+
+#[test]
+fn addons_are_defined_enabled_listed_and_disabled() {
+    let fleet = CliFleet::new(&super::SIZES).probed();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("own.yaml");
+    let definition = fleet.run("addon show network-policy --definition").stdout;
+    let add = |yaml: &str| {
+        fs::write(&file, yaml).unwrap();
+        fleet.run(&format!("addon add {}", file.display()))
+    };
+    assert!(add(&definition).stderr.contains("built-in"));
+    let error = add("name: own\nversoin: '1'").stderr;
+    assert!(
+        error.contains("own.yaml") && error.contains("line 2"),
+        "{error}"
+    );
+    assert_eq!(
+        add(&definition.replacen("name: network-policy", "name: own", 1)).code,
+        0
+    );
+
+    assert_eq!(fleet.run("addon set-defaults own --set replicas=2").code, 2);
+    fleet.json("addon set-defaults own");
+    fleet.json("pool create web --cores 1 --yes --wait");
+    fleet.run_until("addon list web", "healthy");
+    let listed = fleet.json("addon list");
+    assert_matches_schema(&listed, "AddonListJson");
+    assert_eq!(listed["enabled"]["web"][0]["name"], json!("own"));
+    assert!(
+        fleet
+            .run("pool show web")
+            .stdout
+            .contains("own v2.11.1: healthy")
+    );
+    assert!(
+        fleet
+            .run("addon enable web own --yes")
+            .stderr
+            .contains("nothing to do")
+    );
+
+    assert!(
+        fleet
+            .run("addon remove own")
+            .stderr
+            .contains("enabled in pool")
+    );
+    fleet.json("addon disable web own --yes --wait");
+    fleet.json("addon set-defaults --none");
+    fleet.json("addon remove own");
+    assert!(!fleet.run("addon list").stdout.contains("own"));
+}
+
+#[test]
+fn sources_can_be_listed_without_a_fleet() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().join("store.db");
+    let url = format!("sqlite:{}", store.display());
+    let output = run(
+        "addon sources metallb nfs",
+        &[("--store", &url)],
+        directory.path(),
+    );
+    for expected in [
+        "pkgs.k8s.io",
+        "registry.k8s.io/kube-apiserver:v1.37.3",
+        "flannel",
+        "metallb-native.yaml",
+        "quay.io/metallb/speaker",
+        "nfs-common",
+    ] {
+        assert!(
+            output.stdout.contains(expected),
+            "{expected}: {}{}",
+            output.stdout,
+            output.stderr
+        );
+    }
+    assert!(!output.stdout.contains("traefik") && !store.exists());
+}
