@@ -232,6 +232,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         protected: true,
         automation: AutomationSettings::default(),
         backups: None,
+        usage_label: None,
         generation: 1,
         members: (0..).zip(names).map(member).collect(),
     }

@@ -39,13 +39,13 @@ impl GeneratedApi {
 impl ClusterApi for GeneratedApi {
     async fn watch(
         &self,
-        _: &Pool,
+        pool: &Pool,
         _: &Server,
         _: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> String {
         let config = kube::Config::new(format!("http://{}", self.0).parse().unwrap());
-        stream_snapshots(config.try_into().unwrap(), || true, on_update).await
+        stream_snapshots(config.try_into().unwrap(), pool, || true, on_update).await
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
     store::{
         MAX_OUTPUT_LINES, Store, StoreError, heartbeat,
         heartbeat::{ControllerStatus, StateBackupStatus},
+        pool_usage,
         record::{OutputLine, cache_key},
         usage,
     },
@@ -47,6 +48,14 @@ impl CacheWriter {
     pub fn delete_usage(&mut self, scope: &UsageScope) {
         self.values
             .extend(usage::keys(scope).map(|key| (key, None)));
+        if let UsageScope::Pool(pool) = scope {
+            self.extend(pool_usage::keys(pool).map(|key| (key, None)));
+        }
+    }
+
+    /// Buffers encoded entries. `None` deletes one.
+    pub fn extend(&mut self, entries: impl IntoIterator<Item = (String, Option<String>)>) {
+        self.values.extend(entries);
     }
 
     pub fn heartbeat(&mut self, status: &ControllerStatus) {

@@ -24,7 +24,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
 /// The running watch tasks, by pool.
 pub struct ClusterWatches {
     tasks: JoinSet<()>,
-    running: BTreeMap<PoolName, (Vec<Server>, AbortHandle)>,
+    /// Each task with the control planes and the usage label that it was started with.
+    running: BTreeMap<PoolName, (Vec<Server>, String, AbortHandle)>,
     /// The store revision that `running` was last reconciled with.
     synced_at: Option<Revision>,
 }
@@ -39,7 +40,7 @@ impl ClusterWatches {
     }
 
     /// Starts and stops watches to match the pools. A watch restarts only if its control planes
-    /// change.
+    /// or its usage label change.
     pub fn sync<T: Transport, C: ClusterApi>(
         &mut self,
         state: &ControllerState,
@@ -53,9 +54,11 @@ impl ClusterWatches {
             return;
         }
         let pools = &state.snapshot.fleet.pools;
-        self.running.retain(|name, (watched, task)| {
+        self.running.retain(|name, (watched, label, task)| {
             let pool = pools.get(name);
-            let current = pool.is_some_and(|pool| control_planes(state, pool) == *watched);
+            let current = pool.is_some_and(|pool| {
+                control_planes(state, pool) == *watched && pool.usage_label() == label
+            });
             if !current {
                 task.abort();
             }
@@ -78,8 +81,10 @@ impl ClusterWatches {
                 sender.clone(),
             );
             let task = self.tasks.spawn(watch);
-            self.running
-                .insert(pool.name.clone(), (control_planes, task));
+            self.running.insert(
+                pool.name.clone(),
+                (control_planes, pool.usage_label().to_owned(), task),
+            );
         }
     }
 }

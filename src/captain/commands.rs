@@ -59,6 +59,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         if is_expired(command, now)
             && !self.probe_waits.contains_key(key)
             && !self.backup_queries.has_taken(key)
+            && !self.log_collections.has_taken(key)
             && !self.power.has_taken(&self.state.snapshot, key)
         {
             let result = Diagnostic::new(
@@ -123,6 +124,13 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 self.backup_queries
                     .handle(&mut self.state, &self.transport, (key, command), query)
             }
+            CommandKind::CollectLogs(request) => self.log_collections.handle(
+                &mut self.state,
+                &self.transport,
+                (key, command),
+                request,
+                now,
+            ),
             CommandKind::Forget(server) => {
                 let (result, mut commit) = self.state.forget(server)?;
                 put_result(&self.state, &mut commit, key, command, result)?;
@@ -333,7 +341,13 @@ pub fn prune_commands(state: &mut ControllerState, now: Timestamp) -> Result<(),
         command.result.is_some() && RESULT_RETENTION < now.duration_since(command.at)
     });
     let mut commit = Commit::default();
-    for (key, _) in old {
+    for (key, command) in old {
+        // Its client may have exited without taking the archive.
+        if matches!(command.result, Some(CommandResult::Logs(_)))
+            && crate::store::log_archive::delete(&*state.store, key).is_err()
+        {
+            continue;
+        }
         commit.put(&state.snapshot, key.clone(), None);
     }
     let expired_entries = expired(&state.snapshot.audit_log, now).into_iter();
@@ -730,7 +744,7 @@ fn audit_entry(command: &Command, result: &CommandResult) -> Option<AuditEntry> 
         CommandResult::Run(_) | CommandResult::Backups(_) | CommandResult::Inspected(_) => {
             return None;
         }
-        CommandResult::Done(_) => None,
+        CommandResult::Done(_) | CommandResult::Logs(_) => None,
         CommandResult::Rejected(reason) => Some(reason.summary()),
     };
     Some(AuditEntry::new(
@@ -759,6 +773,7 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
         CommandKind::Decide(decision) => {
             format!("resolve run {} for {}", decision.run, decision.server)
         }
+        CommandKind::CollectLogs(request) => format!("collect the logs of {}", request.pool),
         CommandKind::SetFleet(update) => format!("set {update}"),
         CommandKind::Trust(server) => format!("trust the host key of {server}"),
         CommandKind::Forget(server) => format!("forget the machine ID of {server}"),

@@ -27,6 +27,7 @@ use super::{
     fence::FenceOutcome,
     gateway, inventory_watch, lifecycle,
     lifecycle::ShutdownSignals,
+    logs::LogCollections,
     manual_upload::ManualUploader,
     metadata,
     options::{ControllerOptions, InventoryProvider},
@@ -35,7 +36,7 @@ use super::{
     prober::{ProbeResult, Prober, merge_probe},
     reconcile, retention,
     state::ControllerState,
-    usage_recorder::UsageRecorder,
+    usage_recorder::{self, UsageRecorder},
     workload_outcome,
 };
 use crate::{
@@ -81,6 +82,7 @@ pub struct Controller<T, C> {
     backup: StateBackup,
     pool_backups: BackupSchedule,
     pub(super) backup_queries: BackupQueries,
+    pub(super) log_collections: LogCollections,
     notifier: Option<Notifier>,
     manuals: ManualUploader,
     usage: UsageRecorder,
@@ -111,6 +113,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             usage,
             pool_backups: BackupSchedule::new(&state),
             backup_queries: BackupQueries::default(),
+            log_collections: LogCollections::default(),
             state,
             engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
             prober: Prober::new(
@@ -242,7 +245,16 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             ControllerInput::Probed { server, result } => {
                 self.on_probe_result(&server, result, now)?;
             }
-            ControllerInput::Cluster { pool, status } => {
+            ControllerInput::Cluster { pool, mut status } => {
+                if let Some(sample) = status.usage.take() {
+                    usage_recorder::record_workloads(
+                        &self.state,
+                        &pool,
+                        *sample,
+                        &mut self.cache,
+                        now,
+                    );
+                }
                 self.on_cluster_update(&pool, &status, now)?;
                 workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
@@ -272,6 +284,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let commands = &self.state.snapshot.commands;
         self.probe_waits.retain(|key, _| commands.contains_key(key));
         self.backup_queries.prune(&self.state);
+        self.log_collections.prune(&self.state);
         self.power.collect(&mut self.state, &mut self.cache, now)?;
         for (key, command) in commands::pending_commands(&self.state) {
             self.handle_command(&key, &command, now)?;

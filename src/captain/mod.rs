@@ -17,6 +17,7 @@ mod fence;
 pub mod gateway;
 mod inventory_watch;
 mod lifecycle;
+mod logs;
 mod manual_upload;
 mod metadata;
 pub mod options;

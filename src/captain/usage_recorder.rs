@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::cache_writer::CacheWriter;
+use super::{cache_writer::CacheWriter, state::ControllerState};
 use crate::{
     model::{
-        ServerName,
+        PoolName, ServerName,
+        pool_usage::UsageSample,
         usage::{HistoryRange, Resource, UsageHistory, UsageScope, Utilization},
     },
     store::{self, Revision, Store, StoreError, snapshot::Snapshot},
@@ -134,5 +135,23 @@ impl UsageRecorder {
             (recording.saved_at, recording.was_known) = (now, is_known);
             cache.usage(scope, &recording.history);
         }
+    }
+}
+
+/// Adds a sample of a pool's workloads to their history. If the store cannot be read, the sample is
+/// dropped.
+pub fn record_workloads(
+    state: &ControllerState,
+    pool: &PoolName,
+    sample: UsageSample,
+    cache: &mut CacheWriter,
+    now: Timestamp,
+) {
+    let sample = UsageSample { at: now, ..sample };
+    // The pool may have been destroyed while the sample was in the channel.
+    if state.snapshot.fleet.pools.contains_key(pool)
+        && let Ok(entries) = store::pool_usage::record(&*state.store, pool, sample)
+    {
+        cache.extend(entries);
     }
 }

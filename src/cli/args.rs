@@ -203,6 +203,16 @@ pub enum PoolCommand {
         /// Pool name
         name: PoolName,
     },
+    /// Show CPU, memory and volume claims by namespace or label, images, pods per node and start-up times
+    #[command(arg = flags::output().value_parser(["table", "json", "csv"]))]
+    #[command(after_help = example("pool usage web --by label --range 30d -o csv"))]
+    Usage(super::pool_usage::PoolUsageArgs),
+    /// Collect kubelet, containerd and control-plane logs and events into an archive
+    ///
+    /// Changes nothing on the servers. Logs that cannot be read are reported and skipped. Exits with
+    /// 1 if none can be read.
+    #[command(arg = flags::output(), after_help = example("pool logs web --since 30m"))]
+    Logs(super::pool_logs::PoolLogsArgs),
     /// Create a pool from spare servers
     #[command(args = flags::operation())]
     #[command(after_help = example("pool create web --cores 48 --memory 192GiB"))]
@@ -235,7 +245,7 @@ pub enum PoolCommand {
         #[arg(long)]
         without_drain: bool,
     },
-    /// Configure a pool's auto-heal, autoscaling, backups, protection and environment tag
+    /// Configure a pool's auto-heal, autoscaling, backups, protection, environment tag and usage label
     #[command(args = [flags::confirm(), flags::output()])]
     #[command(after_help = example("pool set web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128"))]
     Set(Box<SetArgs>),
@@ -373,6 +383,9 @@ pub struct SetArgs {
     /// Allow a yes/no confirmation for removing less than a quarter of the pool
     #[arg(long, group = "change", conflicts_with = "protected")]
     pub unprotected: bool,
+    /// Label of pods, volume claims or namespaces for `pool usage --by label` (initially team)
+    #[arg(long, group = "change", value_name = "KEY", value_parser = crate::model::pool_usage::parse_label_key)]
+    pub usage_label: Option<String>,
     #[command(flatten)]
     pub automation: super::automation::AutomationArgs,
     #[command(flatten)]
@@ -788,7 +801,7 @@ pub struct UsageArgs {
     pub range: HistoryRange,
 }
 
-fn parse_range(text: &str) -> Result<HistoryRange, &'static str> {
+pub(super) fn parse_range(text: &str) -> Result<HistoryRange, &'static str> {
     HistoryRange::from_label(text).ok_or("expected 1h, 24h or 30d")
 }
 

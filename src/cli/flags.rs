@@ -87,6 +87,7 @@ pub struct DisplayFlags {
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct CommandFlags {
     pub json: bool,
+    pub csv: bool,
     pub plan_only: bool,
     /// Prefix of the plan ID that the operator reviewed.
     pub plan: Option<String>,
@@ -104,6 +105,7 @@ impl CommandFlags {
         let value = |id| matches.try_get_one::<String>(id).ok().flatten().cloned();
         Self {
             json: explicit_output(matches).or(explicit_output(root)) == Some("json"),
+            csv: explicit_output(matches) == Some("csv"),
             plan_only: is_set("plan-only"),
             plan: value("plan"),
             verbose: is_set("verbose"),

@@ -20,6 +20,8 @@ mod manual;
 mod notify;
 mod operation;
 mod pool;
+mod pool_logs;
+mod pool_usage;
 mod power;
 mod preview;
 mod progress;

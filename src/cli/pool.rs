@@ -9,7 +9,7 @@ use super::{
     args::{CreateArgs, PoolCommand, ResizeArgs, SetArgs},
     backup, confirm,
     json::{PoolDetailJson, PoolListJson},
-    kubeconfig, operation, run, server, session,
+    kubeconfig, operation, pool_logs, pool_usage, run, server, session,
     table::{
         Align::{Left, Right},
         field, or_dash, percent, table,
@@ -37,6 +37,8 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
     match command {
         PoolCommand::List => list(ctx),
         PoolCommand::Show { name } => show(ctx, name),
+        PoolCommand::Usage(args) => pool_usage::usage(ctx, args),
+        PoolCommand::Logs(args) => pool_logs::logs(ctx, args),
         PoolCommand::Create(args) => create(ctx, args),
         PoolCommand::Adopt(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Resize(args) => resize(ctx, args),
@@ -149,6 +151,7 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
         pool.env = (!env.is_empty()).then(|| env.clone());
     }
     pool.protected = (pool.protected || args.protected) && !args.unprotected;
+    pool.usage_label = args.usage_label.clone().or(pool.usage_label);
 
     let env = pool.env.as_deref().unwrap_or("no tag");
     let protection = if pool.protected {
@@ -156,8 +159,10 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
     } else {
         "not protected"
     };
+    let label = pool.usage_label.as_ref();
+    let label = label.map_or_else(String::new, |it| format!("; usage label {it}"));
     let settings = format!(
-        "{name}: {env}, {protection}; {}; backups {}",
+        "{name}: {env}, {protection}; {}; backups {}{label}",
         pool.automation.summary(),
         BackupSettings::describe(pool.backups.as_ref())
     );
@@ -334,6 +339,7 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         field("Pod CIDR", pool.pod_cidr),
         field("Service CIDR", pool.service_cidr),
         field("Protected", if pool.protected { "yes" } else { "no" }),
+        field("Usage label", pool.usage_label()),
         field("Last backup", backup_text(&row.backup, now)),
         field("Backups", BackupSettings::describe(pool.backups.as_ref())),
     ];

@@ -12,7 +12,7 @@ use super::{CliContext, CliError, CliResult};
 use crate::{
     client::{self, CaptainLauncher, OpenStore},
     inventory::{self, Environment, Inventory},
-    model::{Diagnostic, ErrorKind, Fleet, RunId},
+    model::{Diagnostic, ErrorKind, Fleet, RunId, logs::LogRequest},
     status::FleetStatus,
     store::{
         Commit, StoreError,
@@ -301,7 +301,9 @@ pub(super) fn submit(
         CommandResult::Run(id) => Ok(Accepted::Run(id)),
         CommandResult::Done(message) => Ok(Accepted::Done(message)),
         CommandResult::Rejected(error) => Err(error.into()),
-        CommandResult::Backups(_) | CommandResult::Inspected(_) => Err(unexpected_result()),
+        CommandResult::Backups(_) | CommandResult::Inspected(_) | CommandResult::Logs(_) => {
+            Err(unexpected_result())
+        }
     }
 }
 
@@ -318,6 +320,23 @@ pub(super) fn query(
     })? {
         CommandResult::Rejected(error) => Err(error.into()),
         result => Ok(result),
+    }
+}
+
+/// Has the captain collect logs, and returns the key for [`client::save_logs`].
+pub(super) fn collect_logs(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    request: LogRequest,
+) -> CliResult<String> {
+    let mut notice = WaitNotice::new();
+    match client::submit(&*opened.store, CommandKind::CollectLogs(request), || {
+        notice.print(ctx, "the captain to collect the logs");
+        ensure_captain(ctx, opened).map(drop)
+    })? {
+        CommandResult::Logs(key) => Ok(key),
+        CommandResult::Rejected(error) => Err(error.into()),
+        _ => Err(unexpected_result()),
     }
 }
 

@@ -7,6 +7,7 @@ mod autostart;
 mod command;
 mod follow;
 mod freshness;
+mod logs;
 mod open;
 
 use std::time::Duration;
@@ -16,9 +17,10 @@ pub use self::{
     command::{audit, enqueue, preview, submit},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
+    logs::save_logs,
     open::{OpenStore, StatusReader},
 };
-pub use crate::store::usage::read as usage_history;
+pub use crate::store::{pool_usage::read as pool_usage, usage::read as usage_history};
 
 /// How often a waiting client reads the store's version, which takes microseconds.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -6,6 +6,7 @@ mod pods;
 mod requests;
 pub mod snapshot;
 mod templates;
+mod usage;
 mod volumes;
 mod warnings;
 pub mod watch;

@@ -10,6 +10,7 @@ use k8s_openapi::api::{
 use super::{
     constraints,
     pdb::{CachedPdb, blocking_pdbs},
+    usage::PodDetails,
     volumes,
     volumes::CachedVolume,
 };
@@ -34,6 +35,7 @@ pub(super) struct CachedPod {
     /// `None` if a drain ignores the pod: static, `DaemonSet` and finished pods, and terminating
     /// pods outside a `StatefulSet`.
     pub eviction: Option<Box<EvictionInfo>>,
+    pub details: PodDetails,
 }
 
 /// What determines whether a pod can be evicted and what it would lose.
@@ -81,6 +83,7 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
             spec.unwrap_or(&PodSpec::default()),
         )),
         eviction: eviction_info(pod, phase == Some("Pending")).filter(|_| !finished),
+        details: PodDetails::of(pod),
     }
 }
 
@@ -124,7 +127,7 @@ fn workload(pod: &Pod) -> Workload {
     .workload()
 }
 
-fn is_static(pod: &Pod) -> bool {
+pub(super) fn is_static(pod: &Pod) -> bool {
     pod.metadata
         .annotations
         .iter()

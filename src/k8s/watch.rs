@@ -20,7 +20,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, pdb, pods, snapshot, volumes, warnings::WarningCache, watch_cache::WatchCache,
+    ClusterApi, pdb, pods, snapshot, usage, volumes, warnings::WarningCache,
+    watch_cache::WatchCache,
 };
 use crate::{
     model::{ClusterStatus, Pool, Server, endpoint::API_PORT},
@@ -74,12 +75,14 @@ impl ClusterApi for KubeApi {
             Err(error) => return error.summary(),
         };
         let reason = if let Ok(client) = connect(config.clone(), forward.port).await {
-            stream_snapshots(client, || forward.is_alive(), on_update).await
+            stream_snapshots(client, pool, || forward.is_alive(), on_update).await
         } else {
             // If sshd forbids forwarding, ssh still opens the port but closes every connection.
             match Relay::open(Arc::clone(&self.ssh), control_plane.clone(), port).await {
                 Ok(relay) => match connect(config, relay.port).await {
-                    Ok(client) => stream_snapshots(client, || forward.is_alive(), on_update).await,
+                    Ok(client) => {
+                        stream_snapshots(client, pool, || forward.is_alive(), on_update).await
+                    }
                     Err(reason) => reason,
                 },
                 Err(error) => error.cause.unwrap_or(error.message),
@@ -146,6 +149,7 @@ async fn sanitized_config(
 /// Publishes snapshots until the API becomes unreachable, then returns the last error.
 pub async fn stream_snapshots(
     client: Client,
+    pool: &Pool,
     is_connected: impl Fn() -> bool,
     on_update: &mut (dyn FnMut(ClusterStatus) + Send),
 ) -> String {
@@ -162,6 +166,7 @@ pub async fn stream_snapshots(
     // Filter on the server: about 90% of events are not warnings.
     let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
     let mut warnings = WarningCache::default();
+    let (mut usage_polls, mut usage_poll) = (usage::poll(&client, pool), None);
     let mut snapshot_timer = interval(SNAPSHOT_INTERVAL);
     snapshot_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut ping_timer = interval(PING_INTERVAL);
@@ -190,6 +195,10 @@ pub async fn stream_snapshots(
             event = warning_events.try_next() => {
                 apply_with(event, |event| warnings.apply(event))
             }
+            poll = usage_polls.next() => {
+                (usage_poll, changed) = (poll, true);
+                Ok(None)
+            }
             _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
@@ -214,7 +223,7 @@ pub async fn stream_snapshots(
         }
         // Publish the first snapshot immediately and then at most one per interval.
         if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.items(), pods.items()) {
-            on_update(snapshot::build_status(
+            let mut status = snapshot::build_status(
                 snapshot::CachedObjects {
                     nodes,
                     pods,
@@ -224,7 +233,10 @@ pub async fn stream_snapshots(
                 },
                 warnings.recent(observed_at),
                 observed_at,
-            ));
+            );
+            let poll = usage_poll.take();
+            status.usage = poll.map(|it| Box::new(it.into_sample(pods, &status.nodes)));
+            on_update(status);
             (changed, due) = (false, false);
         }
     }

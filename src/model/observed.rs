@@ -358,6 +358,10 @@ pub struct ClusterStatus {
     pub daemon_sets: Vec<TemplateId>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
     pub volumes_known: bool,
+    /// Set on one update per sample interval. The captain moves it to the usage history, so a
+    /// snapshot never has it.
+    #[serde(skip)]
+    pub usage: Option<Box<super::pool_usage::UsageSample>>,
 }
 
 impl ClusterStatus {

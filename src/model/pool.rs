@@ -13,6 +13,7 @@ use super::{
     endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
     id::MachineId,
     name::{PoolName, ServerName},
+    pool_usage::DEFAULT_LABEL,
     repos::Repos,
 };
 
@@ -73,6 +74,9 @@ pub struct Pool {
     /// The backup schedule, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupSettings>,
+    /// The label that groups usage, if it is not the default. See [`Pool::usage_label`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage_label: Option<String>,
     /// Incremented by every accepted run that affects the pool.
     pub generation: u64,
     pub members: BTreeMap<ServerName, Member>,
@@ -147,6 +151,11 @@ impl Pool {
     /// Returns whether automation or a backup schedule needs a captain that keeps running.
     pub fn needs_captain(&self) -> bool {
         self.automation.needs_captain() || self.backups.is_some()
+    }
+
+    /// Returns the key of the label by which `pool usage` groups pods and volume claims.
+    pub fn usage_label(&self) -> &str {
+        self.usage_label.as_deref().unwrap_or(DEFAULT_LABEL)
     }
 
     pub fn is_control_plane(&self, name: &ServerName) -> bool {

@@ -240,6 +240,7 @@ impl Adopt {
             protected: true,
             automation: AutomationSettings::initial(true),
             backups: None,
+            usage_label: None,
             generation: 0,
             members,
         };

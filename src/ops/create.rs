@@ -293,6 +293,7 @@ fn new_pool(
         protected: true,
         automation: AutomationSettings::default(),
         backups: None,
+        usage_label: None,
         generation: 0,
         members: BTreeMap::new(),
     };

@@ -304,6 +304,7 @@ impl<'a> PoolEvidence<'a> {
             protected: true,
             automation: AutomationSettings::initial(adopted),
             backups: None,
+            usage_label: None,
             generation: recovery.revision,
             members: BTreeMap::new(),
         };

@@ -7,13 +7,15 @@ use secrecy::{ExposeSecret, SecretString};
 use super::{
     cluster::{SimCluster, SimPod},
     fault::ApiFault,
+    pool_usage,
     simulator::{SimState, Simulator},
 };
 use crate::{
     k8s::ClusterApi,
     model::{
         ClusterStatus, NodeStatus, Pool, STARTUP_TAINT, Server, ServerName,
-        cluster_health::WarningEvent, pods::Resources, scheduling::Taint,
+        cluster_health::WarningEvent, pods::Resources, pool_usage::SAMPLE_INTERVAL,
+        scheduling::Taint,
     },
 };
 
@@ -28,7 +30,7 @@ impl ClusterApi for Simulator {
         kubeconfig: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> String {
-        let mut last = None;
+        let (mut last, mut next_sample) = (None, jiff::Timestamp::MIN);
         loop {
             let snapshot = self.with(|world| snapshot(world, &control_plane.name, &kubeconfig));
             let Some(snapshot) = snapshot else {
@@ -43,7 +45,21 @@ impl ClusterApi for Simulator {
                 if fault == Some(ApiFault::Slow) {
                     self.clock.sleep(ApiFault::DELAY).await;
                 }
-                on_update(snapshot.clone());
+                let (mut update, now) = (snapshot.clone(), self.clock.now());
+                if next_sample <= now {
+                    next_sample = now + SAMPLE_INTERVAL;
+                    update.usage = self.with(|world| {
+                        let cluster = world.clusters.get(&world.api_on(&control_plane.name)?)?;
+                        Some(Box::new(pool_usage::sample(
+                            world,
+                            pool,
+                            cluster,
+                            &update.nodes,
+                            now,
+                        )))
+                    });
+                }
+                on_update(update);
                 last = Some(snapshot);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;

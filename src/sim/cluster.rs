@@ -119,6 +119,12 @@ pub struct SimCluster {
     pub pods_created: u64,
     /// Workload, reason and message of Warning events that repeat every five minutes.
     pub recurring_warnings: Vec<[&'static str; 3]>,
+    /// Whether the `metrics.k8s.io` API exists.
+    pub has_metrics_server: bool,
+    /// Labels by namespace.
+    pub namespace_labels: BTreeMap<String, BTreeMap<String, String>>,
+    /// The namespace and requested storage of each PersistentVolumeClaim.
+    pub volume_claims: Vec<(String, Bytes)>,
 }
 
 impl SimCluster {
@@ -142,6 +148,9 @@ impl SimCluster {
             deleted: BTreeMap::new(),
             pods_created: 0,
             recurring_warnings: Vec::new(),
+            has_metrics_server: false,
+            namespace_labels: BTreeMap::new(),
+            volume_claims: Vec::new(),
         }
     }
 

@@ -101,7 +101,7 @@ pub fn share(total: u64, fraction: f64) -> u64 {
 }
 
 /// Value noise in `-1.0..1.0`: a smooth curve through one random value every `period` seconds.
-fn noise(seed: u64, seconds: i64, period: i32) -> f64 {
+pub(super) fn noise(seed: u64, seconds: i64, period: i32) -> f64 {
     let value = |index: i64| {
         let [byte, ..] =
             mix(mix(seed ^ u64::from(period.unsigned_abs())) ^ index.cast_unsigned()).to_le_bytes();

@@ -9,6 +9,7 @@ pub mod fault;
 pub mod fleet;
 pub mod host;
 mod load;
+mod pool_usage;
 pub mod populate;
 pub mod prng;
 mod probe;

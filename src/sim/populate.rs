@@ -148,6 +148,7 @@ fn pool(
         protected: true,
         automation: AutomationSettings::default(),
         backups: None,
+        usage_label: None,
         generation: 1,
         members,
     };

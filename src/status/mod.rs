@@ -12,6 +12,7 @@ pub mod format;
 mod health;
 mod history;
 pub mod onboarding;
+pub mod pool_usage;
 mod pools;
 pub mod power;
 pub mod progress;
@@ -20,6 +21,7 @@ pub mod runbook;
 mod runs;
 mod servers;
 pub mod time_zone;
+pub mod usage_csv;
 pub mod workloads;
 
 use std::collections::BTreeMap;

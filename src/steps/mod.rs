@@ -127,6 +127,7 @@ pub const LIBRARIES: [&str; 12] = [
 /// Libraries, and scripts that run outside plans.
 const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("fetch-backup"),
+    script!("collect-logs"),
     script!("describe-pool"),
     script!("discover-cluster"),
     script!("fence"),

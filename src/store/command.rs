@@ -13,7 +13,7 @@ use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, sn
 use crate::{
     model::{
         BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, RunId, ServerName, StoredBackup,
-        power::PowerAction,
+        logs::LogRequest, power::PowerAction,
     },
     ops::Restore,
     plan::Plan,
@@ -132,6 +132,8 @@ pub enum CommandKind {
     UpdateMetadata(MetadataUpdate),
     /// Read from a backup destination. Changes nothing.
     ReadBackups(BackupQuery),
+    /// Read a pool's logs. Changes nothing. Answered with [`CommandResult::Logs`].
+    CollectLogs(LogRequest),
 }
 
 impl CommandKind {
@@ -140,6 +142,7 @@ impl CommandKind {
         match self {
             // An archive can have several gigabytes.
             Self::ReadBackups(_) => SignedDuration::from_mins(45),
+            Self::CollectLogs(_) => SignedDuration::from_mins(6),
             _ => COMMAND_RESULT_TIMEOUT,
         }
     }
@@ -170,6 +173,8 @@ pub enum CommandResult {
     Backups(Vec<StoredBackup>),
     /// The request, completed with the summary of its archive and ready to be planned.
     Inspected(Box<Restore>),
+    /// The key for [`log_archive::read`](super::log_archive::read).
+    Logs(String),
     Rejected(Diagnostic),
 }
 

@@ -15,6 +15,7 @@ use super::{
         dialog::{Dialog, Outcome},
         enable::{self, EnableReview},
         picker::Picker,
+        pool_usage::PoolUsagePage,
         review::Review,
         run::RunPage,
     },
@@ -241,6 +242,9 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         Review::new(SetSources { pool: name.clone() }),
     ));
     actions.extend([reconfigure(name), upgrade(name, &pool.version)]);
+    let usage = PoolUsagePage::new(name.clone());
+    actions.push(Action::new(format!("Show usage of {name}"), usage).key(Command::Usage));
+    actions.push(super::logs::action(name));
 
     let protect = |on: bool| CommandKind::Protect {
         pool: name.clone(),

@@ -98,6 +98,13 @@ impl App {
                 ctx.urgent |= !history.keys().eq(ctx.history.keys());
                 ctx.history = history;
             }
+            Msg::PoolUsage(usage) => {
+                let shown = ctx.pool_usage.as_ref();
+                ctx.urgent |=
+                    shown.is_none_or(|it| it.pool != usage.pool || it.range != usage.range);
+                ctx.pool_usage = Some(usage);
+                self.refresh();
+            }
             Msg::Output(output) => {
                 ctx.urgent |= !output.keys().eq(ctx.output.keys());
                 ctx.output = output;
@@ -369,6 +376,12 @@ impl App {
                 self.close_dialogs();
                 self.ctx.push(Review::new(*request));
             }
+            Some(CommandResult::Logs(key)) => {
+                self.ctx.pending = self
+                    .ctx
+                    .emit(Effect::SaveLogs(key))
+                    .then_some(Pending::Task);
+            }
             Some(CommandResult::Done(message)) => self.finish(&message),
             Some(CommandResult::Rejected(error)) => self.fail(error),
             None if self.ctx.now.duration_since(*since) > timeout => self.fail(
@@ -434,6 +447,7 @@ fn act_on(target: &Target, ctx: &mut Context, command: Command) {
             None if matches!(command, Command::Resize | Command::Kubectl) => {
                 ctx.warn("Select a pool or one of its servers first.");
             }
+            None if command == Command::Usage => ctx.warn("Select a pool first."),
             None if command == Command::Enable => {
                 ctx.warn("Select servers that are ready to enable on the Servers tab first.");
             }

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     model::{
         Diagnostic, RunId,
+        pool_usage::PoolUsage,
         usage::{HistoryRange, Resource, UsageHistory, UsageScope},
     },
     plan::{
@@ -81,6 +82,7 @@ pub struct Context {
     pub status: Arc<FleetStatus>,
     pub now: Timestamp,
     pub history: BTreeMap<UsageScope, UsageHistory>,
+    pub pool_usage: Option<Box<PoolUsage>>,
     pub output: BTreeMap<(RunId, StepId), Vec<OutputLine>>,
     /// The period that all charts show.
     pub range: HistoryRange,
@@ -108,6 +110,7 @@ impl Context {
             status,
             now,
             history: BTreeMap::new(),
+            pool_usage: None,
             output: BTreeMap::new(),
             range: HistoryRange::default(),
             notice: None,

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use crate::{
     inventory::enable::EnableFile,
-    model::{PoolName, RunId, ServerName, usage::UsageScope},
+    model::{
+        PoolName, RunId, ServerName,
+        usage::{HistoryRange, UsageScope},
+    },
     plan::{Request, StepId},
     store::command::CommandKind,
 };
@@ -22,6 +25,8 @@ pub enum Effect {
     PreviewEnable(u64, BTreeSet<ServerName>),
     /// Writes the previewed file.
     Enable(BTreeSet<ServerName>, Box<EnableFile>),
+    /// Writes the log archive with this store key to the working directory.
+    SaveLogs(String),
     /// Replaces the subscription.
     Subscribe(Subscription),
     /// Copies text to the terminal's clipboard.
@@ -41,7 +46,11 @@ impl Effect {
     pub const fn is_privileged(&self) -> bool {
         matches!(
             self,
-            Self::Submit(_) | Self::Withdraw(_) | Self::Enable(..) | Self::LaunchTool(_)
+            Self::Submit(_)
+                | Self::Withdraw(_)
+                | Self::Enable(..)
+                | Self::SaveLogs(_)
+                | Self::LaunchTool(_)
         )
     }
 }
@@ -51,13 +60,14 @@ impl Effect {
 pub struct Subscription {
     pub history: BTreeSet<UsageScope>,
     pub output: Vec<(RunId, StepId)>,
+    pub pool_usage: Option<(PoolName, HistoryRange)>,
 }
 
 impl Subscription {
     pub fn history(scopes: impl IntoIterator<Item = UsageScope>) -> Self {
         Self {
             history: scopes.into_iter().collect(),
-            output: Vec::new(),
+            ..Self::default()
         }
     }
 }

@@ -13,6 +13,7 @@ pub mod config;
 mod context;
 mod effect;
 pub mod keymap;
+mod logs;
 mod msg;
 mod planning;
 pub mod runtime;

@@ -9,6 +9,7 @@ use crate::{
     inventory::enable::EnableFile,
     model::{
         Diagnostic, RunId,
+        pool_usage::PoolUsage,
         usage::{UsageHistory, UsageScope},
     },
     plan::{Plan, StepId},
@@ -28,6 +29,8 @@ pub enum Msg {
     Status(Arc<FleetStatus>),
     /// The subscribed usage histories.
     History(BTreeMap<UsageScope, UsageHistory>),
+    /// The subscribed usage of a pool's workloads.
+    PoolUsage(Box<PoolUsage>),
     /// The output of the subscribed steps.
     Output(BTreeMap<(RunId, StepId), Vec<OutputLine>>),
     /// Reading the store failed. Cleared by the next status.
@@ -44,7 +47,7 @@ pub enum Msg {
     Submitted(Result<String, Diagnostic>),
     /// `Ok(false)` if the captain had already processed the command.
     Withdrawn(Result<bool, Diagnostic>),
-    /// The result of `Effect::Enable`, with a message for the operator.
+    /// The result of `Effect::Enable` or `Effect::SaveLogs`, with a message for the operator.
     Finished(Result<String, Diagnostic>),
     /// Text to show above the key hints.
     Notice(Result<String, Diagnostic>),

@@ -43,6 +43,7 @@ async fn watch_reports_closed_ssh_connection() {
         protected: true,
         automation: AutomationSettings::default(),
         backups: None,
+        usage_label: None,
         generation: 1,
         members: std::collections::BTreeMap::new(),
     };

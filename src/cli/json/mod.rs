@@ -10,6 +10,7 @@ mod inventory;
 mod notify;
 mod plan;
 mod pool;
+mod pool_usage;
 mod power;
 mod run;
 mod server;
@@ -24,12 +25,13 @@ pub use self::{
     notify::{NotifyTestJson, ReceiverJson},
     plan::PlanJson,
     pool::{BackupListJson, PoolDetailJson, PoolListJson},
+    pool_usage::PoolUsageJson,
     power::PowerJson,
     run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     usage::UsageReportJson,
 };
-use super::recover::RecoverOutput;
+use super::{pool_logs::PoolLogsJson, recover::RecoverOutput};
 use crate::{
     model::{Capacity, Diagnostic, FleetSettings},
     run::manual::ManualProcedure,
@@ -46,6 +48,8 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
     let documents = [
         generator.subschema_for::<PoolListJson>(),
         generator.subschema_for::<PoolDetailJson>(),
+        generator.subschema_for::<PoolUsageJson>(),
+        generator.subschema_for::<PoolLogsJson>(),
         generator.subschema_for::<BackupListJson>(),
         generator.subschema_for::<ServerListJson>(),
         generator.subschema_for::<ServerCheckJson>(),

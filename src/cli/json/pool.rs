@@ -148,6 +148,8 @@ pub struct PoolDetailJson {
     adopted: bool,
     external_etcd: bool,
     protected: bool,
+    /// The label by which `pool usage --by label` groups.
+    usage_label: String,
     automation: AutomationJson,
     backup_schedule: Option<BackupScheduleJson>,
     /// The latest `pool restore --verify-only`.
@@ -183,6 +185,7 @@ impl PoolDetailJson {
             endpoint: pool.api().to_string(),
             adopted: pool.adopted,
             external_etcd: pool.external_etcd,
+            usage_label: pool.usage_label().to_owned(),
             protected: pool.protected,
             automation: AutomationJson::new(&status.snapshot, pool, now),
             backup_schedule: BackupScheduleJson::new(status, pool),

@@ -263,6 +263,7 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
         protected: true,
         automation: AutomationSettings::initial(archived.adopted),
         backups: None,
+        usage_label: None,
         generation: 0,
         members,
     };

@@ -19,7 +19,8 @@ use crate::{
 };
 
 /// The ages at which no captain was running.
-const GAP: Range<SignedDuration> = SignedDuration::from_hours(15)..SignedDuration::from_hours(17);
+pub const GAP: Range<SignedDuration> =
+    SignedDuration::from_hours(15)..SignedDuration::from_hours(17);
 
 /// Returns the cache entries of every scope.
 pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<String>> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
 
-use super::{past_runs, past_usage, site::OUTAGE_AGE};
+use super::{past_pool_usage, past_runs, past_usage, site::OUTAGE_AGE};
 use crate::{
     model::{
         AutomationMode, AutomationSettings, Bytes, Capacity, ConnectErrorKind, Observed, Pool,
@@ -68,8 +68,9 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
             cache.insert(cache_key::server(name), Some(json(&status)?));
             observed.servers.insert(name.clone(), status);
         }
-        for name in fleet.pools.keys() {
+        for (name, pool) in &fleet.pools {
             if let Some(id) = world.cluster_of(name.as_str()) {
+                cache.extend(past_pool_usage::entries(world, pool, &world.clusters[&id])?);
                 let status = api::status(&world.clusters[&id], world.now());
                 cache.insert(cache_key::pool(name), Some(json(&status)?));
                 observed.pools.insert(name.clone(), status);

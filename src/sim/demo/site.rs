@@ -39,6 +39,18 @@ const WORKLOADS: [(&str, &str, u64, u64, u64); 10] = [
     ("lab", "staging/shop", 2, 6, 5),
 ];
 
+/// Pool, namespace, the value of its `team` label, and the GiB of its volume claims.
+const NAMESPACES: [(&str, &str, &str, &[u64]); 8] = [
+    ("web", "shop", "storefront", &[200, 50]),
+    ("web", "search", "discovery", &[120, 120, 120]),
+    ("web", "ingress", "platform", &[]),
+    ("batch", "media", "content", &[2000]),
+    ("batch", "analytics", "data", &[800, 400]),
+    ("batch", "reports", "data", &[50]),
+    ("lab", "ci", "platform", &[100]),
+    ("lab", "staging", "storefront", &[20]),
+];
+
 /// Deployment, reason and message of recurring Warning events.
 const WARNINGS: [[&str; 3]; 3] = [
     [
@@ -192,6 +204,17 @@ fn deploy(cluster: &mut SimCluster, pool: &Pool) {
             .node_selector = Some(("disk", "ssd"));
     }
     cluster.recurring_warnings = WARNINGS.to_vec();
+    cluster.has_metrics_server = name != "lab";
+    for (_, namespace, team, claims) in NAMESPACES.into_iter().filter(|it| it.0 == name) {
+        let labels = [("team".to_owned(), team.to_owned())].into();
+        cluster
+            .namespace_labels
+            .insert(namespace.to_owned(), labels);
+        let claims = claims
+            .iter()
+            .map(|gib| (namespace.to_owned(), Bytes::gib(*gib)));
+        cluster.volume_claims.extend(claims);
+    }
 }
 
 /// Powers off the pool's second worker, as if that had happened [`OUTAGE_AGE`] ago.

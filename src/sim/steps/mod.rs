@@ -12,6 +12,7 @@ mod etcd;
 mod generic;
 mod host;
 mod kubeadm;
+mod logs;
 mod network;
 mod node;
 pub mod preflight;
@@ -45,6 +46,7 @@ const TIMED_OUT: i32 = 124;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ScriptKind {
     Step(Action),
+    CollectLogs,
     DescribePool,
     DiscoverCluster,
     Fence,
@@ -61,6 +63,7 @@ enum ScriptKind {
 impl ScriptKind {
     fn from_name(name: &str) -> Self {
         match name {
+            "collect-logs" => Self::CollectLogs,
             "describe-pool" => Self::DescribePool,
             "discover-cluster" => Self::DiscoverCluster,
             "fence" => Self::Fence,
@@ -212,6 +215,7 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
     sim.with(|world| {
         begin_fetch(world, call)?;
         match call.kind {
+            ScriptKind::CollectLogs => logs::collect(world, call),
             ScriptKind::Token => kubeadm::token(world, call),
             ScriptKind::Kubeconfig => kubeadm::kubeconfig(world, call),
             ScriptKind::FetchState => recovery::fetch_backup(world, call),

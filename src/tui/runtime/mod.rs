@@ -380,6 +380,10 @@ impl EventLoop {
             Effect::Withdraw(key) => self.worker.write(Msg::Withdrawn, move || {
                 Ok(Command::withdraw(&*store, &key)?)
             }),
+            Effect::SaveLogs(key) => self.worker.write(Msg::Finished, move || {
+                let (file, manifest) = client::save_logs(&*store, &key, None)?;
+                Ok(super::logs::describe(&file, &manifest))
+            }),
             Effect::PreviewEnable(ticket, names) => self.worker.run(
                 move |result| Msg::EnablePreviewed(ticket, result),
                 move || enable::generate(&inventory, &env(), &names).map(Box::new),

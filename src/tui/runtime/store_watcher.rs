@@ -196,6 +196,12 @@ impl StoreWatcher {
                 )
             });
             self.send(Msg::History(history.collect()));
+            if let Some((pool, range)) = &self.subscription.pool_usage {
+                self.send(match client::pool_usage(store, pool, *range) {
+                    Ok(usage) => Msg::PoolUsage(Box::new(usage)),
+                    Err(error) => Msg::ReadError(error.into()),
+                });
+            }
         }
         let steps = self.subscription.output.iter();
         let output = steps.map(|&(run, step)| {

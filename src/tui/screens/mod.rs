@@ -9,6 +9,7 @@ pub mod menu;
 pub mod overview;
 pub mod picker;
 pub mod pool;
+pub mod pool_usage;
 pub mod review;
 pub mod run;
 pub mod runs;

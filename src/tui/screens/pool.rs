@@ -57,6 +57,7 @@ impl Screen for PoolPage {
             (Command::Resize, "resize"),
             (Command::Actions, "actions"),
             (Command::Log, "events"),
+            (Command::Usage, "usage"),
             (Command::Kubectl, "kubectl"),
             (Command::Filter, "filter"),
         ]

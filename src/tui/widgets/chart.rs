@@ -85,7 +85,7 @@ pub fn sparkline(series: &[Option<u8>], width: u16, style: Style) -> Line<'stati
 
 /// Returns the height of each column in eighths of a row. It is at least 1, so that 0% differs from
 /// a gap.
-fn bar_heights(series: &[Option<u8>], width: u16, rows: u16) -> Vec<Option<u64>> {
+pub(super) fn bar_heights(series: &[Option<u8>], width: u16, rows: u16) -> Vec<Option<u64>> {
     let width = usize::from(width);
     let height = |column: usize| {
         let start = column * series.len() / width;

@@ -1,5 +1,6 @@
 //! Widgets shared by the dashboard's screens and the wall. They depend only on a [`Theme`].
 
+pub mod amount_chart;
 pub mod chart;
 pub mod fleet_map;
 pub mod gauge;

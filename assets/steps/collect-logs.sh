@@ -1,0 +1,49 @@
+# shellcheck shell=sh
+# Prints the last POOLDECK_BYTES bytes that the log POOLDECK_SOURCE received in the last POOLDECK_SECONDS, in base64.
+# Read-only. The output may contain secrets, which the captain redacts.
+# Facts: the kubelet keeps container logs in /var/log/pods/NAMESPACE_POD_UID/CONTAINER, also while the API server is down,
+# and gzips old ones. containerd starts each line with the local time in RFC 3339 format. Events have UTC times.
+POD_LOGS=/var/log/pods
+
+# newer_than TIME: prints the lines whose first field sorts at or after TIME.
+newer_than() { awk -v time="$1" '$1 >= time'; }
+
+unit_log() { journalctl --unit "$1" --since "@$since" --utc --output short-iso-precise --quiet --no-pager; }
+
+static_pod_log() {
+    set -- "$POD_LOGS/kube-system_$1"-*/"$1"
+    [ -d "$1" ] || { say "no log directory matches $1" >&2; return 1; }
+    files=$(find "$@" -type f ! -name '*.tmp' -newermt "@$since" -printf '%T@ %p\n') || return
+    # The note about an unreadable file passes the filter, because letters sort after digits.
+    say "$files" | sort -n | while read -r _ file; do
+        [ -z "$file" ] || gzip -cdf "$file" || say "pooldeck: failed to read $file"
+    done | newer_than "$(date -d "@$since" +%FT%T)"
+}
+
+events() {
+    time='{{if .series}}{{.series.lastObservedTime}}{{else}}{{or .lastTimestamp .eventTime .metadata.creationTimestamp}}{{end}}'
+    object='{{.metadata.namespace}} {{.involvedObject.kind}}/{{.involvedObject.name}}'
+    count='{{if .series}}{{.series.count}}{{else}}{{or .count 1}}{{end}}'
+    # kubectl would otherwise write its discovery cache.
+    lines=$(k_local --cache-dir=/dev/null get events --all-namespaces \
+        -o "go-template={{range .items}}$time {{.type}} {{.reason}} $object x$count {{printf \"%q\\n\" (or .message \"\")}}{{end}}") || return
+    say "$lines" | newer_than "$(date -u -d "@$since" +%FT%T)" | sort
+}
+
+read_log() {
+    case $POOLDECK_SOURCE in
+        kubelet | containerd) unit_log "$POOLDECK_SOURCE" ;;
+        events) events ;;
+        *) static_pod_log "$POOLDECK_SOURCE" ;;
+    esac
+}
+
+fetch() {
+    since=$(($(date +%s) - POOLDECK_SECONDS))
+    # sh has no pipefail, so the status of read_log follows its error output.
+    { errors=$({ { read_log; say "status $?" >&2; } | tail -c "$POOLDECK_BYTES" | base64 -w 0 >&5; } 2>&1); } 5>&1
+    case $errors in
+        *'status 0') ;;
+        *) report error "$(say "$errors" | tail -n 2 | head -n 1)" >&2; return 1 ;;
+    esac
+}

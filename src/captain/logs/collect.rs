@@ -1,0 +1,223 @@
+//! Reads the logs of a pool's servers with `collect-logs.sh`.
+
+use std::{io, time::Duration};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use futures::{StreamExt, stream};
+use jiff::Timestamp;
+use secrecy::ExposeSecret;
+use tokio::time::{Instant, timeout_at};
+
+use super::archive::ArchiveBuilder;
+use crate::{
+    captain::state::ControllerState,
+    model::{
+        ConnectErrorKind, Diagnostic, ErrorKind, Pool, Script, ScriptVerb, Server, ServerName,
+        logs::{LogManifest, LogRequest, LogSource},
+    },
+    ssh::{Transport, fence_env},
+};
+
+/// Limit on the sum of all logs, which pass through the captain's memory and the store.
+const MAX_TOTAL_BYTES: usize = 64 << 20;
+const CONCURRENT_SERVERS: usize = 16;
+/// What has not been read by then is reported as missing.
+const DEADLINE: Duration = Duration::from_mins(4);
+
+/// A collection that no longer depends on the controller's state.
+pub struct Collection {
+    manifest: LogManifest,
+    /// The selected members, control planes first, with their logs.
+    targets: Vec<(Target, Vec<LogSource>)>,
+    /// Tried in turn for the events.
+    control_planes: Vec<Target>,
+}
+
+struct Target {
+    name: ServerName,
+    /// `None` if the inventory has never listed the member.
+    server: Option<Server>,
+    script: Script,
+}
+
+struct Failure {
+    error: Diagnostic,
+    /// The server's other logs would fail in the same way.
+    affects_server: bool,
+}
+
+impl Collection {
+    /// # Errors
+    /// If the request is out of bounds, or names a pool or member that does not exist.
+    pub fn new(
+        state: &ControllerState,
+        request: &LogRequest,
+        now: Timestamp,
+    ) -> Result<Self, Diagnostic> {
+        request.validate()?;
+        let (fleet, name) = (&state.snapshot.fleet, &request.pool);
+        let pool = fleet.pools.get(name).ok_or_else(|| {
+            Diagnostic::new(ErrorKind::NotFound, format!("pool \"{name}\" not found"))
+                .with_hint("list pools with `pooldeck pool list`")
+        })?;
+        let is_unknown = |it: &&ServerName| !pool.members.contains_key(*it);
+        if let Some(server) = request.servers.iter().find(is_unknown) {
+            let message = format!("{server} is not a member of pool \"{name}\"");
+            return Err(Diagnostic::new(ErrorKind::NotFound, message)
+                .with_hint(format!("list its members with `pooldeck pool show {name}`")));
+        }
+        let mut selected: Vec<_> = (pool.members.keys())
+            .filter(|it| request.servers.is_empty() || request.servers.contains(it))
+            .map(|it| (it, sources(pool, it)))
+            .collect();
+        selected.sort_by_key(|(it, _)| !pool.is_control_plane(it));
+        let files = 1 + selected.iter().map(|(_, it)| it.len()).sum::<usize>();
+        let limit_bytes = request.limit_bytes.min(MAX_TOTAL_BYTES / files);
+
+        let mut script = Script::new("collect-logs", ScriptVerb::Fetch)
+            .with("POOLDECK_SECONDS", &request.since.as_secs())
+            // The extra byte reveals that there was more.
+            .with("POOLDECK_BYTES", &(limit_bytes + 1));
+        script.env.extend(fence_env(&fleet.id, state.epoch));
+        let target = |name: &ServerName| Target {
+            name: name.clone(),
+            server: fleet.servers.get(name).cloned(),
+            script: state.bind_to_machine(script.clone(), name),
+        };
+        let control_planes = pool.members.keys().filter(|it| pool.is_control_plane(it));
+        Ok(Self {
+            manifest: LogManifest {
+                pool: name.clone(),
+                collected_at: now,
+                since_seconds: request.since.as_secs(),
+                limit_bytes,
+                files: Vec::new(),
+                missing: Vec::new(),
+            },
+            control_planes: control_planes.map(target).collect(),
+            targets: (selected.into_iter())
+                .map(|(name, sources)| (target(name), sources))
+                .collect(),
+        })
+    }
+
+    /// Returns the manifest and the archive. A log that cannot be read is not an error.
+    pub async fn run(self, transport: &impl Transport) -> io::Result<(LogManifest, Vec<u8>)> {
+        let deadline = Instant::now() + DEADLINE;
+        let mut archive = ArchiveBuilder::new(self.manifest)?;
+        let mut servers = stream::iter(self.targets)
+            .map(|(target, sources)| target.read_all(transport, sources, deadline))
+            .buffer_unordered(CONCURRENT_SERVERS);
+        let add_servers = async {
+            while let Some((name, logs)) = servers.next().await {
+                for (source, log) in logs {
+                    archive.add(Some(&name), source, log)?;
+                }
+            }
+            io::Result::Ok(())
+        };
+        let events = read_events(transport, &self.control_planes, deadline);
+        let (added, events) = tokio::join!(add_servers, events);
+        added?;
+        archive.add(None, LogSource::Events, events)?;
+        archive.finish()
+    }
+}
+
+fn sources(pool: &Pool, member: &ServerName) -> Vec<LogSource> {
+    let mut sources = vec![LogSource::Kubelet, LogSource::Containerd];
+    if pool.is_control_plane(member) {
+        sources.extend([
+            LogSource::KubeApiserver,
+            LogSource::KubeControllerManager,
+            LogSource::KubeScheduler,
+        ]);
+        sources.extend((!pool.external_etcd).then_some(LogSource::Etcd));
+    }
+    sources
+}
+
+async fn read_events(
+    transport: &impl Transport,
+    control_planes: &[Target],
+    deadline: Instant,
+) -> Result<Vec<u8>, Diagnostic> {
+    let mut causes = Vec::new();
+    for target in control_planes {
+        match target.read(transport, LogSource::Events, deadline).await {
+            Ok(events) => return Ok(events),
+            Err(failure) => causes.push(format!("{}: {}", target.name, failure.error.summary())),
+        }
+    }
+    Err(
+        Diagnostic::new(ErrorKind::Unavailable, "no API server listed the events")
+            .with_cause(causes.join("; "))
+            .with_hint("see the kube-apiserver and etcd logs, and run `pooldeck doctor`"),
+    )
+}
+
+impl Target {
+    async fn read_all(
+        self,
+        transport: &impl Transport,
+        sources: Vec<LogSource>,
+        deadline: Instant,
+    ) -> (ServerName, Vec<(LogSource, Result<Vec<u8>, Diagnostic>)>) {
+        let (mut logs, mut server_error) = (Vec::new(), None::<Diagnostic>);
+        for source in sources {
+            let log = match &server_error {
+                Some(error) => Err(error.clone()),
+                None => (self.read(transport, source, deadline).await).map_err(|failure| {
+                    server_error = failure.affects_server.then(|| failure.error.clone());
+                    failure.error
+                }),
+            };
+            logs.push((source, log));
+        }
+        (self.name, logs)
+    }
+
+    async fn read(
+        &self,
+        transport: &impl Transport,
+        source: LogSource,
+        deadline: Instant,
+    ) -> Result<Vec<u8>, Failure> {
+        let failure = |kind, message: &str, hint: &str| Failure {
+            error: Diagnostic::new(kind, message).with_hint(hint),
+            affects_server: true,
+        };
+        let Some(server) = &self.server else {
+            let hint = "add the server to the inventory";
+            return Err(failure(ErrorKind::NotFound, "not in the inventory", hint));
+        };
+        let script = self.script.clone().with("POOLDECK_SOURCE", &source);
+        let error = match timeout_at(deadline, transport.fetch(server, &script)).await {
+            Err(_) => {
+                let hint = "select fewer servers with `--server`";
+                return Err(failure(
+                    ErrorKind::Timeout,
+                    "the collection timed out",
+                    hint,
+                ));
+            }
+            Ok(Err(error)) if error.kind != ConnectErrorKind::InvalidResponse => {
+                return Err(Failure {
+                    error: error.into(),
+                    affects_server: true,
+                });
+            }
+            Ok(Err(error)) => error.cause.unwrap_or(error.message),
+            Ok(Ok(text)) => match STANDARD.decode(text.expose_secret().trim()) {
+                Ok(log) => return Ok(log),
+                Err(error) => error.to_string(),
+            },
+        };
+        Err(Failure {
+            error: Diagnostic::new(ErrorKind::StepFailed, "failed to read the log")
+                .with_cause(error)
+                .with_hint("read it on the server, or retry with a shorter `--since`"),
+            affects_server: false,
+        })
+    }
+}

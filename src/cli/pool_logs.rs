@@ -1,0 +1,66 @@
+//! `pooldeck pool logs`: collects the logs and events of a pool into an archive.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{CliContext, CliError, CliExit, CliResult, pool, session};
+use crate::{
+    client,
+    model::logs::{LogManifest, LogRequest},
+};
+
+#[derive(Debug, Args)]
+pub struct PoolLogsArgs {
+    #[command(flatten)]
+    request: LogRequest,
+    /// New tar.gz file to write [default: ./NAME-logs-TIME.tar.gz]
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+/// Output of `pool logs`.
+#[derive(Serialize, JsonSchema)]
+pub struct PoolLogsJson {
+    /// The absolute path of the archive.
+    file: String,
+    #[serde(flatten)]
+    manifest: LogManifest,
+}
+
+pub fn logs(ctx: &mut CliContext<'_>, args: &PoolLogsArgs) -> CliResult {
+    args.request.validate().map_err(CliError::Usage)?;
+    if let Some(file) = args.file.as_ref().filter(|it| it.exists()) {
+        let message = format!("{} already exists", file.display());
+        return Err(CliError::usage(
+            message,
+            "remove it, or choose another file",
+        ));
+    }
+    let opened = session::open_writable(ctx)?;
+    pool::find(&opened.snapshot()?.fleet, &args.request.pool)?;
+    let key = session::collect_logs(ctx, &opened, args.request.clone())?;
+    let (file, manifest) = client::save_logs(&*opened.store, &key, args.file.as_deref())?;
+    let exit = if manifest.files.is_empty() {
+        CliExit::Failure
+    } else {
+        CliExit::Success
+    };
+    let file = file.display().to_string();
+    if ctx.flags.json {
+        ctx.print_json(&PoolLogsJson { file, manifest })?;
+        return Ok(exit);
+    }
+    for missing in &manifest.missing {
+        let subject = format!("missing {}", missing.subject());
+        ctx.warn(missing.error.clone().context(subject))?;
+    }
+    for log in manifest.files.iter().filter(|it| it.truncated) {
+        let (path, bytes) = (&log.path, log.bytes);
+        ctx.warn(format!("{path} is truncated to its last {bytes} bytes"))?;
+    }
+    ctx.print(format!("wrote {file}: {}", manifest.summary()))?;
+    Ok(exit)
+}

@@ -1,0 +1,47 @@
+//! Saves the log archive that the captain has collected.
+
+use std::path::{self, Path, PathBuf};
+
+use crate::{
+    model::{Diagnostic, ErrorKind, logs::LogManifest},
+    store::{
+        Store,
+        atomic_write::{self, WriteOptions},
+        log_archive,
+    },
+};
+
+/// Moves the archive of a completed command from the store to a new file with mode 0600, and returns
+/// the file's absolute path. The default is a file in the working directory.
+///
+/// # Errors
+/// If the archive has expired, or the file exists or cannot be written.
+pub fn save_logs(
+    store: &dyn Store,
+    command_key: &str,
+    file: Option<&Path>,
+) -> Result<(PathBuf, LogManifest), Diagnostic> {
+    let (manifest, archive) = log_archive::read(store, command_key)?.ok_or_else(|| {
+        Diagnostic::new(ErrorKind::NotFound, "the collected logs have expired")
+            .with_hint("collect them again")
+    })?;
+    // If this fails, the captain deletes the archive within an hour.
+    drop(log_archive::delete(store, command_key));
+    let file = file.map_or_else(
+        || format!("{}.tar.gz", manifest.name()).into(),
+        Path::to_owned,
+    );
+    let options = WriteOptions {
+        mode: 0o600,
+        group: None,
+        overwrite: false,
+        sync: true,
+    };
+    let written = atomic_write::write(&file, &archive, options);
+    let file = written.and_then(|()| path::absolute(&file)).map_err(|error| {
+        Diagnostic::new(ErrorKind::Io, format!("failed to write {}", file.display()))
+            .with_cause(error)
+            .with_hint("choose a new file in a writable directory with `pooldeck pool logs NAME --file FILE`")
+    })?;
+    Ok((file, manifest))
+}

@@ -1,0 +1,70 @@
+//! Exports one section of a pool's usage report as CSV.
+
+use std::{fmt::Display, io};
+
+use super::pool_usage::{UsageReport, UsageSection};
+use crate::model::pool_usage::{Amounts, UsageSample};
+
+/// Returns a header and one record per row. An unknown value is an empty field.
+///
+/// Resources have a record for each point of the history and each group, without a total.
+pub fn export(report: &UsageReport, section: UsageSection) -> io::Result<String> {
+    let empty = UsageSample::default();
+    let sample = report.sample.as_ref().unwrap_or(&empty);
+    let mut csv = csv::Writer::from_writer(Vec::new());
+    match section {
+        UsageSection::Resources => {
+            csv.write_record([
+                "time",
+                report.heading(),
+                "cpu_used_millicores",
+                "cpu_requested_millicores",
+                "memory_used_bytes",
+                "memory_requested_bytes",
+                "storage_requested_bytes",
+            ])?;
+            for (index, time) in report.times.iter().enumerate() {
+                for row in &report.groups {
+                    let amounts = row.history[index];
+                    if amounts != Amounts::default() {
+                        let keys = [time.to_string(), row.name.clone()];
+                        csv.write_record(keys.into_iter().chain(amounts.0.map(optional)))?;
+                    }
+                }
+            }
+        }
+        UsageSection::Images => {
+            csv.write_record(["image", "pods", "namespaces"])?;
+            for it in &sample.images {
+                csv.serialize((defuse_formula(&it.image), it.pods, it.namespaces))?;
+            }
+        }
+        UsageSection::Nodes => {
+            csv.write_record(["node", "pods", "max_pods"])?;
+            for it in &sample.nodes {
+                csv.serialize((&it.node, it.pods, it.max_pods))?;
+            }
+        }
+        UsageSection::Startup => {
+            csv.write_record(["min_seconds", "max_seconds", "pods"])?;
+            for it in sample.startup.iter().flat_map(|it| &it.buckets) {
+                csv.serialize((it.min_seconds, it.max_seconds, it.pods))?;
+            }
+        }
+    }
+    let bytes = csv.into_inner().map_err(csv::IntoInnerError::into_error)?;
+    String::from_utf8(bytes).map_err(io::Error::other)
+}
+
+fn optional(value: Option<impl Display>) -> String {
+    value.map(|it| it.to_string()).unwrap_or_default()
+}
+
+/// Kubernetes accepts any text as an image, and a spreadsheet would evaluate `=...`.
+fn defuse_formula(text: &str) -> String {
+    if text.starts_with(char::is_alphanumeric) {
+        text.to_owned()
+    } else {
+        format!("'{text}")
+    }
+}

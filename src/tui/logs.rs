@@ -1,0 +1,36 @@
+//! The action that collects a pool's logs.
+
+use std::path::Path;
+
+use super::{actions::Action, screens::dialog::Dialog};
+use crate::{
+    model::{
+        PoolName,
+        automation::parse_duration,
+        logs::{LogManifest, LogRequest, MissingLog},
+    },
+    status::format,
+    store::command::CommandKind,
+};
+
+pub fn action(pool: &PoolName) -> Action {
+    let name = pool.clone();
+    let text = "Writes the kubelet, containerd and control-plane logs and the events to an archive in the current directory. Changes nothing on the servers.";
+    let dialog = Dialog::new(format!("Collect logs of {pool}"), text, move |_, values| {
+        let request = LogRequest::new(name.clone(), parse_duration(values[0])?);
+        request.validate()?;
+        Ok(CommandKind::CollectLogs(request).into())
+    });
+    Action::dialog(dialog.field("Since", "such as 30m").value("1h".to_owned()))
+}
+
+/// Returns the notice for a saved archive.
+pub fn describe(file: &Path, manifest: &LogManifest) -> String {
+    let written = format!("Wrote {}: {}", file.display(), manifest.summary());
+    let missing: Vec<_> = manifest.missing.iter().map(MissingLog::subject).collect();
+    if missing.is_empty() {
+        return format!("{written}.");
+    }
+    let missing = format::listed(&missing, missing.len(), 60);
+    format!("{written} ({missing}). See manifest.json in the archive.")
+}

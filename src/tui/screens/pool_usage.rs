@@ -1,0 +1,456 @@
+//! The usage page of a pool: resources by namespace or label, images, nodes and start-up times.
+
+use ratatui::{
+    buffer::Buffer,
+    layout::Rect,
+    style::Style,
+    text::{Line, Span},
+    widgets::Widget,
+};
+
+use super::{Hint, Screen, WIDE, or_dash};
+use crate::{
+    model::{
+        PoolName,
+        pool_usage::{Grouping, Metric, StartupTimes, UNLABELLED, UsageSample},
+    },
+    status::{
+        Health, format,
+        pool_usage::{GroupRow, UsageReport, UsageSection, amount_text, bucket_label},
+        usage_csv,
+    },
+    tui::{
+        Effect, Subscription, Theme,
+        actions::Target,
+        context::Context,
+        keymap::Command,
+        widgets::{
+            amount_chart::AmountChart,
+            caption, cells, columns, gauge, panel, render_lines, render_panel,
+            table::{Column, KeyedTable},
+            take_bottom, take_top,
+            text::Paragraphs,
+        },
+    },
+};
+
+const VIEWS: [(&str, UsageSection, Grouping); 5] = [
+    ("Namespaces", UsageSection::Resources, Grouping::Namespace),
+    ("Label", UsageSection::Resources, Grouping::Label),
+    ("Images", UsageSection::Images, Grouping::Namespace),
+    ("Nodes", UsageSection::Nodes, Grouping::Namespace),
+    ("Start-up", UsageSection::Startup, Grouping::Namespace),
+];
+
+/// The start-up histogram with its borders.
+const HISTOGRAM_HEIGHT: u16 = 9;
+/// From this height, a wide page shows the other sections below the resources.
+const TALL: u16 = 32;
+
+pub struct PoolUsagePage {
+    name: PoolName,
+    /// An index into [`VIEWS`].
+    view: usize,
+    /// `None` until the store has been read.
+    report: Option<UsageReport>,
+    /// The rows of the current view, by name.
+    table: KeyedTable<String>,
+}
+
+impl PoolUsagePage {
+    pub fn new(name: PoolName) -> Self {
+        Self {
+            name,
+            view: 0,
+            report: None,
+            table: KeyedTable::default(),
+        }
+    }
+
+    const fn section(&self) -> UsageSection {
+        VIEWS[self.view].1
+    }
+
+    fn show_view(&mut self, ctx: &mut Context, view: usize) {
+        (self.view, self.table) = (view % VIEWS.len(), KeyedTable::default());
+        self.refresh(ctx);
+    }
+
+    fn view_bar(&self, theme: &Theme, label: &str) -> Line<'static> {
+        let names = VIEWS.iter().enumerate().map(|(index, (name, _, by))| {
+            let text = match by {
+                Grouping::Namespace => format!(" {name} "),
+                Grouping::Label => format!(" {name} {} ", format::short(label, 16)),
+            };
+            let is_shown = index == self.view;
+            Span::styled(text, if is_shown { theme.cursor } else { theme.dim })
+        });
+        names.collect()
+    }
+}
+
+impl Screen for PoolUsagePage {
+    fn title(&self) -> String {
+        format!("Usage of {}", self.name)
+    }
+
+    fn hints(&self, _: &Context) -> Vec<Hint> {
+        vec![
+            (Command::Next, "next view"),
+            (Command::Range, "range"),
+            (Command::Copy, "copy CSV"),
+            (Command::Actions, "actions"),
+        ]
+    }
+
+    fn target(&self, _: &Context) -> Target {
+        Target::Pool(self.name.clone(), None)
+    }
+
+    fn subscription(&self, ctx: &Context) -> Subscription {
+        Subscription {
+            pool_usage: Some((self.name.clone(), ctx.range)),
+            ..Subscription::default()
+        }
+    }
+
+    fn refresh(&mut self, ctx: &mut Context) {
+        let pool = ctx.status.snapshot.fleet.pools.get(&self.name);
+        let usage = ctx.pool_usage.as_ref().filter(|it| it.pool == self.name);
+        self.report = pool.zip(usage).map(|(pool, usage)| {
+            UsageReport::new(usage, VIEWS[self.view].2, pool.usage_label(), ctx.now)
+        });
+        let keys = self.report.iter().flat_map(|it| keys(it, self.section()));
+        let keys: Vec<_> = keys.collect();
+        self.table.set_rows(keys);
+        // The charts need a row, and nothing here acts on the selection.
+        if self.table.selected().is_none() {
+            self.table.on_command(Command::Top);
+        }
+    }
+
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        match (command, &self.report) {
+            (Command::Next, _) => self.show_view(ctx, self.view + 1),
+            (Command::Previous, _) => self.show_view(ctx, self.view + VIEWS.len() - 1),
+            (Command::Usage, _) => (),
+            (Command::Copy, Some(report)) => match usage_csv::export(report, self.section()) {
+                Ok(text) => _ = ctx.emit(Effect::Copy(text)),
+                Err(error) => ctx.warn(&format!("Failed to export the table: {error}")),
+            },
+            _ => return self.table.on_command(command),
+        }
+        true
+    }
+
+    fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
+        let theme = ctx.theme();
+        let Some(report) = &self.report else {
+            let text = match ctx.status.pool(&self.name) {
+                Some(_) => " Loading…".to_owned(),
+                None => format!(" The pool {} no longer exists.", self.name),
+            };
+            return render_lines([text.into()], area, buf);
+        };
+        let bar = self.view_bar(theme, &report.label);
+        render_lines([bar], take_top(&mut area, 1), buf);
+        let section = self.section();
+        if section == UsageSection::Resources || report.sample.is_none() {
+            let notes = notes(ctx, &self.name, report, area.width);
+            let height = cells(notes.len());
+            render_lines(notes, take_top(&mut area, height), buf);
+        }
+        let table = &mut self.table;
+        match (section, &report.sample) {
+            (UsageSection::Resources, sample) => {
+                if let (Some(sample), true) = (sample, area.width >= WIDE && area.height >= TALL) {
+                    let bottom = take_bottom(&mut area, HISTOGRAM_HEIGHT);
+                    render_summaries(theme, report, sample, bottom, buf);
+                }
+                let height = (area.height / 2).max(area.height.saturating_sub(table.height()));
+                let row = table.selected().and_then(|name| find_row(report, name));
+                let charts = take_top(&mut area, height);
+                render_charts(ctx, report, row.unwrap_or(&report.total), charts, buf);
+                render_groups(theme, report, table, area, buf);
+            }
+            (_, None) => (),
+            (UsageSection::Images, Some(sample)) => render_images(theme, sample, table, area, buf),
+            (UsageSection::Nodes, Some(sample)) => render_nodes(theme, sample, table, area, buf),
+            (UsageSection::Startup, Some(sample)) => {
+                let times = sample.startup.as_ref();
+                render_histogram(theme, times, take_top(&mut area, HISTOGRAM_HEIGHT), buf);
+                render_slowest(theme, times, table, area, buf);
+            }
+        }
+    }
+}
+
+/// Returns the names of a section's rows.
+fn keys(report: &UsageReport, section: UsageSection) -> Vec<String> {
+    match (section, &report.sample) {
+        (UsageSection::Resources, _) => report.rows().map(|it| it.name.clone()).collect(),
+        (_, None) => Vec::new(),
+        (UsageSection::Images, Some(sample)) => {
+            sample.images.iter().map(|it| it.image.clone()).collect()
+        }
+        (UsageSection::Nodes, Some(sample)) => {
+            sample.nodes.iter().map(|it| it.node.clone()).collect()
+        }
+        (UsageSection::Startup, Some(sample)) => {
+            let slowest = sample.startup.iter().flat_map(|it| &it.slowest);
+            slowest.map(|it| it.pod.clone()).collect()
+        }
+    }
+}
+
+fn find_row<'a>(report: &'a UsageReport, name: &str) -> Option<&'a GroupRow> {
+    report.rows().find(|row| row.name == name)
+}
+
+/// Says why values are unknown or ungrouped, and what to do about it.
+fn notes(ctx: &Context, pool: &PoolName, report: &UsageReport, width: u16) -> Vec<Line<'static>> {
+    let mut text = Paragraphs::new(ctx.theme(), width);
+    for problem in report.problems() {
+        let hint = problem.hint.as_deref().unwrap_or_default();
+        let message = format!("{}; {}", problem.summary(), ctx.hint(hint));
+        text.finding(Health::Unknown, &format::sentence(&message));
+    }
+    if matches!(&report.groups[..], [only] if only.name == UNLABELLED) {
+        let message = format!(
+            "Nothing has the label {}; choose another with `pooldeck pool set {pool} --usage-label KEY`",
+            report.label
+        );
+        text.finding(Health::Unknown, &ctx.hint(&message));
+    }
+    text.limit(3)
+}
+
+fn render_charts(
+    ctx: &Context,
+    report: &UsageReport,
+    row: &GroupRow,
+    area: Rect,
+    buf: &mut Buffer,
+) {
+    let theme = ctx.theme();
+    let charts = [
+        (
+            "CPU cores",
+            Metric::CpuUsed,
+            Some(Metric::CpuRequested),
+            theme.cpu,
+        ),
+        (
+            "Memory GiB",
+            Metric::MemoryUsed,
+            Some(Metric::MemoryRequested),
+            theme.memory,
+        ),
+        ("Claims GiB", Metric::StorageRequested, None, theme.disk),
+    ];
+    let requested = if area.width >= WIDE {
+        "requested"
+    } else {
+        "req"
+    };
+    for (area, (title, filled, line, style)) in columns::<3>(area).into_iter().zip(charts) {
+        let mut legend = vec![Span::styled("■ ", style), row.current_text(filled).into()];
+        if let Some(line) = line {
+            legend.push(theme.muted(" used "));
+            legend.push(format!("─ {}", row.current_text(line)).into());
+        }
+        legend.push(theme.muted(format!(" {requested}")));
+        let block = panel(theme, title)
+            .title(caption(theme.muted(report.range.label())).right_aligned())
+            .title_bottom(caption(legend));
+        let chart = AmountChart {
+            theme,
+            metric: filled,
+            area: &row.series(filled),
+            line: &line.map(|it| row.series(it)).unwrap_or_default(),
+            style,
+        };
+        chart.render(render_panel(block, area, buf), buf);
+    }
+}
+
+fn render_groups(
+    theme: &Theme,
+    report: &UsageReport,
+    table: &mut KeyedTable<String>,
+    area: Rect,
+    buf: &mut Buffer,
+) {
+    let heading = format::short(&report.heading().to_uppercase(), 20);
+    let average = format!("AVG {}", report.range.label());
+    let columns = [
+        Column::text(&heading, 14).grow(30),
+        Column::number("PODS", 5),
+        Column::number("CPU USED", 8),
+        Column::number(&average, 7).from(100),
+        Column::number("REQ", 5),
+        Column::text("SHARE OF REQ", 12).grow(24).from(WIDE),
+        Column::number("GiB USED", 8),
+        Column::number(&average, 7).from(100),
+        Column::number("REQ", 5),
+        Column::text("SHARE OF REQ", 12).grow(24).from(WIDE),
+        Column::number("PVC GiB", 7),
+    ];
+    let title = format!("Charts: {}", or_dash(table.selected()));
+    table.render(
+        theme,
+        panel(theme, title),
+        &columns,
+        area,
+        buf,
+        |name, widths| {
+            let row = find_row(report, name)?;
+            let average = |metric| theme.muted(amount_text(metric, row.average(metric))).into();
+            let share = |metric, width, style| {
+                let [part, total] = [row, &report.total].map(|it| it.current?.amounts.get(metric));
+                let bar = |(part, total)| bar(theme, (part, total), width, style);
+                part.zip(total).map(bar).unwrap_or_default()
+            };
+            Some(vec![
+                name.clone().into(),
+                or_dash(row.current.map(|it| it.pods)).into(),
+                row.current_text(Metric::CpuUsed).into(),
+                average(Metric::CpuUsed),
+                row.current_text(Metric::CpuRequested).into(),
+                share(Metric::CpuRequested, widths[5], theme.cpu),
+                row.current_text(Metric::MemoryUsed).into(),
+                average(Metric::MemoryUsed),
+                row.current_text(Metric::MemoryRequested).into(),
+                share(Metric::MemoryRequested, widths[9], theme.memory),
+                row.current_text(Metric::StorageRequested).into(),
+            ])
+        },
+    );
+}
+
+/// Draws the images, nodes and start-up times side by side, without a cursor.
+fn render_summaries(
+    theme: &Theme,
+    report: &UsageReport,
+    sample: &UsageSample,
+    area: Rect,
+    buf: &mut Buffer,
+) {
+    let table = |section| {
+        let mut table = KeyedTable::default();
+        table.set_rows(keys(report, section));
+        table.focused = false;
+        table
+    };
+    let [images, nodes, startup] = columns(area);
+    render_images(theme, sample, &mut table(UsageSection::Images), images, buf);
+    render_nodes(theme, sample, &mut table(UsageSection::Nodes), nodes, buf);
+    render_histogram(theme, sample.startup.as_ref(), startup, buf);
+}
+
+fn render_images(
+    theme: &Theme,
+    sample: &UsageSample,
+    table: &mut KeyedTable<String>,
+    area: Rect,
+    buf: &mut Buffer,
+) {
+    let columns = [
+        Column::text("IMAGE", 30).grow(110),
+        Column::number("NAMESPACES", 10).from(70),
+        Column::number("PODS", 5),
+        Column::text("", 30).from(WIDE),
+    ];
+    let most = sample.images.first().map_or(0, |it| it.pods);
+    let block = panel(theme, format!("Images in use: {}", sample.image_count));
+    table.render(theme, block, &columns, area, buf, |name, widths| {
+        let image = sample.images.iter().find(|it| it.image == *name)?;
+        Some(vec![
+            format::short(name, widths[0].into()).into(),
+            image.namespaces.to_string().into(),
+            image.pods.to_string().into(),
+            bar(
+                theme,
+                (image.pods.into(), most.into()),
+                widths[3],
+                theme.cpu,
+            ),
+        ])
+    });
+}
+
+fn render_nodes(
+    theme: &Theme,
+    sample: &UsageSample,
+    table: &mut KeyedTable<String>,
+    area: Rect,
+    buf: &mut Buffer,
+) {
+    let longest = sample.nodes.iter().map(|it| it.node.len()).max();
+    let columns = [
+        Column::text("NODE", cells(longest.unwrap_or(0)).clamp(4, 30)),
+        Column::number("PODS", 4),
+        Column::number("LIMIT", 5),
+        Column::text("", 8).grow(80),
+    ];
+    let most = sample.nodes.first().map_or(0, |it| it.pods);
+    let block = panel(theme, "Pods per node");
+    table.render(theme, block, &columns, area, buf, |name, widths| {
+        let node = sample.nodes.iter().find(|it| it.node == *name)?;
+        Some(vec![
+            name.clone().into(),
+            node.pods.to_string().into(),
+            theme.muted(or_dash(node.max_pods)).into(),
+            bar(theme, (node.pods.into(), most.into()), widths[3], theme.cpu),
+        ])
+    });
+}
+
+fn render_histogram(theme: &Theme, times: Option<&StartupTimes>, area: Rect, buf: &mut Buffer) {
+    let block = panel(theme, "Pod start-up");
+    let Some(times) = times else {
+        let text = theme.muted("No running pod has a known start-up time.");
+        return render_lines([text.into()], render_panel(block, area, buf), buf);
+    };
+    let summary = format!(
+        "median {}s, p90 {}s, max {}s",
+        times.median_seconds, times.p90_seconds, times.max_seconds
+    );
+    let inner = render_panel(block.title_bottom(caption(summary)), area, buf);
+    let most = times.buckets.iter().map(|it| it.pods).max().unwrap_or(0);
+    let lines = times.buckets.iter().map(|bucket| {
+        let label = format!("{:>7} {:>5} ", bucket_label(bucket), bucket.pods);
+        let width = inner.width.saturating_sub(14).min(80);
+        let mut line = bar(theme, (bucket.pods as u64, most as u64), width, theme.cpu);
+        line.spans.insert(0, label.into());
+        line
+    });
+    render_lines(lines, inner, buf);
+}
+
+fn render_slowest(
+    theme: &Theme,
+    times: Option<&StartupTimes>,
+    table: &mut KeyedTable<String>,
+    area: Rect,
+    buf: &mut Buffer,
+) {
+    let columns = [
+        Column::number("START-UP", 8),
+        Column::text("POD", 30).grow(120),
+    ];
+    let block = panel(theme, "Slowest pods");
+    table.render(theme, block, &columns, area, buf, |name, _| {
+        let pod = times?.slowest.iter().find(|it| it.pod == *name)?;
+        Some(vec![
+            format!("{}s", pod.seconds).into(),
+            name.clone().into(),
+        ])
+    });
+}
+
+/// Returns a bar that is full when `part` equals `whole`.
+fn bar(theme: &Theme, (part, whole): (u64, u64), width: u16, style: Style) -> Line<'static> {
+    let percent = part.saturating_mul(100).div_ceil(whole.max(1));
+    gauge::bar(theme, percent, width, style)
+}
