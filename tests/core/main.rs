@@ -3,11 +3,13 @@
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod backup_archive;
+mod collect_logs_script;
 mod drain_script;
 mod fuzz_corpus;
 mod inventory;
 mod kubeadm_script;
 mod plan;
+mod pool_usage;
 mod recovery_scripts;
 mod run;
 mod scheduler;

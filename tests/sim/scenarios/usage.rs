@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pooldeck::{
-    client::usage_history,
+    client::{pool_usage, usage_history},
     model::{
         Bytes, Role, ServerName,
         usage::{HistoryRange, Resource, UsageHistory, UsageScope},
@@ -103,6 +103,11 @@ async fn history_is_deleted_with_its_pool_or_server() {
         assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
         sleep(Duration::from_secs(10)).await;
         assert_eq!(coverage(&site, &pool), expected);
+        let workloads = pool_usage(&*site.store, &"lab".parse().unwrap(), HistoryRange::Month);
+        assert_eq!(
+            workloads.unwrap().points.len(),
+            usize::from(expected != "-")
+        );
     }
     captain.abort();
 }

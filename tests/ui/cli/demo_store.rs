@@ -8,9 +8,12 @@ use std::{
 
 use pooldeck::{
     client,
-    model::usage::{HistoryRange, Resource, UsageScope},
+    model::{
+        pool_usage::{Grouping, Metric},
+        usage::{HistoryRange, Resource, UsageScope},
+    },
     sim::demo::{Demo, DemoOptions, demo},
-    status::{FleetStatus, PoolState},
+    status::{FleetStatus, PoolState, pool_usage::UsageReport},
     store::{Store, StoreError, location::StoreLocation, snapshot::Snapshot, sqlite::SqliteStore},
 };
 
@@ -152,6 +155,12 @@ fn demo_opens_with_usage_history_and_past_runs() {
             );
             let newest = series[0].last().unwrap().unwrap();
             assert!(newest.abs_diff(pool.usage.cpu.unwrap().percent()) < 15);
+
+            let usage = client::pool_usage(&*demo.store, &pool.name, HistoryRange::Month).unwrap();
+            let total = UsageReport::new(&usage, Grouping::Label, "team", now).total;
+            let known = |metric| total.series(metric).into_iter().flatten().count();
+            assert!(known(Metric::StorageRequested) >= 59);
+            assert_eq!(known(Metric::CpuUsed) == 0, pool.name.as_str() == "lab");
         }
     }
 }

@@ -13,6 +13,7 @@ mod inventory;
 mod json;
 mod maintenance;
 mod notifications;
+mod pool_usage;
 mod power;
 mod progress;
 mod recover;

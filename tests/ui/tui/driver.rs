@@ -83,10 +83,14 @@ impl Driver {
                     .iter()
                     .map(|it| (it.clone(), fixture::history()));
                 let output = wanted.output.get(4).map(|it| (*it, fixture::lines()));
-                vec![
+                let usage = wanted.pool_usage.iter().map(|(pool, range)| {
+                    Msg::PoolUsage(Box::new(fixture::pool_usage::pool_usage(pool, *range)))
+                });
+                let always = [
                     Msg::History(history.collect()),
                     Msg::Output(output.into_iter().collect()),
-                ]
+                ];
+                always.into_iter().chain(usage).collect()
             }
             Effect::PreviewEnable(ticket, names) => {
                 let hosts: Vec<_> = names

@@ -8,6 +8,7 @@ mod memory_leak;
 mod navigation;
 mod onboarding;
 mod picker;
+mod pool_usage;
 mod process;
 #[path = "../../support/pty.rs"]
 pub mod pty;

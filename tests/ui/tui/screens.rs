@@ -24,6 +24,9 @@ const SCREENS: &[Route] = &[
     ("overview_new_fleet", new_fleet, ""),
     ("pool", world, "j Enter"),
     ("events", world, "j Enter l"),
+    ("pool_usage", world, "jj u"),
+    ("pool_usage_without_metrics", world, "j u Tab"),
+    ("pool_usage_startup", world, "jj u Shift-Tab"),
     ("servers", world, "2"),
     ("server", world, ":s04 Enter"),
     ("server_unreachable", world, ":s17 Enter"),
@@ -65,6 +68,7 @@ fn snapshots() {
         if [
             "overview",
             "pool",
+            "pool_usage",
             "servers",
             "server",
             "resize",

@@ -1,0 +1,171 @@
+//! Runs the real watch against a minimal API server.
+
+use std::{
+    io::{self, BufRead, BufReader, Write},
+    net::{TcpListener, TcpStream},
+    thread,
+};
+
+use pooldeck::{
+    k8s::watch::stream_snapshots,
+    model::{
+        ClusterStatus, ErrorKind, Pool,
+        pool_usage::{Groups, Metric, UsageSample},
+    },
+    sim::{Clock, fleet, populate::populate},
+    store::memory::MemoryStore,
+};
+use serde_json::{Value, json};
+
+const METRICS: &str = r#"{"kind": "PodMetricsList", "items": [
+    {"metadata": {"namespace": "shop", "name": "api"}, "containers": [
+        {"name": "a", "usage": {"cpu": "119500001n", "memory": "1024Ki"}},
+        {"name": "b", "usage": {"cpu": "0", "memory": "1Mi"}}]},
+    {"metadata": {"namespace": "shop", "name": "done"}, "containers": [
+        {"name": "a", "usage": {"cpu": "9", "memory": "1Gi"}}]}]}"#;
+
+fn pod(namespace: &str, name: &str, phase: &str, restarts: u32) -> Value {
+    let container = |name| {
+        let requests = json!({"cpu": "250m", "memory": "1Mi"});
+        json!({"name": name, "image": "app:1", "resources": {"requests": requests}})
+    };
+    let status = |at| json!({"restartCount": restarts, "state": {"running": {"startedAt": at}}});
+    json!({
+        "metadata": {"namespace": namespace, "name": name, "creationTimestamp": "2026-11-21T12:00:00Z"},
+        "spec": {"nodeName": "s01", "containers": [container("a"), container("b")]},
+        "status": {"phase": phase, "containerStatuses": [status("2026-11-21T12:00:07Z"), status("2026-11-21T12:00:03Z")]},
+    })
+}
+
+fn items(resource: &str) -> Value {
+    let claim = |labels: Value, size| {
+        let spec = json!({"resources": {"requests": {"storage": size}}});
+        json!({"metadata": {"namespace": "shop", "name": size, "labels": labels}, "spec": spec})
+    };
+    let mut labelled = pod("shop", "search", "Running", 1);
+    labelled["metadata"]["labels"] = json!({"owner": "ann"});
+    let mut unscheduled = pod("shop", "huge", "Pending", 0);
+    unscheduled["spec"]["nodeName"] = Value::Null;
+    match resource {
+        "nodes" => {
+            json!([{"metadata": {"name": "s01"}, "status": {"allocatable": {"pods": "110"}}}])
+        }
+        "namespaces" => json!([{"metadata": {"name": "shop", "labels": {"owner": "bob"}}}]),
+        "persistentvolumeclaims" => {
+            json!([claim(json!({}), "2k"), claim(json!({"owner": "cy"}), "1Ki")])
+        }
+        "pods" => json!([
+            pod("shop", "api", "Running", 0),
+            pod("shop", "done", "Succeeded", 0),
+            pod("misc", "tool", "Running", 1),
+            labelled,
+            unscheduled,
+        ]),
+        _ => json!([]),
+    }
+}
+
+fn serve(mut stream: &TcpStream, metrics: (u16, &str)) -> io::Result<()> {
+    let lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let request: String = lines.take_while(|it| !it.is_empty()).collect();
+    let path = request.split([' ', '?']).nth(1).unwrap_or_default();
+    let resource = path.rsplit('/').next().unwrap_or_default();
+    let list = json!({"metadata": {"resourceVersion": "1"}, "items": items(resource)}).to_string();
+    let is_metrics = path == "/apis/metrics.k8s.io/v1beta1/pods";
+    let (code, body) = if is_metrics { metrics } else { (200, &*list) };
+    write!(stream, "HTTP/1.1 {code} X\r\nConnection: close\r\n\r\n")?;
+    if request.contains("watch=true") {
+        return io::copy(&mut stream, &mut io::sink()).map(drop);
+    }
+    stream.write_all(body.as_bytes())
+}
+
+fn pool() -> Pool {
+    let clock = Clock::starting(jiff::Timestamp::UNIX_EPOCH, 1);
+    let mut fleet = fleet::generate(12, 3, clock).unwrap();
+    let pools = populate(&mut fleet, &MemoryStore::new().unwrap()).unwrap();
+    Pool {
+        usage_label: Some("owner".to_owned()),
+        ..pools[0].clone()
+    }
+}
+
+/// Returns the first sample, given the status code and body of the metrics API.
+async fn first_sample(metrics: (u16, &'static str)) -> UsageSample {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for stream in listener.incoming() {
+            thread::spawn(move || serve(&stream?, metrics));
+        }
+    });
+    let client = kube::Config::new(url.parse().unwrap()).try_into().unwrap();
+    let (sender, mut samples) = tokio::sync::mpsc::unbounded_channel();
+    let mut on_update = |status: ClusterStatus| {
+        assert_eq!((status.error, status.nodes["s01"].pods), (None, 3));
+        if let Some(sample) = status.usage {
+            sender.send(*sample).unwrap();
+        }
+    };
+    let pool = pool();
+    tokio::select! {
+        reason = stream_snapshots(client, &pool, || true, &mut on_update) => panic!("{reason}"),
+        sample = samples.recv() => sample.unwrap(),
+        () = tokio::time::sleep(std::time::Duration::from_mins(1)) => panic!("no sample"),
+    }
+}
+
+fn column(groups: &Groups, metric: Metric) -> Value {
+    let values = groups.iter();
+    values
+        .map(|(name, it)| (name.clone(), it.amounts.get(metric)))
+        .collect()
+}
+
+#[tokio::test]
+async fn sample_joins_pods_metrics_claims_and_namespace_labels() {
+    let sample = first_sample((200, METRICS)).await;
+    assert_eq!(
+        (&sample.metrics_error, &sample.claims_error),
+        (&None, &None)
+    );
+    assert_eq!(
+        column(&sample.namespaces, Metric::CpuRequested),
+        json!({"shop": 1000, "misc": 500})
+    );
+    assert_eq!(
+        column(&sample.labels, Metric::CpuUsed),
+        json!({"bob": 120, "ann": null, "cy": 0, "(none)": null})
+    );
+    assert_eq!(column(&sample.labels, Metric::MemoryUsed)["bob"], 2 << 20);
+    assert_eq!(
+        column(&sample.labels, Metric::StorageRequested),
+        json!({"bob": 2000, "ann": 0, "cy": 1024, "(none)": 0})
+    );
+    assert_eq!(
+        json!([sample.images, sample.nodes, sample.startup.unwrap().slowest]),
+        json!([
+            [{"image": "app:1", "pods": 3, "namespaces": 2}],
+            [{"node": "s01", "pods": 3, "max_pods": 110}],
+            [{"pod": "shop/api", "seconds": 7}],
+        ])
+    );
+}
+
+#[tokio::test]
+async fn metrics_failures_leave_only_used_amounts_unknown() {
+    let cases = [
+        ((404, "404 page not found\n"), ErrorKind::NotFound),
+        ((500, "no endpoints"), ErrorKind::Unavailable),
+        ((200, "<html>"), ErrorKind::Unavailable),
+        ((200, r#"{"items": []}"#), ErrorKind::Unavailable),
+    ];
+    let checks = cases.map(async |(response, kind)| {
+        let sample = first_sample(response).await;
+        assert_eq!(sample.metrics_error.unwrap().kind, kind, "{response:?}");
+        let used = column(&sample.labels, Metric::CpuUsed);
+        assert!(used.as_object().unwrap().values().all(Value::is_null));
+        assert_eq!(column(&sample.labels, Metric::CpuRequested)["bob"], 500);
+    });
+    futures::future::join_all(checks).await;
+}

@@ -1,0 +1,45 @@
+//! The usage page of a pool, and the action that collects its logs.
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::logs::LogRequest,
+    store::command::{CommandKind, CommandResult},
+    tui::{Effect, Msg},
+};
+
+use super::{driver::Driver, fixture};
+
+#[test]
+fn charts_follow_the_selection_grouping_and_range() {
+    let mut ui = Driver::at("jj u");
+    ui.shows("14 used ─ 20 req").press("j j");
+    ui.shows("Charts: search").shows("2.8 used ─ 4 req");
+    ui.press("Tab t").shows("▶ (total)").shows("store 2 11 16");
+    ui.shows("24h").lacks("1h");
+    assert!(ui.copy().starts_with("time,team,cpu_used_millicores"));
+    ui.press("Tab").shows("registry.example.com/app:1.4 3 4");
+    ui.press("Tab").shows("▶ s05 3 110");
+    assert_eq!(ui.copy(), "node,pods,max_pods\ns05,3,110\ns04,1,110\n");
+    ui.wrote_nothing();
+}
+
+#[test]
+fn another_pool_and_an_old_sample_are_never_shown_as_current() {
+    let mut ui = Driver::at("jj u Esc k");
+    ui.delay().press("u").shows("Loading").deliver();
+    ui.shows("- used ─ 20 req").shows("metrics-server");
+    ui.wait(121_000).status(fixture::world());
+    ui.shows("- used ─ - req").shows("no sample in the last");
+}
+
+#[test]
+fn collected_logs_are_saved_once() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Collect logs of web").press("Enter");
+    let request = LogRequest::new("web".parse().unwrap(), SignedDuration::from_hours(1));
+    assert_eq!(ui.submitted(), CommandKind::CollectLogs(request));
+    ui.answer(CommandResult::Logs("key".to_owned())).wait(1000);
+    assert_eq!(ui.writes()[1..], [Effect::SaveLogs("key".to_owned())]);
+    ui.send(Msg::Finished(Ok("Wrote it.".to_owned())));
+    ui.shows("Wrote it.").lacks("Since");
+}
