@@ -79,7 +79,7 @@ const COMMANDS: [(&str, Requires); 51] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 11] = [
+const OTHERS: [&str; 13] = [
     "notify test",
     "init",
     "captain",
@@ -91,6 +91,8 @@ const OTHERS: [&str; 11] = [
     "wall",
     "demo",
     "usage",
+    "pool usage",
+    "pool logs",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
