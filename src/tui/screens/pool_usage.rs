@@ -286,15 +286,15 @@ fn render_groups(
     let columns = [
         Column::text(&heading, 14).grow(30),
         Column::number("PODS", 5),
-        Column::number("CPU USED", 8),
+        Column::number("CPU USED", 9),
         Column::number(&average, 7).from(100),
-        Column::number("REQ", 5),
-        Column::text("SHARE OF REQ", 12).grow(24).from(WIDE),
-        Column::number("GiB USED", 8),
+        Column::number("CPU REQ", 8),
+        Column::text("SHARE", 10).grow(24).from(WIDE),
+        Column::number("GiB USED", 9),
         Column::number(&average, 7).from(100),
-        Column::number("REQ", 5),
-        Column::text("SHARE OF REQ", 12).grow(24).from(WIDE),
-        Column::number("PVC GiB", 7),
+        Column::number("GiB REQ", 8),
+        Column::text("SHARE", 10).grow(24).from(WIDE),
+        Column::number("PVC GiB", 8),
     ];
     let title = format!("Charts: {}", or_dash(table.selected()));
     table.render(
