@@ -28,6 +28,7 @@ use super::{
     fence::FenceOutcome,
     gateway, inventory_watch, lifecycle,
     lifecycle::ShutdownSignals,
+    logs::LogCollections,
     manual_upload::ManualUploader,
     metadata,
     options::{ControllerOptions, InventoryProvider},
@@ -37,7 +38,7 @@ use super::{
     reconcile, retention,
     serving_certificates::ServingCertificates,
     state::ControllerState,
-    usage_recorder::UsageRecorder,
+    usage_recorder::{self, UsageRecorder},
     workload_outcome,
 };
 use crate::{
@@ -85,6 +86,7 @@ pub struct Controller<T, C> {
     serving_certificates: ServingCertificates,
     pub(super) download_checks: DownloadChecks,
     pub(super) backup_queries: BackupQueries,
+    pub(super) log_collections: LogCollections,
     notifier: Option<Notifier>,
     manuals: ManualUploader,
     usage: UsageRecorder,
@@ -117,6 +119,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             serving_certificates: ServingCertificates::default(),
             download_checks: DownloadChecks::default(),
             backup_queries: BackupQueries::default(),
+            log_collections: LogCollections::default(),
             state,
             engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
             prober: Prober::new(
@@ -248,7 +251,16 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             ControllerInput::Probed { server, result } => {
                 self.on_probe_result(&server, result, now)?;
             }
-            ControllerInput::Cluster { pool, status } => {
+            ControllerInput::Cluster { pool, mut status } => {
+                if let Some(sample) = status.usage.take() {
+                    usage_recorder::record_workloads(
+                        &self.state,
+                        &pool,
+                        *sample,
+                        &mut self.cache,
+                        now,
+                    );
+                }
                 self.on_cluster_update(&pool, &status, now)?;
                 workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
@@ -279,6 +291,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.probe_waits.retain(|key, _| commands.contains_key(key));
         self.backup_queries.prune(&self.state);
         self.download_checks.prune(&self.state);
+        self.log_collections.prune(&self.state);
         self.power.collect(&mut self.state, &mut self.cache, now)?;
         for (key, command) in commands::pending_commands(&self.state) {
             self.handle_command(&key, &command, now)?;

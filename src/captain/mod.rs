@@ -18,6 +18,7 @@ mod fence;
 pub mod gateway;
 mod inventory_watch;
 mod lifecycle;
+mod logs;
 mod manual_upload;
 mod metadata;
 pub mod options;

@@ -8,6 +8,7 @@ mod requests;
 mod serving_requests;
 pub mod snapshot;
 mod templates;
+mod usage;
 mod volumes;
 mod warnings;
 pub mod watch;

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, addons, pdb, pods, snapshot, volumes, warnings::WarningCache,
+    ClusterApi, addons, pdb, pods, snapshot, usage, volumes, warnings::WarningCache,
     watch_cache::WatchCache,
 };
 use crate::{
@@ -75,12 +75,14 @@ impl ClusterApi for KubeApi {
             Err(error) => return error.summary(),
         };
         let reason = if let Ok(client) = connect(config.clone(), forward.port).await {
-            stream_snapshots(client, || forward.is_alive(), on_update).await
+            stream_snapshots(client, pool, || forward.is_alive(), on_update).await
         } else {
             // If sshd forbids forwarding, ssh still opens the port but closes every connection.
             match Relay::open(Arc::clone(&self.ssh), control_plane.clone(), port).await {
                 Ok(relay) => match connect(config, relay.port).await {
-                    Ok(client) => stream_snapshots(client, || forward.is_alive(), on_update).await,
+                    Ok(client) => {
+                        stream_snapshots(client, pool, || forward.is_alive(), on_update).await
+                    }
                     Err(reason) => reason,
                 },
                 Err(error) => error.cause.unwrap_or(error.message),
@@ -147,6 +149,7 @@ async fn sanitized_config(
 /// Publishes snapshots until the API becomes unreachable, then returns the last error.
 pub async fn stream_snapshots(
     client: Client,
+    pool: &Pool,
     is_connected: impl Fn() -> bool,
     on_update: &mut (dyn FnMut(ClusterStatus) + Send),
 ) -> String {
@@ -164,6 +167,7 @@ pub async fn stream_snapshots(
     let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
     let mut warnings = WarningCache::default();
     let (mut addon_polls, mut addons) = (addons::poll(client.clone()), None);
+    let (mut usage_polls, mut usage_poll) = (usage::poll(&client, pool), None);
     let mut snapshot_timer = interval(SNAPSHOT_INTERVAL);
     snapshot_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut ping_timer = interval(PING_INTERVAL);
@@ -196,6 +200,10 @@ pub async fn stream_snapshots(
                 changed |= addons::replace(&mut addons, polled);
                 Ok(None)
             }
+            poll = usage_polls.next() => {
+                (usage_poll, changed) = (poll, true);
+                Ok(None)
+            }
             _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
@@ -220,7 +228,7 @@ pub async fn stream_snapshots(
         }
         // Publish the first snapshot immediately and then at most one per interval.
         if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.items(), pods.items()) {
-            let status = snapshot::build_status(
+            let mut status = snapshot::build_status(
                 snapshot::CachedObjects {
                     nodes,
                     pods,
@@ -231,10 +239,10 @@ pub async fn stream_snapshots(
                 warnings.recent(observed_at),
                 observed_at,
             );
-            on_update(ClusterStatus {
-                addons: addons.clone(),
-                ..status
-            });
+            status.addons.clone_from(&addons);
+            let poll = usage_poll.take();
+            status.usage = poll.map(|it| Box::new(it.into_sample(pods, &status.nodes)));
+            on_update(status);
             (changed, due) = (false, false);
         }
     }

@@ -361,6 +361,10 @@ pub struct ClusterStatus {
     pub volumes_known: bool,
     /// `None` until the first poll, and after a failed one.
     pub addons: Option<Arc<AddonObservations>>,
+    /// Set on one update per sample interval. The captain moves it to the usage history, so a
+    /// snapshot never has it.
+    #[serde(skip)]
+    pub usage: Option<Box<super::pool_usage::UsageSample>>,
 }
 
 impl ClusterStatus {

@@ -305,6 +305,7 @@ impl<'a> PoolEvidence<'a> {
             protected: true,
             automation: AutomationSettings::initial(adopted),
             backups: None,
+            usage_label: None,
             generation: recovery.revision,
             members: BTreeMap::new(),
         };

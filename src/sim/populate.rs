@@ -156,6 +156,7 @@ fn pool(
         protected: true,
         automation: AutomationSettings::default(),
         backups: None,
+        usage_label: None,
         generation: 1,
         members,
     };

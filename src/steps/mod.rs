@@ -136,6 +136,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("addon-lib"),
     script!("approve-certificates"),
     script!("fetch-backup"),
+    script!("collect-logs"),
     script!("describe-pool"),
     script!("discover-cluster"),
     script!("fence"),

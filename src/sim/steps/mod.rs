@@ -13,6 +13,7 @@ mod etcd;
 mod generic;
 mod host;
 mod kubeadm;
+mod logs;
 mod network;
 mod node;
 pub mod preflight;
@@ -47,6 +48,7 @@ const TIMED_OUT: i32 = 124;
 enum ScriptKind {
     Step(Action),
     ApproveCertificates,
+    CollectLogs,
     DescribePool,
     DiscoverCluster,
     Fence,
@@ -64,6 +66,7 @@ impl ScriptKind {
     fn from_name(name: &str) -> Self {
         match name {
             "approve-certificates" => Self::ApproveCertificates,
+            "collect-logs" => Self::CollectLogs,
             "describe-pool" => Self::DescribePool,
             "discover-cluster" => Self::DiscoverCluster,
             "fence" => Self::Fence,
@@ -216,6 +219,7 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
         begin_fetch(world, call)?;
         match call.kind {
             ScriptKind::ApproveCertificates => addons::approve(world, call),
+            ScriptKind::CollectLogs => logs::collect(world, call),
             ScriptKind::Token => kubeadm::token(world, call),
             ScriptKind::Kubeconfig => kubeadm::kubeconfig(world, call),
             ScriptKind::FetchState => recovery::fetch_backup(world, call),
