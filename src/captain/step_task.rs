@@ -26,6 +26,7 @@ use super::{
 use crate::{
     model::{
         ConnectErrorKind, Diagnostic, ErrorKind, Script, ScriptVerb, Server, ServerName,
+        drill::DrillReport,
         script::exit,
         script_output,
         script_output::{RecordTag, diagnose},
@@ -382,6 +383,11 @@ impl<T: Transport> StepTask<T> {
                 }) => {
                     // For a step that was already satisfied, this is its only log output.
                     output.lines().for_each(|line| self.reporter.line(line));
+                    if let Some(report) = DrillReport::parse(&output) {
+                        self.reporter
+                            .record(vec![EventKind::Measured { report }])
+                            .await?;
+                    }
                     return Ok(Ok(CheckOutcome::Satisfied));
                 }
                 Ok(ScriptOutput {

@@ -217,6 +217,9 @@ pub enum PoolCommand {
     /// Drain, reboot and uncordon a pool's servers in turn
     #[command(args = flags::operation(), after_help = example("pool reboot web --update-os"))]
     Reboot(crate::ops::Reboot),
+    /// Reboot a server under sample load, and report errors, latency and recovery time
+    #[command(args = flags::operation(), after_help = example("pool drill web --server s03 --wait"))]
+    Drill(crate::ops::Drill),
     /// Renew the control planes' certificates, even if they have expired
     #[command(args = flags::operation(), after_help = example("pool renew-certs web"))]
     RenewCerts(crate::ops::RenewCerts),
@@ -247,12 +250,10 @@ pub enum PoolCommand {
     /// Without --vip or --endpoint, applies the current endpoint to every node again.
     #[command(args = flags::operation(), after_help = example("pool set-endpoint web --vip 10.0.0.100"))]
     SetEndpoint(crate::ops::SetEndpoint),
-    /// Print the admin kubeconfig, which grants full access to the cluster
-    #[command(after_help = example("pool kubeconfig web"))]
-    Kubeconfig {
-        /// Pool name
-        name: PoolName,
-    },
+    /// Print the admin kubeconfig, or issue and revoke limited, expiring access
+    #[command(args = [flags::plan_only(), flags::output()])]
+    #[command(after_help = example("pool kubeconfig web --user alice --role edit --namespace shop --ttl 8h"))]
+    Kubeconfig(super::access::KubeconfigArgs),
     /// Back up etcd, the cluster certificates and the configuration now
     #[command(args = flags::operation(), after_help = example("pool backup web --yes --wait"))]
     Backup(crate::ops::Backup),

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
+use super::table::field;
 use crate::{
     model::{Diagnostic, ErrorKind, ServerName},
     plan::StepId,
     run::{Event, EventKind, Outcome, RollbackCause, Run, RunActivity, StepProgress, StepState},
-    status::{format::elapsed, time_zone},
+    status::{drill, format::elapsed, time_zone},
 };
 
 /// Formats an event as `12:40:11  s08  drain: started`. Returns `None` if it is not shown.
@@ -75,6 +76,7 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
         // Shown by `result_lines`.
         EventKind::Continued { .. }
         | EventKind::Proposed { .. }
+        | EventKind::Measured { .. }
         | EventKind::Ended { .. }
         | EventKind::PodsSettled { .. } => {
             return None;
@@ -171,11 +173,14 @@ pub fn result_lines(run: &Run) -> Vec<String> {
         run.plan().summary.title,
         state(run)
     );
+    let report = run.drill.iter().flat_map(drill::fields);
+    let report = report.map(|(label, value)| field(label, value));
     let Some(outcome) = &run.outcome else {
-        return vec![heading];
+        return [heading].into_iter().chain(report).collect();
     };
     let duration = elapsed(run.last_event_at.duration_since(run.record.accepted));
     let mut lines = vec![format!("{heading} after {duration}")];
+    lines.extend(report);
     if let Outcome::Failed(error) | Outcome::Stuck(error) = outcome {
         lines.push(format!("error: {error}"));
     }

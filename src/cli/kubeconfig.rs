@@ -8,10 +8,10 @@ use std::{
 use kube::config::Kubeconfig;
 use secrecy::ExposeSecret;
 
-use super::{CliContext, CliResult, pool, session};
+use super::{CliContext, CliResult, json::KubeconfigJson, pool, session};
 use crate::{
     model::{
-        Diagnostic, Endpoint, ErrorKind, Fleet, HostPort, Member, Pool, PoolName, Role, ServerName,
+        Diagnostic, Endpoint, ErrorKind, Fleet, HostPort, Member, Pool, PoolName, Role, Server,
         SshAccess, script_output,
     },
     ssh,
@@ -21,25 +21,66 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
     let opened = session::open_for_ssh(ctx)?;
     let fleet = opened.snapshot()?.fleet;
     let pool = pool::find(&fleet, name)?;
-    let (_, text) = from_control_plane(&fleet, pool, "the kubeconfig", |access, member| {
-        rebuild(
-            &read_admin_conf(access)?,
-            name,
-            &pool.api(),
-            (pool.endpoint == Endpoint::Hosts).then_some(member.address),
-        )
-    })?;
+    let text = from_control_plane(
+        &fleet,
+        pool,
+        "download the kubeconfig of",
+        |server, member| {
+            rebuild(
+                &read_admin_conf(&server.access)?,
+                name,
+                &pool.api(),
+                direct_address(pool, member),
+            )
+        },
+    )?;
     session::audit_secret_access(ctx, &opened, &format!("download the kubeconfig of {name}"))?;
+    if ctx.flags.json {
+        return ctx.print_json(&KubeconfigJson {
+            kubeconfig: text,
+            grant: None,
+        });
+    }
     ctx.print_all([text.trim_end()])
 }
 
-/// Tries `fetch` on each control plane in turn and returns the first success with its server.
-pub fn from_control_plane<'p, T>(
+/// Builds a kubeconfig for a bearer token. Returns `None` if the base64 CA certificate or the
+/// token, which come from a server, could inject other settings.
+pub fn with_token(
+    pool: &Pool,
+    control_plane: &Member,
+    authority: &str,
+    (user, token): (&str, &str),
+    namespace: Option<&str>,
+) -> Option<String> {
+    let is_jwt_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let is_valid = is_base64(authority) && !token.is_empty() && token.bytes().all(is_jwt_byte);
+    let server = server_fields(&pool.api(), direct_address(pool, control_plane));
+    let credentials = format!("token: {token}");
+    is_valid.then(|| {
+        render(
+            &pool.name,
+            &server,
+            authority,
+            (user, &credentials),
+            namespace,
+        )
+    })
+}
+
+/// Returns the address to connect to if only pool members can resolve the endpoint.
+fn direct_address(pool: &Pool, control_plane: &Member) -> Option<IpAddr> {
+    (pool.endpoint == Endpoint::Hosts).then_some(control_plane.address)
+}
+
+/// Tries `fetch` on each control plane in turn and returns the first success. `action` completes
+/// the message `failed to ... pool "NAME"`.
+pub fn from_control_plane<T>(
     fleet: &Fleet,
-    pool: &'p Pool,
-    description: &str,
-    mut fetch: impl FnMut(&SshAccess, &Member) -> Result<T, Diagnostic>,
-) -> Result<(&'p ServerName, T), Diagnostic> {
+    pool: &Pool,
+    action: &str,
+    mut fetch: impl FnMut(&Server, &Member) -> Result<T, Diagnostic>,
+) -> Result<T, Diagnostic> {
     let config = ssh::openssh::SshOptions::from_env().config;
     let (mut causes, mut hint) = (Vec::new(), None);
     for (name, member) in pool.with_role(Role::ControlPlane) {
@@ -48,8 +89,8 @@ pub fn from_control_plane<'p, T>(
             continue;
         };
         let options = server.access.option_arguments(config.as_deref());
-        match options.and_then(|_| fetch(&server.access, member)) {
-            Ok(value) => return Ok((name, value)),
+        match options.and_then(|_| fetch(server, member)) {
+            Ok(value) => return Ok(value),
             Err(error) => {
                 causes.push(format!("{name}: {}", error.summary()));
                 hint = hint.or(error.hint);
@@ -59,7 +100,7 @@ pub fn from_control_plane<'p, T>(
     let run = pool.members.keys().find_map(|name| fleet.busy.get(name));
     let hint = hint
         .or(run.map(|run| format!("run {run} is changing this pool; retry when it has finished")));
-    let message = format!("failed to download {description} of pool \"{}\"", pool.name);
+    let message = format!("failed to {action} pool \"{}\"", pool.name);
     Err(Diagnostic::new(ErrorKind::Unavailable, message)
         .with_cause(causes.join("; "))
         .with_hint(
@@ -128,14 +169,36 @@ fn rebuild(
     else {
         return Err(mismatch());
     };
-    let server = address.map_or(server, |address| {
+    let credentials = format!("client-certificate-data: {certificate}\n    client-key-data: {key}");
+    let user = (&*format!("{name}-admin"), &*credentials);
+    Ok(render(
+        name,
+        &server_fields(endpoint, address),
+        &authority,
+        user,
+        None,
+    ))
+}
+
+fn server_fields(endpoint: &HostPort, address: Option<IpAddr>) -> String {
+    address.map_or(format!("https://{endpoint}"), |address| {
         format!(
             "https://{}\n    tls-server-name: {}",
             SocketAddr::new(address, endpoint.port),
             endpoint.host
         )
-    });
-    Ok(format!(
+    })
+}
+
+fn render(
+    name: &PoolName,
+    server: &str,
+    authority: &str,
+    (user, credentials): (&str, &str),
+    namespace: Option<&str>,
+) -> String {
+    let namespace = namespace.map_or_else(String::new, |it| format!(", namespace: \"{it}\""));
+    format!(
         "apiVersion: v1
 kind: Config
 clusters:
@@ -144,16 +207,15 @@ clusters:
     server: {server}
     certificate-authority-data: {authority}
 users:
-- name: \"{name}-admin\"
+- name: \"{user}\"
   user:
-    client-certificate-data: {certificate}
-    client-key-data: {key}
+    {credentials}
 contexts:
 - name: \"{name}\"
-  context: {{cluster: \"{name}\", user: \"{name}-admin\"}}
+  context: {{cluster: \"{name}\", user: \"{user}\"{namespace}}}
 current-context: \"{name}\"
 "
-    ))
+    )
 }
 
 fn is_base64(text: &str) -> bool {

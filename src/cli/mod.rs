@@ -1,5 +1,6 @@
 //! The command-line interface: argument parsing, confirmation prompts, tables and JSON output.
 
+mod access;
 mod alert;
 mod args;
 mod automation;

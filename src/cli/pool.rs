@@ -5,11 +5,11 @@ use std::{collections::BTreeSet, io};
 use jiff::Timestamp;
 
 use super::{
-    CliContext, CliError, CliResult,
+    CliContext, CliError, CliResult, access,
     args::{CreateArgs, PoolCommand, ResizeArgs, SetArgs},
     backup, confirm,
     json::{PoolDetailJson, PoolListJson},
-    kubeconfig, operation, run, server, session,
+    operation, run, server, session,
     table::{
         Align::{Left, Right},
         field, or_dash, percent, table,
@@ -43,6 +43,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::Upgrade(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Reconfigure(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Reboot(args) => operation::run(ctx, &Request::Reboot(args.clone())),
+        PoolCommand::Drill(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::RenewCerts(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Destroy {
             name,
@@ -57,7 +58,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::Set(args) => set(ctx, args),
         PoolCommand::SetSources(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::SetEndpoint(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::Kubeconfig { name } => kubeconfig::kubeconfig(ctx, name),
+        PoolCommand::Kubeconfig(args) => access::dispatch(ctx, args),
         PoolCommand::Backup(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Restore(args) => backup::restore(ctx, args),
         PoolCommand::Backups { name, from } => backup::list(ctx, name, from.as_ref()),

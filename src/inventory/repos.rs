@@ -56,6 +56,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
         flannel_image: fields.get("flannel_image", image_reference),
         flannel_cni_plugin_image: fields.get("flannel_cni_plugin_image", image_reference),
         smoke_image: fields.get("smoke_image", image_reference),
+        drill_image: fields.get("drill_image", image_reference),
         insecure_registry: fields.get("insecure_registry", boolean) == Some(true),
         registry_mirrors: fields.get("registry_mirrors", |key, node, errors| {
             by_registry(key, node, errors, mirrors)

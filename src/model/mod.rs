@@ -2,6 +2,7 @@
 //!
 //! This module performs no I/O and never reads the clock.
 
+pub mod access;
 pub mod archive;
 pub mod automation;
 pub mod backup;
@@ -14,6 +15,7 @@ pub mod cni;
 pub mod connect;
 pub mod credentials;
 pub mod discovery;
+pub mod drill;
 pub mod endpoint;
 pub mod error;
 pub mod hardware_id;

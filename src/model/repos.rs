@@ -39,13 +39,15 @@ pub struct Repos {
     /// Image registry with an optional path, such as `10.77.0.1:5000`.
     #[serde(skip_serializing_if = "is_default")]
     pub images: Option<String>,
-    /// A full image reference, like the next two.
+    /// A full image reference, like the next three.
     #[serde(skip_serializing_if = "is_default")]
     pub flannel_image: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub flannel_cni_plugin_image: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub smoke_image: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub drill_image: Option<String>,
     /// Allows `images` to use plain HTTP. Has no effect on packages.
     #[serde(skip_serializing_if = "is_default")]
     pub insecure_registry: bool,

@@ -24,6 +24,8 @@ pub enum RecordTag {
     Blocked,
     /// A [`PreflightFinding`].
     Finding,
+    /// A [`DrillReport`](super::drill::DrillReport) as JSON.
+    Drill,
 }
 
 impl RecordTag {
@@ -53,6 +55,7 @@ pub fn display(line: &str) -> Option<String> {
         Some((RecordTag::Pod | RecordTag::Progress, text)) => Some(text.to_owned()),
         Some((RecordTag::Blocked, text)) => BlockedPod::parse(text).map(|it| it.to_string()),
         Some((RecordTag::Finding, text)) => PreflightFinding::parse(text).map(|it| it.to_string()),
+        Some((RecordTag::Drill, _)) => None,
         Some((tag, text)) => Some(format!("{tag}: {text}")),
     }
 }

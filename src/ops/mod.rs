@@ -8,6 +8,7 @@ pub mod backup;
 pub mod clean;
 pub mod create;
 pub mod destroy;
+pub mod drill;
 pub mod maintain;
 pub mod move_server;
 pub mod prewarm;
@@ -106,6 +107,7 @@ operations! {
     set_endpoint::SetEndpoint,
     destroy::Destroy,
     reboot::Reboot,
+    drill::Drill,
     renew_certs::RenewCerts,
     upgrade::Upgrade,
     reconfigure::Reconfigure,

@@ -118,7 +118,7 @@ const LISTED_SERVERS: usize = 8;
 
 impl Reboot {
     /// Returns the members to reboot, and those skipped because an operator took them out of service.
-    fn select(
+    pub(super) fn select(
         &self,
         context: &PlanContext<'_>,
         pool: &Pool,
@@ -178,7 +178,7 @@ impl Reboot {
     }
 
     /// Returns the steps between a server's drain and its uncordon.
-    fn steps_for(&self, pool: &Pool, name: &ServerName) -> Vec<(Action, Env)> {
+    pub(super) fn steps_for(&self, pool: &Pool, name: &ServerName) -> Vec<(Action, Env)> {
         let mut env = env::node_name(name);
         if is_control_plane(pool, name) {
             let members = pool.with_role(Role::ControlPlane);
@@ -220,7 +220,11 @@ fn is_control_plane(pool: &Pool, name: &ServerName) -> bool {
 }
 
 /// Records that one control plane is down at a time. Fails if another is down already.
-fn account_for_quorum(draft: &mut Draft, pool: &Pool, first: &ServerName) -> Result<(), PlanError> {
+pub(super) fn account_for_quorum(
+    draft: &mut Draft,
+    pool: &Pool,
+    first: &ServerName,
+) -> Result<(), PlanError> {
     let (ready, total) = draft.summary.quorum.before;
     if ready < total {
         let reason =

@@ -161,6 +161,8 @@ pub enum OnFailure {
     RevertServer,
     /// Roll back the whole run.
     RollBack,
+    /// Roll back the whole run, and revert the server even if it is past its point of no return.
+    Abort,
     /// Pause the whole run. Resuming retries the step, and cancelling reverts the server.
     Pause,
     /// Undo nothing. The run ends as stuck once the steps that do not depend on this one are done.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BlockedPod, Reply};
 use crate::{
-    model::{Diagnostic, Epoch, RunId, ServerName},
+    model::{Diagnostic, Epoch, RunId, ServerName, drill::DrillReport},
     plan::{StepId, pods::ActualPods},
 };
 
@@ -118,6 +118,10 @@ pub enum EventKind {
     Proposed {
         /// The servers and the command to run.
         text: Diagnostic,
+    },
+    /// A step's check reported the result of a drill.
+    Measured {
+        report: DrillReport,
     },
     /// The plan's next plan was started as this run.
     Continued {

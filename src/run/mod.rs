@@ -3,6 +3,7 @@
 //! This module performs no I/O. It decides which steps are ready, and the captain executes them.
 
 pub mod drain;
+mod drill;
 pub mod estimate;
 pub mod event;
 pub mod manual;
@@ -29,7 +30,10 @@ pub use self::{
 };
 pub use crate::model::blocked_pod::{BlockCause, BlockedPod};
 use crate::{
-    model::{Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName},
+    model::{
+        Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName,
+        drill::DrillReport,
+    },
     plan::{
         Plan, RunsOn, Step, StepId, Undo,
         pods::{ActualPods, WorkloadImpact},
@@ -84,6 +88,9 @@ pub struct Run {
     pub outcome: Option<Outcome>,
     /// What became of each workload of the plan, if that was observed.
     pub actual_pods: Option<Vec<ActualPods>>,
+    pub drill: Option<DrillReport>,
+    /// When steps continued after a pause, a wait or a change of captain.
+    continued_at: Vec<Timestamp>,
     /// Number of events applied, which is also the next sequence number.
     pub events: usize,
     /// Time of the latest event, or of the end.
@@ -290,6 +297,8 @@ impl Run {
             interventions: Vec::new(),
             outcome: None,
             actual_pods: None,
+            drill: None,
+            continued_at: Vec::new(),
             events: 0,
             last_event_at: record.accepted,
             epoch: Epoch::default(),
@@ -519,6 +528,7 @@ impl Run {
                     self.repeat_drain(server, at);
                 }
             }
+            EventKind::Measured { report } => self.drill = Some(*report),
             EventKind::Continued { run } => self.next = Some(*run),
             EventKind::Proposed { text } => self.proposed = Some(text.clone()),
             EventKind::Ended { outcome } => self.outcome = Some(outcome.clone()),
@@ -567,6 +577,7 @@ impl Run {
 
     /// Restarts the timeouts of active steps on one server, or on all.
     fn restart_timeouts(&mut self, server: Option<&ServerName>, at: Timestamp) {
+        self.continued_at.push(at);
         for (step, progress) in self.record.plan.steps.iter().zip(&mut self.steps) {
             let involves = |server: &ServerName| {
                 step.target == *server || progress.executor.as_ref() == Some(server)
@@ -872,6 +883,7 @@ impl Event {
                 | EventKind::Answered { .. }
                 | EventKind::Proposed { .. }
                 | EventKind::Continued { .. }
+                | EventKind::Measured { .. }
                 | EventKind::Ended { .. }
         )
     }

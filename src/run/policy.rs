@@ -42,7 +42,10 @@ impl Run {
             EventKind::Blocked { step, pods } if self.is_reported(*step, pods) => {
                 return Vec::new();
             }
-
+            EventKind::Measured { report } => {
+                let report = self.with_node_recovery(*report);
+                return vec![EventKind::Measured { report }];
+            }
             _ => (),
         }
         if events
@@ -115,7 +118,8 @@ impl Run {
         let breaks_group = !rolling_back && !self.must_finish() && self.is_required(server);
         match step.policy.on_failure {
             OnFailure::Stop => Vec::new(),
-            OnFailure::Pause if rolling_back => vec![revert()],
+            OnFailure::Pause | OnFailure::Abort if rolling_back => vec![revert()],
+            OnFailure::Abort => vec![revert(), roll_back()],
             OnFailure::Pause if self.paused.is_some() => Vec::new(),
             OnFailure::Pause => vec![EventKind::Paused {
                 by: AUTOMATIC.to_owned(),

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::host::SimHost;
+use super::{drill::SimDrill, host::SimHost};
 use crate::model::{
     Bytes, Capacity, ServerName,
     blocked_pod::BlockCause,
@@ -109,6 +109,8 @@ pub struct SimCluster {
     pub budgets: BTreeMap<String, usize>,
     /// Fault injection: what holds the pods of a workload until an operator forces them.
     pub holds: BTreeMap<String, BlockCause>,
+    /// Drills, by namespace.
+    pub drills: BTreeMap<String, SimDrill>,
     /// Join tokens and their expiry.
     pub tokens: BTreeMap<String, Timestamp>,
     /// Fault injection: this many of the next tokens are created already expired.
@@ -137,6 +139,7 @@ impl SimCluster {
             pods: Vec::new(),
             budgets: BTreeMap::new(),
             holds: BTreeMap::new(),
+            drills: BTreeMap::new(),
             tokens: BTreeMap::new(),
             stale_tokens: 0,
             deleted: BTreeMap::new(),

@@ -5,6 +5,7 @@ pub mod bmc;
 pub mod clock;
 pub mod cluster;
 pub mod demo;
+mod drill;
 pub mod fault;
 pub mod fleet;
 pub mod host;

@@ -7,6 +7,7 @@ pub mod automation;
 pub mod backups;
 mod certificates;
 pub mod doctor;
+pub mod drill;
 pub mod fleet_map;
 pub mod format;
 mod health;

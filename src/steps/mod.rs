@@ -16,6 +16,7 @@ macro_rules! script {
 mod backup;
 mod certificates;
 mod control_plane;
+mod drill;
 mod host;
 mod node;
 mod provision;
@@ -85,6 +86,9 @@ registry! {
     RestartKubelet => host::RESTART_KUBELET,
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
+    StartDrill => drill::START_DRILL,
+    MeasureDrill => drill::MEASURE_DRILL,
+    RemoveDrill => drill::REMOVE_DRILL,
     StopKubelet => teardown::STOP_KUBELET,
     RemoveNode => node::REMOVE_NODE,
     Reset => teardown::RESET,
@@ -109,7 +113,7 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 12] = [
+pub const LIBRARIES: [&str; 13] = [
     "lib",
     "etcd-lib",
     "packages-lib",
@@ -121,6 +125,7 @@ pub const LIBRARIES: [&str; 12] = [
     "install-lib",
     "certificates-lib",
     "rollout-lib",
+    "drill-lib",
     "cleanup-lib",
 ];
 
@@ -134,6 +139,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("upload-manual"),
     script!("upload-state"),
     script!("kubeconfig"),
+    script!("access"),
     script!("cleanup-lib"),
     script!("lib"),
     script!("etcd-lib"),
@@ -146,6 +152,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("install-lib"),
     script!("certificates-lib"),
     script!("rollout-lib"),
+    script!("drill-lib"),
     script!("probe"),
     script!("token"),
     script!("host-history"),

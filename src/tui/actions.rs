@@ -7,8 +7,9 @@ use std::{collections::BTreeSet, num::NonZeroUsize};
 use jiff::Timestamp;
 
 use super::{
-    automation, backups,
+    access, automation, backups,
     context::Context,
+    drill,
     keymap::Command,
     screens::{
         Screen,
@@ -241,6 +242,8 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         Review::new(SetSources { pool: name.clone() }),
     ));
     actions.extend([reconfigure(name), upgrade(name, &pool.version)]);
+    actions.push(drill::action(name));
+    actions.extend(access::actions(name));
 
     let protect = |on: bool| CommandKind::Protect {
         pool: name.clone(),

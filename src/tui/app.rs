@@ -121,6 +121,10 @@ impl App {
             }
             Msg::Submitted(Err(error)) | Msg::Finished(Err(error)) => self.fail(error),
             Msg::Finished(Ok(message)) => self.finish(&message),
+            Msg::Issued(notes) => {
+                self.close_dialogs();
+                self.ctx.push(super::access::issued(notes));
+            }
             Msg::Withdrawn(result) => self.on_withdrawn(result),
             Msg::Notice(Ok(message)) => ctx.notify(Health::Ok, &message),
             Msg::Notice(Err(error)) => ctx.report(&error),

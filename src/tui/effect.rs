@@ -1,10 +1,10 @@
 //! I/O that the dashboard asks its runtime to perform.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use crate::{
     inventory::enable::EnableFile,
-    model::{PoolName, RunId, ServerName, usage::UsageScope},
+    model::{PoolName, RunId, ServerName, access::AccessRequest, usage::UsageScope},
     plan::{Request, StepId},
     store::command::CommandKind,
 };
@@ -30,6 +30,10 @@ pub enum Effect {
     Mouse(bool),
     /// Runs k9s or a kubectl shell in the foreground.
     LaunchTool(PoolName),
+    /// Issues a kubeconfig into a new file.
+    IssueKubeconfig(PoolName, AccessRequest, PathBuf),
+    /// Revokes the grants of this user, or the grant with this ID.
+    RevokeAccess(PoolName, String),
     Repaint,
     Suspend,
     Quit,
@@ -41,7 +45,12 @@ impl Effect {
     pub const fn is_privileged(&self) -> bool {
         matches!(
             self,
-            Self::Submit(_) | Self::Withdraw(_) | Self::Enable(..) | Self::LaunchTool(_)
+            Self::Submit(_)
+                | Self::Withdraw(_)
+                | Self::Enable(..)
+                | Self::LaunchTool(_)
+                | Self::IssueKubeconfig(..)
+                | Self::RevokeAccess(..)
         )
     }
 }

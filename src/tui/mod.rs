@@ -4,6 +4,7 @@
 //! Each module in `screens` holds one screen's state, update and view. The dashboard reads the
 //! store and submits commands to the captain; it never connects to a server itself.
 
+mod access;
 mod actions;
 mod app;
 mod automation;
@@ -11,6 +12,7 @@ mod backups;
 mod chrome;
 pub mod config;
 mod context;
+mod drill;
 mod effect;
 pub mod keymap;
 mod msg;

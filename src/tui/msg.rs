@@ -46,6 +46,8 @@ pub enum Msg {
     Withdrawn(Result<bool, Diagnostic>),
     /// The result of `Effect::Enable`, with a message for the operator.
     Finished(Result<String, Diagnostic>),
+    /// A kubeconfig was written. The text describes it and has no secret.
+    Issued(String),
     /// Text to show above the key hints.
     Notice(Result<String, Diagnostic>),
     /// Whether the terminal has received the latest frame.

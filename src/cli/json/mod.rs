@@ -4,6 +4,7 @@
 //! Field names include their unit, unknown values are `null`, and doc comments become the schema's
 //! descriptions.
 
+mod access;
 mod automation;
 mod health;
 mod inventory;
@@ -19,6 +20,7 @@ use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 use serde::Serialize;
 
 pub use self::{
+    access::{AccessPreviewJson, GrantListJson, KubeconfigJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},
     notify::{NotifyTestJson, ReceiverJson},
@@ -47,6 +49,9 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<PoolListJson>(),
         generator.subschema_for::<PoolDetailJson>(),
         generator.subschema_for::<BackupListJson>(),
+        generator.subschema_for::<KubeconfigJson>(),
+        generator.subschema_for::<GrantListJson>(),
+        generator.subschema_for::<AccessPreviewJson>(),
         generator.subschema_for::<ServerListJson>(),
         generator.subschema_for::<ServerCheckJson>(),
         generator.subschema_for::<ServerDetailJson>(),

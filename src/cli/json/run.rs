@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::plan::{PlanJson, PlannedStepJson, WorkloadJson};
 use crate::{
     cli::events,
-    model::{Diagnostic, ServerName},
+    model::{Diagnostic, ServerName, drill::DrillReport},
     plan::{IfBlocked, pods::ActualPods},
     run::{BlockCause, BlockedDrain, BlockedPod, Outcome, Reply, Run, StepStatus},
     status::{FleetStatus, HistoryEntry},
@@ -121,6 +121,17 @@ pub struct RunDetailJson {
     decisions: Vec<DecisionJson>,
     /// Workloads with evicted pods. Empty unless the run has succeeded.
     workloads: Vec<WorkloadOutcomeJson>,
+    /// `null` unless the run is a drill that has collected its results.
+    drill: Option<DrillJson>,
+}
+
+/// The report of a drill.
+#[derive(Serialize, JsonSchema)]
+struct DrillJson {
+    #[serde(flatten)]
+    report: DrillReport,
+    /// `null` if there were no requests.
+    error_percent: Option<f64>,
 }
 
 /// The predicted and the actual result for one workload.
@@ -153,6 +164,10 @@ impl From<&Run> for RunDetailJson {
             steps: steps.collect(),
             blocked: run.blocked_drains().map(Into::into).collect(),
             decisions: decisions.collect(),
+            drill: run.drill.map(|report| DrillJson {
+                report,
+                error_percent: report.error_percent(),
+            }),
             workloads: run
                 .workload_results()
                 .map(|(it, actual)| WorkloadOutcomeJson {

@@ -7,6 +7,7 @@ mod adopt;
 pub mod backup;
 mod certificates;
 mod drain;
+mod drill;
 mod endpoint;
 mod etcd;
 mod generic;
@@ -190,6 +191,9 @@ async fn api_delay(sim: &Simulator, call: &ScriptCall) {
 fn check_output(sim: &Simulator, call: &ScriptCall) -> String {
     match call.kind {
         ScriptKind::Step(Action::VerifyPool) => node::verify_output(call),
+        ScriptKind::Step(Action::MeasureDrill) => sim
+            .with(|world| drill::report_record(world, call))
+            .unwrap_or_default(),
         ScriptKind::HostHistory => sim
             .machine(&call.server, |machine| recovery::host_evidence(machine))
             .unwrap_or_default(),
@@ -322,6 +326,9 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Cordon => node::is_cordoned(world, call),
         Action::Uncordon => node::is_uncordoned(world, call),
         Action::Drain => drain::is_drained(world, call),
+        Action::StartDrill => drill::is_started(world, call),
+        Action::MeasureDrill => drill::is_measured(world, call),
+        Action::RemoveDrill => drill::is_removed(world, call),
         Action::RemoveNode => node::is_removed(world, call),
         Action::CheckEtcd => etcd::is_healthy(world, call),
         Action::RemoveEtcdMember => etcd::is_removed(world, call),
@@ -388,6 +395,9 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Cordon, Undo) => node::undo_cordon(shell).await,
         (Action::Uncordon, Apply) => node::uncordon(shell).await,
         (Action::Drain, Apply) => drain::drain(shell).await,
+        (Action::StartDrill, Apply) => drill::start(shell).await,
+        (Action::MeasureDrill, Apply) => drill::measure(shell).await,
+        (Action::StartDrill, Undo) | (Action::RemoveDrill, Apply) => drill::remove(shell).await,
         (Action::CheckEtcd, Apply) => etcd::check(shell).await,
         (Action::RemoveEtcdMember, Apply) => etcd::remove_member(shell).await,
         (Action::LoadBalancer, _) => endpoint::load_balancer(shell).await,

@@ -3,6 +3,7 @@
 //! Store reads, planning, input and terminal writes each have a thread, so a stalled terminal and a
 //! slow store cannot block each other.
 
+mod access;
 mod ansi;
 mod autostart;
 pub mod backend;
@@ -363,6 +364,12 @@ impl EventLoop {
                 })?;
             }
             Effect::LaunchTool(pool) => self.launch_tool(pool)?,
+            Effect::IssueKubeconfig(pool, request, file) => self.change_access(move |command| {
+                access::issue(command, &pool, &request, &file).map(Msg::Issued)
+            })?,
+            Effect::RevokeAccess(pool, subject) => self.change_access(move |command| {
+                access::revoke(command, &pool, &subject).map(|done| Msg::Finished(Ok(done)))
+            })?,
             Effect::Subscribe(subscription) => {
                 drop(self.watcher.send(WatcherRequest::Subscribe(subscription)));
             }
@@ -423,6 +430,20 @@ impl EventLoop {
         self.run_in_foreground(move || {
             let message = external_tool::run_tool(&pool, &fetch).err()?;
             Some(Msg::Notice(Err(Diagnostic::new(ErrorKind::Io, message))))
+        })
+    }
+
+    /// Gives `job` the `pool kubeconfig` command, and the terminal, on which ssh may prompt.
+    fn change_access(
+        &mut self,
+        job: impl FnOnce(&[OsString]) -> Result<Msg, Diagnostic> + Send + 'static,
+    ) -> Result<()> {
+        let command = self.options.kubeconfig.clone();
+        if command.is_empty() {
+            return self.report_unavailable("simulated pools have no Kubernetes API");
+        }
+        self.run_in_foreground(move || {
+            Some(job(&command).unwrap_or_else(|error| Msg::Finished(Err(error))))
         })
     }
 

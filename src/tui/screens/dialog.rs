@@ -28,6 +28,8 @@ use crate::{
 pub enum Outcome {
     Apply(Effect),
     Review(Box<Request>),
+    /// Opens another dialog, which previews the action.
+    Confirm(Box<Dialog>),
 }
 
 impl From<CommandKind> for Outcome {
@@ -144,6 +146,7 @@ impl Dialog {
         match (self.complete)(ctx, &values)? {
             Outcome::Apply(effect) => ctx.confirm(effect),
             Outcome::Review(request) => ctx.push(Review::new(*request)),
+            Outcome::Confirm(dialog) => ctx.push(*dialog),
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::{
     model::{RunId, ServerName},
     run::{BlockedDrain, Outcome, PRUNED, Run},
     status::{
-        Health, format,
+        Health, drill, format,
         progress::{PhaseState, RunProgress, ServerProgress},
         run_activity, run_health,
         workloads::WorkloadTable,
@@ -204,6 +204,8 @@ impl Screen for RunPage {
             buf,
         );
 
+        render_drill(ctx, run, &mut area, buf);
+
         let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
         workload_table(theme, &WorkloadTable::compared(run), &mut text);
         if !text.lines.is_empty() && area.height >= 5 {
@@ -296,6 +298,18 @@ impl RunPage {
             },
         );
     }
+}
+
+/// Draws the run's drill report, if it has one, at the top of `area`.
+fn render_drill(ctx: &Context, run: &Run, area: &mut Rect, buf: &mut Buffer) {
+    let Some(report) = &run.drill else { return };
+    let mut text = Paragraphs::new(ctx.theme(), area.width - PANEL_MARGIN);
+    for (label, value) in drill::fields(report) {
+        text.field(label, &value);
+    }
+    let top = take_top(area, cells(text.lines.len()) + 2);
+    let inner = render_panel(panel(ctx.theme(), "Drill report"), top, buf);
+    render_lines(text.lines, inner, buf);
 }
 
 fn render_progress(ctx: &Context, run: &Run, progress: &RunProgress, area: Rect, buf: &mut Buffer) {

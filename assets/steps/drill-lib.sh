@@ -1,0 +1,15 @@
+# shellcheck shell=sh
+# Shared by the steps of `pool drill`. Everything that a drill creates is in one namespace, named after its run.
+drill_namespace() { say "pooldeck-drill-$POOLDECK_RUN"; }
+k_drill() { k -n "$(drill_namespace)" "$@"; }
+# Prints nothing if the namespace does not exist.
+find_drill_namespace() { k get namespace "$(drill_namespace)" --ignore-not-found -o name; }
+drill_is_deleted() { drill_found=$(find_drill_namespace) && [ -z "$drill_found" ]; }
+
+delete_drill() {
+    k delete namespace "$(drill_namespace)" --ignore-not-found --wait=false || retry_later 'the API server is unreachable'
+    wait_until 40 drill_is_deleted && return 0
+    # Pods on a node that is down never finish terminating. They have no state, so removing them is safe.
+    k_drill delete pods --all --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
+    keep_waiting "namespace $(drill_namespace) is still terminating" "see \`kubectl describe namespace $(drill_namespace)\`"
+}

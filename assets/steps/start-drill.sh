@@ -1,0 +1,165 @@
+# shellcheck shell=sh
+# Deploys a drill's sample service and load generator, and waits for five seconds without errors. Runs on a control plane.
+#
+# POOLDECK_DRILL_NODE is rebooted later, and has one of the two replicas. POOLDECK_NODE has the other replica and the
+# generator, and takes the evicted replica. The generator stops by itself after POOLDECK_LOAD_SECONDS.
+#
+# Facts: the official httpd image has `httpd` and `ab` in PATH and its files in /usr/local/apache2. With
+# `nodeTaintsPolicy: Honor`, a cordoned node does not count as a topology domain. `matchFields` accepts one value per term.
+check() {
+    if [ "${POOLDECK_UNDONE:-0}" = 1 ]; then
+        found=$(find_drill_namespace 2>&1) || inconclusive "$found"
+    else
+        found=$(k get namespace "$(drill_namespace)" --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/drill-started}' 2>&1) || inconclusive "$found"
+    fi
+    [ -n "$found" ] || unsatisfied 'the sample service is not under load'
+}
+
+apply() {
+    say "deploying the sample service on $POOLDECK_DRILL_NODE and $POOLDECK_NODE"
+    create service_objects
+    await replicas_are_ready 'the sample service did not start' 'check that both nodes have room for it and can pull `drill_image`'
+    say "starting the load generator on $POOLDECK_NODE"
+    create generator_pod
+    await load_succeeds 'the sample service does not answer reliably' 'check cluster DNS, kube-proxy and NetworkPolicies; nothing was rebooted'
+    k annotate namespace "$(drill_namespace)" --overwrite pooldeck/drill-started=true >/dev/null || retry_later 'the API server is unreachable'
+}
+
+undo() { delete_drill; }
+
+# create FUNCTION: applies the objects that it prints.
+create() {
+    output=$("$1" | k apply --server-side --validate=false -f - 2>&1) || retry_later "failed to create the drill's objects
+$(say "$output" | grep -v 'serverside-applied$')" "check the cluster's admission policies and quotas"
+}
+
+# await CONDITION MESSAGE HINT: waits for 90 seconds, and longer while an image is being pulled.
+await() {
+    deadline=$(($(uptime_seconds) + 90))
+    until "$1"; do
+        if [ "$(uptime_seconds)" -ge "$deadline" ]; then
+            ! is_pulling --field-selector "metadata.namespace=$(drill_namespace)" || keep_waiting "pulling $POOLDECK_DRILL_IMAGE"
+            find_drill_namespace >/dev/null || retry_later 'the API server is unreachable'
+            fail "$2
+$(pod_warnings --field-selector "metadata.namespace=$(drill_namespace)"; k_drill logs load --tail=3 2>/dev/null || :)" "$3"
+        fi
+        sleep 1
+    done
+}
+replicas_are_ready() {
+    nodes=$(k_drill get pods -l app=sample -o 'jsonpath={range .items[*]}{.spec.nodeName} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}') &&
+        say "$nodes" | grep -qxF "$POOLDECK_DRILL_NODE True" && say "$nodes" | grep -qxF "$POOLDECK_NODE True"
+}
+load_succeeds() { [ "$(k_drill logs load --tail=5 2>/dev/null | grep -cE '^window [0-9]+ [0-9]+ 0( |$)')" = 5 ]; }
+
+httpd_conf() {
+    cat <<'EOT'
+ServerRoot /usr/local/apache2
+LoadModule mpm_event_module modules/mod_mpm_event.so
+LoadModule authz_core_module modules/mod_authz_core.so
+<IfModule !unixd_module>
+LoadModule unixd_module modules/mod_unixd.so
+</IfModule>
+ServerName sample
+Listen 8080
+StartServers 1
+PidFile /tmp/httpd.pid
+ErrorLog /dev/stderr
+DocumentRoot /usr/local/apache2/htdocs
+EOT
+}
+
+# Prints the generator, which takes a URL and a number of seconds. It logs one line per second for
+# measure-drill.sh: `window SECOND SUCCEEDED FAILED MILLISECONDS...`.
+#
+# Windows run in the background, so a slow service does not lower the request rate. ab exits at the first connection
+# error without its statistics, so responses are counted from its log, and it is restarted for the remaining requests.
+# Requests that could not be sent within three seconds count as failed.
+generator_script() {
+    cat <<'EOT'
+url=$1 requests=20
+now() { read -r up _ </proc/uptime && echo "${up%.*}"; }
+window() {
+    left=$requests succeeded=0 latencies= times=${TMPDIR:-/tmp}/window.$1 limit=$(($(now) + 3))
+    while [ "$left" -gt 0 ] && [ "$(now)" -lt "$limit" ]; do
+        if log=$(timeout 5 ab -v 3 -s 2 -n "$left" -g "$times" "$url" 2>&1); then finished=yes; else finished=; fi
+        count=$(echo "$log" | grep -c '^LOG: Response code = 200')
+        succeeded=$((succeeded + count)) left=$((left - count - 1))
+        [ -z "$finished" ] || { latencies=$(awk -F '\t' 'NR > 1 { printf " %d", $5 }' "$times"); break; }
+    done
+    rm -f "$times"
+    echo "window $2 $succeeded $((requests - succeeded))$latencies"
+}
+# kube-proxy needs a moment for a new Service. That must not count against the drill.
+started=$(now)
+until log=$(timeout 5 ab -s 2 -n 1 "$url" 2>&1); do
+    echo "$log" | tail -n 1
+    [ $(($(now) - started)) -lt 90 ] || exit 1
+    sleep 1
+done
+started=$(now) number=0
+while second=$(($(now) - started)) && [ "$second" -lt "$2" ]; do
+    number=$((number + 1))
+    window "$number" "$second" &
+    sleep 1
+done
+wait
+EOT
+}
+
+# Both kinds of pod meet the `restricted` Pod Security Standard. Keep the requests in sync with src/ops/drill.rs.
+pod_defaults='automountServiceAccountToken: false, volumes: [{name: config, configMap: {name: config}}],
+  securityContext: {runAsNonRoot: true, runAsUser: 65534, runAsGroup: 65534, seccompProfile: {type: RuntimeDefault}}'
+container_defaults="image: \"${POOLDECK_DRILL_IMAGE:-}\", imagePullPolicy: IfNotPresent, volumeMounts: [{name: config, mountPath: /drill}],
+  resources: {requests: {cpu: 50m, memory: 32Mi}, limits: {cpu: 500m, memory: 128Mi}},
+  securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}"
+on_node() { say "{matchFields: [{key: metadata.name, operator: In, values: [\"$1\"]}]}"; }
+
+# The preStop delay lets kube-proxy remove an evicted replica first, so errors point to the cluster and not to the sample.
+service_objects() {
+    cat <<EOT
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: $(drill_namespace)
+  labels: {app.kubernetes.io/managed-by: pooldeck, pod-security.kubernetes.io/enforce: restricted}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: config, namespace: $(drill_namespace)}
+data:
+  httpd.conf: |
+$(httpd_conf | sed 's/^/    /')
+  load.sh: |
+$(generator_script | sed 's/^/    /')
+---
+apiVersion: v1
+kind: Service
+metadata: {name: sample, namespace: $(drill_namespace)}
+spec: {selector: {app: sample}, ports: [{port: 80, targetPort: 8080}]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: sample, namespace: $(drill_namespace)}
+spec: {replicas: 2, selector: {matchLabels: {app: sample}}, template: {metadata: {labels: {app: sample}}, spec: {
+  $pod_defaults, terminationGracePeriodSeconds: 10,
+  tolerations: [{key: node-role.kubernetes.io/control-plane, operator: Exists}],
+  affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {
+    nodeSelectorTerms: [$(on_node "$POOLDECK_DRILL_NODE"), $(on_node "$POOLDECK_NODE")]}}},
+  topologySpreadConstraints: [{topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: DoNotSchedule,
+    nodeTaintsPolicy: Honor, labelSelector: {matchLabels: {app: sample}}}],
+  containers: [{name: httpd, command: [httpd, -DFOREGROUND, -f, /drill/httpd.conf], $container_defaults,
+    readinessProbe: {httpGet: {path: /index.html, port: 8080}, periodSeconds: 2},
+    lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}}]}}}
+EOT
+}
+
+generator_pod() {
+    cat <<EOT
+apiVersion: v1
+kind: Pod
+metadata: {name: load, namespace: $(drill_namespace)}
+spec: {nodeName: "$POOLDECK_NODE", restartPolicy: Never, terminationGracePeriodSeconds: 1, $pod_defaults,
+  containers: [{name: ab, command: [sh, /drill/load.sh, "http://sample/index.html", "$POOLDECK_LOAD_SECONDS"], $container_defaults}]}
+EOT
+}

@@ -1,0 +1,42 @@
+//! JSON output of `pooldeck pool kubeconfig`.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::model::access::{AccessRequest, AccessRole, Grant};
+
+/// Output of `pool kubeconfig`. It contains a secret.
+#[derive(Serialize, JsonSchema)]
+pub struct KubeconfigJson {
+    /// The file's content, as YAML.
+    pub kubeconfig: String,
+    /// `null` for the admin kubeconfig.
+    pub grant: Option<Grant>,
+}
+
+/// Output of `pool kubeconfig --list` and `--revoke`.
+#[derive(Serialize, JsonSchema)]
+pub struct GrantListJson {
+    pub grants: Vec<Grant>,
+}
+
+/// Output of `pool kubeconfig --user --plan-only`.
+#[derive(Serialize, JsonSchema)]
+pub struct AccessPreviewJson {
+    user: String,
+    role: AccessRole,
+    /// `null` means all namespaces, except the system namespaces for `edit` and `admin`.
+    namespace: Option<String>,
+    ttl_seconds: i64,
+}
+
+impl From<&AccessRequest> for AccessPreviewJson {
+    fn from(request: &AccessRequest) -> Self {
+        Self {
+            user: request.user.clone(),
+            role: request.role,
+            namespace: request.namespace.clone(),
+            ttl_seconds: request.ttl.as_secs(),
+        }
+    }
+}

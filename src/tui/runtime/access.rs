@@ -1,0 +1,105 @@
+//! Issues and revokes access by running `pool kubeconfig`. A token goes straight to its file.
+
+use std::{
+    ffi::OsString,
+    fs::{self, OpenOptions},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use crate::model::{Diagnostic, ErrorKind, PoolName, access::AccessRequest};
+
+/// Writes a kubeconfig to a new file with mode 0600, and returns a message for the operator.
+/// `command` is `pool kubeconfig` without the pool.
+pub fn issue(
+    command: &[OsString],
+    pool: &PoolName,
+    request: &AccessRequest,
+    path: &Path,
+) -> Result<String, Diagnostic> {
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path);
+    let file = file.map_err(|error| {
+        Diagnostic::new(
+            ErrorKind::Io,
+            format!("failed to create {}", path.display()),
+        )
+        .with_cause(error)
+        .with_hint("go back and choose another file")
+    })?;
+    let notes = run(command, pool, &request.arguments(), file.into());
+    let notes = notes.inspect_err(|_| drop(fs::remove_file(path)))?;
+    Ok(format!("Wrote {}.\n{notes}", path.display()))
+}
+
+/// Revokes the grants of a user, or one grant, and returns a message for the operator.
+pub fn revoke(command: &[OsString], pool: &PoolName, subject: &str) -> Result<String, Diagnostic> {
+    run(
+        command,
+        pool,
+        &[format!("--revoke={subject}")],
+        Stdio::null(),
+    )?;
+    Ok(format!("Revoked the access of {subject} to {pool}."))
+}
+
+/// Returns what the command printed to stderr.
+fn run(
+    command: &[OsString],
+    pool: &PoolName,
+    flags: &[String],
+    stdout: Stdio,
+) -> Result<String, Diagnostic> {
+    let failed = || Diagnostic::new(ErrorKind::Io, "`pool kubeconfig` failed");
+    let (program, args) = command.split_first().ok_or_else(failed)?;
+    let output = Command::new(program)
+        .args(args)
+        .arg(pool.as_str())
+        .args(flags)
+        .stdout(stdout)
+        .output()
+        .map_err(|error| {
+            failed()
+                .with_cause(error)
+                .with_hint("restart the dashboard")
+        })?;
+    let notes = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    if output.status.success() {
+        Ok(notes)
+    } else {
+        Err(failed().with_cause(notes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+    use crate::model::access::AccessRole;
+
+    #[test]
+    fn file_is_private_never_overwritten_and_removed_on_failure() {
+        let dir = tempfile::tempdir().unwrap();
+        let request = AccessRequest::new("ann", AccessRole::View, None, AccessRequest::DEFAULT_TTL);
+        let (pool, request) = ("web".parse().unwrap(), request.unwrap());
+        let issue = |script: &str, file: &str| {
+            let command = ["sh", "-c", script].map(OsString::from);
+            issue(&command, &pool, &request, &dir.path().join(file))
+        };
+        let message = issue("echo secret $0 $1; echo issued >&2", "a").unwrap();
+        assert!(message.ends_with("issued") && !message.contains("secret"));
+        assert!(issue("echo other", "a").is_err());
+        let file = dir.path().join("a");
+        assert_eq!(
+            fs::read_to_string(&file).unwrap(),
+            "secret web --user=ann\n"
+        );
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert!(issue("exit 1", "b").is_err() && !dir.path().join("b").exists());
+    }
+}
