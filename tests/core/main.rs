@@ -4,6 +4,7 @@
 
 mod backup_archive;
 mod drain_script;
+mod drill_scripts;
 mod fuzz_corpus;
 mod inventory;
 mod kubeadm_script;

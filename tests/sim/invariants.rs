@@ -688,6 +688,7 @@ pub fn is_drained(view: &CheckContext<'_>, run: &Run, step: &Step) -> bool {
             Request::Resize(_)
                 | Request::Upgrade(_)
                 | Request::Reboot(_)
+                | Request::Drill(_)
                 | Request::Move(_)
                 | Request::Replace(_)
         );

@@ -4,6 +4,7 @@ mod adopt;
 mod compare;
 mod control_planes;
 mod create;
+mod drill;
 pub mod fixtures;
 mod lint;
 mod maintain;

@@ -9,7 +9,7 @@ use pooldeck::{
 use super::fixtures::{TestFleet, create, fleet_of, name, pool, server};
 
 /// A pool with workers w4 to w6 and control planes counted from c1.
-fn web(control_planes: u8) -> TestFleet {
+pub(super) fn web(control_planes: u8) -> TestFleet {
     let workers = ["w4", "w5", "w6"];
     let small = ["c1", "c2", "c3"].map(|name| server(name).size(2, 4));
     let fixture = fleet_of(small.into_iter().chain(workers.map(server)));
@@ -31,7 +31,7 @@ fn reboot(max_unavailable: usize, servers: &[&str]) -> Request {
     })
 }
 
-fn node<'a>(fixture: &'a mut TestFleet, name: &str) -> &'a mut NodeStatus {
+pub(super) fn node<'a>(fixture: &'a mut TestFleet, name: &str) -> &'a mut NodeStatus {
     let cluster = fixture.observed.pools.get_mut("web").unwrap();
     cluster.nodes.get_mut(name).unwrap()
 }

@@ -1,5 +1,6 @@
 //! Tests of the run state machine under arbitrary event orders and failures.
 
+mod drill;
 mod driver;
 mod manual;
 mod policy;

@@ -132,6 +132,15 @@ fn crash_at_any_point_reaches_baseline_state() {
     CrashReport::run(&trials, baselines.len()).assert_passed();
 }
 
+/// Runs only with `POOLDECK_CRASH=all`.
+#[test]
+fn crash_during_a_drill_reaches_baseline_state() {
+    if is_exhaustive() {
+        let baselines = record_baselines(&[Scenario::Drill]);
+        CrashReport::run(&single_crashes(&baselines[0], [60; 4]), 1).assert_passed();
+    }
+}
+
 #[test]
 fn crash_during_adoption_or_renewal_reaches_baseline_state() {
     check_crashes(&[

@@ -34,6 +34,7 @@ pub enum Scenario {
     Maintain,
     Return,
     Reboot,
+    Drill,
     Prewarm,
     /// Moves a worker from `web` to `fast`.
     Move,
@@ -347,6 +348,7 @@ impl Scenario {
             Self::HaShrink => remove_worker(site, "fast"),
             Self::Reboot => reboot("web", 1, true),
             Self::HaReboot => reboot("fast", 1, false),
+            Self::Drill => pooldeck::ops::Drill::new("web".parse().unwrap()).into(),
             Self::HaUpgrade | Self::FiveUpgrade => rollout::upgrade("fast", false),
             Self::SurgeUpgrade => rollout::upgrade("web", true),
             Self::HaReconfigure => rollout::reconfigure("fast"),

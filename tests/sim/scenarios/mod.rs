@@ -12,6 +12,7 @@ mod control_plane_changes;
 pub mod control_planes;
 mod controller;
 mod doctor;
+mod drill;
 mod fencing;
 mod interference;
 mod lifecycle;

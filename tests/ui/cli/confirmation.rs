@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 51] = [
+const COMMANDS: [(&str, Requires); 52] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -54,6 +54,7 @@ const COMMANDS: [(&str, Requires); 51] = [
         Requires::Yes,
     ),
     ("pool reboot web", Requires::Name),
+    ("pool drill web", Requires::Yes),
     ("pool renew-certs web", Requires::Name),
     ("pool adopt legacy --from s04", Requires::TestedElsewhere),
     ("pool upgrade web --version 1.37.99", Requires::Name),

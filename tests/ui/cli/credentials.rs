@@ -21,18 +21,32 @@ case "$*" in
   echo "users: [{name: u, user: {client-certificate-data: QUJE, client-key-data: QUJF}}]"
   printf '#pooldeck-kubeconfig\nGoodbye'
   ;;
+*)
+  cat >script
+  echo 'grant from-the-login-shell ann view * 2030-01-01T00:00:00Z'
+  echo '#pooldeck-access'
+  echo 'grant ann-1234 ann edit shop 2031-01-01T00:00:00Z'
+  echo 'unconfined shop'
+  echo "credentials QUJD $(cat token)"
+  [ ! -e drop ]
+  ;;
 esac
 "#;
 
-#[test]
-fn downloads_use_strict_ssh_and_are_audited() {
+fn fleet_with_fake_ssh() -> CliFleet {
     let fleet = CliFleet::new(&SIZES).probed();
     let dir = fleet.dir.path();
     fs::create_dir(dir.join("bin")).unwrap();
     fs::write(dir.join("bin/ssh"), FAKE_SSH).unwrap();
     fs::set_permissions(dir.join("bin/ssh"), Permissions::from_mode(0o755)).unwrap();
     assert_eq!(fleet.run("pool create web --cores 8 --yes --wait").code, 0);
+    fleet
+}
 
+#[test]
+fn downloads_use_strict_ssh_and_are_audited() {
+    let fleet = fleet_with_fake_ssh();
+    let dir = fleet.dir.path();
     let kubeconfig = fleet.run("pool kubeconfig web");
     assert!(
         kubeconfig.stdout.contains("server: https://10.20.1.1:6443"),
@@ -56,4 +70,70 @@ fn downloads_use_strict_ssh_and_are_audited() {
     fs::write(dir.join("fail"), "").unwrap();
     let failed = fleet.run("pool kubeconfig web");
     assert!(failed.stderr.contains("s01: etcd is down"), "{failed:?}");
+}
+
+#[test]
+fn token_is_printed_only_on_stdout_and_grants_are_audited() {
+    const ISSUE: &str = "pool kubeconfig web --user ann --role edit --namespace shop --ttl 2h";
+    const TOKEN: &str = "header.secret.signature";
+    let fleet = fleet_with_fake_ssh();
+    let file = |name: &str| fleet.dir.path().join(name);
+    fs::write(file("token"), TOKEN).unwrap();
+
+    let preview = fleet.json(&format!("{ISSUE} --plan-only"));
+    assert_eq!(preview["ttl_seconds"], 7200);
+    for flags in [
+        "--role view",
+        "--ttl 1h",
+        "--user ann",
+        "--list --namespace shop",
+    ] {
+        assert_eq!(
+            fleet.run(&format!("pool kubeconfig web {flags}")).code,
+            2,
+            "{flags}"
+        );
+    }
+    assert_eq!(fleet.run(&format!("{ISSUE} --read-only")).code, 1);
+    assert!(!file("ssh-args").exists());
+
+    let issued = fleet.run(ISSUE);
+    for part in [TOKEN, "namespace: \"shop\""] {
+        assert!(issued.stdout.contains(part), "{issued:?}");
+    }
+    for part in ["ann-1234 until 2031-01-01", "Pod Security"] {
+        assert!(issued.stderr.contains(part), "{issued:?}");
+    }
+    let script = fs::read_to_string(file("script")).unwrap();
+    for variable in [
+        "TTL='7200'",
+        "CLUSTER_ROLE='edit'",
+        "EPOCH='1'",
+        "HOST_MACHINE='",
+    ] {
+        assert!(
+            script.contains(&format!("export POOLDECK_{variable}")),
+            "{variable}"
+        );
+    }
+    let revoked = fleet.json("pool kubeconfig web --revoke ann");
+    assert_eq!(revoked["grants"].as_array().unwrap().len(), 1);
+    let history = fleet.run("run history").stdout;
+    for entry in [
+        "grant access to web as ann-1234",
+        "revoke access to web: ann-1234",
+    ] {
+        assert!(history.contains(entry), "{history}");
+    }
+    assert!(!history.contains(TOKEN) && !issued.stderr.contains(TOKEN));
+
+    fs::write(file("token"), "a, exec: {command: sh}").unwrap();
+    assert_eq!(fleet.run(ISSUE).code, 1);
+    fs::write(file("token"), TOKEN).unwrap();
+    fs::write(file("drop"), "").unwrap();
+    let dropped = fleet.run(ISSUE);
+    assert!(
+        dropped.code == 1 && !format!("{dropped:?}").contains(TOKEN),
+        "{dropped:?}"
+    );
 }

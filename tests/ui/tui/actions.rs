@@ -98,6 +98,44 @@ fn reboot_is_reviewed_first() {
 }
 
 #[test]
+fn drill_is_reviewed_first() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Run a drill on web")
+        .press("Enter Enter")
+        .shows("under load")
+        .wrote_nothing();
+    let request = ui.press("web Y").submitted_plan().request;
+    assert!(matches!(request, Request::Drill(it) if it.server.is_some()));
+}
+
+#[test]
+fn access_is_previewed_before_it_changes() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Issue a kubeconfig for web")
+        .press("ann Tab edit Enter Enter Enter Enter")
+        .shows("except kube-*")
+        .wrote_nothing()
+        .press("Y");
+    let [Effect::IssueKubeconfig(_, request, file)] = &ui.writes()[..] else {
+        panic!("{:?}", ui.writes());
+    };
+    assert_eq!(
+        request.arguments(),
+        ["--user=ann", "--role=edit", "--ttl=28800s"]
+    );
+    assert_eq!(file.to_str(), Some("web-ann.conf"));
+    ui.send(Msg::Issued("until noon".to_owned()))
+        .shows("until noon");
+
+    let mut ui = Driver::at("jj");
+    ui.choose("Revoke access to web")
+        .press("ann Enter")
+        .wrote_nothing()
+        .press("Y");
+    assert!(matches!(&ui.writes()[..], [Effect::RevokeAccess(_, user)] if user == "ann"));
+}
+
+#[test]
 fn destroy_needs_the_pool_name() {
     let mut ui = Driver::at("j");
     ui.choose("Destroy lab").press("Y Enter").wrote_nothing();

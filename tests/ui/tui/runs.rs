@@ -1,7 +1,7 @@
 //! The run page: failures, blocked drains and their choices.
 
 use pooldeck::{
-    model::{ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, RunId},
+    model::{ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, RunId, drill::DrillReport},
     run::{AnswerRequest, Reply, StepState},
     store::command::CommandKind,
 };
@@ -10,6 +10,20 @@ use super::{
     driver::Driver,
     fixture::{self, blocked_drain::Story, name},
 };
+
+#[test]
+fn drill_report_is_shown() {
+    let status = fixture::changed(|it| {
+        it.runs.get_mut(&RunId(12)).unwrap().drill = Some(DrillReport {
+            requests: 200,
+            failed_requests: 3,
+            ..DrillReport::default()
+        });
+    });
+    Driver::on(status, "3 Enter")
+        .shows("1.50% (3 failed)")
+        .shows("node unknown");
+}
 
 #[test]
 fn failure_panel_shows_cause_hint_and_choices() {
