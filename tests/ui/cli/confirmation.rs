@@ -54,7 +54,7 @@ const COMMANDS: [(&str, Requires); 52] = [
         Requires::Yes,
     ),
     ("pool reboot web", Requires::Name),
-    ("pool drill web", Requires::Yes),
+    ("pool drill web", Requires::Name),
     ("pool renew-certs web", Requires::Name),
     ("pool adopt legacy --from s04", Requires::TestedElsewhere),
     ("pool upgrade web --version 1.37.99", Requires::Name),

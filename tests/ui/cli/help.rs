@@ -45,7 +45,7 @@ fn flags_are_rejected_where_they_have_no_effect() {
         "pool list --theme dark",
         "--ascii pool list",
         "pool kubeconfig web --yes",
-        "-o json inventory enable s01",
+        "-o json schema",
         "-o json",
         "run cancel 1 --plan-only",
         "inventory enable s01 -o json",
