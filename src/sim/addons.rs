@@ -58,6 +58,10 @@ impl SimAddons {
 }
 
 impl SimCluster {
+    pub fn has_metrics_server(&self) -> bool {
+        self.addons.installed.contains_key("metrics-server")
+    }
+
     /// Returns whether the pods of an add-on have started and have a worker to run on.
     pub fn is_addon_ready(&self, addon: &SimAddon, now: Timestamp) -> bool {
         addon.ready_at <= now && self.nodes.values().any(|it| it.ready && !it.control_plane)

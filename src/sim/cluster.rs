@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::host::SimHost;
+use super::{drill::SimDrill, host::SimHost};
 use crate::model::{
     Bytes, Capacity, ServerName,
     blocked_pod::BlockCause,
@@ -110,6 +110,8 @@ pub struct SimCluster {
     pub budgets: BTreeMap<String, usize>,
     /// Fault injection: what holds the pods of a workload until an operator forces them.
     pub holds: BTreeMap<String, BlockCause>,
+    /// Drills, by namespace.
+    pub drills: BTreeMap<String, SimDrill>,
     /// Join tokens and their expiry.
     pub tokens: BTreeMap<String, Timestamp>,
     /// Fault injection: this many of the next tokens are created already expired.
@@ -120,8 +122,6 @@ pub struct SimCluster {
     pub pods_created: u64,
     /// Workload, reason and message of Warning events that repeat every five minutes.
     pub recurring_warnings: Vec<[&'static str; 3]>,
-    /// Whether the `metrics.k8s.io` API exists.
-    pub has_metrics_server: bool,
     /// Labels by namespace.
     pub namespace_labels: BTreeMap<String, BTreeMap<String, String>>,
     /// The namespace and requested storage of each PersistentVolumeClaim.
@@ -145,12 +145,12 @@ impl SimCluster {
             pods: Vec::new(),
             budgets: BTreeMap::new(),
             holds: BTreeMap::new(),
+            drills: BTreeMap::new(),
             tokens: BTreeMap::new(),
             stale_tokens: 0,
             deleted: BTreeMap::new(),
             pods_created: 0,
             recurring_warnings: Vec::new(),
-            has_metrics_server: false,
             namespace_labels: BTreeMap::new(),
             volume_claims: Vec::new(),
         }

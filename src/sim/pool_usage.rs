@@ -44,7 +44,7 @@ pub(super) fn sample(
         label: pod.name.split_once('/').and_then(|(it, _)| label_of(it)),
         requests: (pod.millicores, pod.memory).into(),
         is_running: true,
-        used: (cluster.has_metrics_server && node.ready).then(|| used(pod, load, at)),
+        used: (cluster.has_metrics_server() && node.ready).then(|| used(pod, load, at)),
         images,
         startup_seconds: (pod.owner != PodController::Node).then(|| startup_seconds(pod)),
     });
@@ -59,7 +59,7 @@ pub(super) fn sample(
         ..UsageSample::new(
             pool.usage_label(),
             &pods.collect::<Vec<_>>(),
-            (!cluster.has_metrics_server).then(|| metrics_not_installed(&pool.name)),
+            (!cluster.has_metrics_server()).then(|| metrics_not_installed(&pool.name)),
             Ok(claims.collect()),
             nodes,
         )

@@ -17,6 +17,7 @@ mod addon;
 mod backup;
 mod certificates;
 mod control_plane;
+mod drill;
 mod host;
 mod node;
 mod provision;
@@ -86,6 +87,9 @@ registry! {
     RestartKubelet => host::RESTART_KUBELET,
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
+    StartDrill => drill::START_DRILL,
+    MeasureDrill => drill::MEASURE_DRILL,
+    RemoveDrill => drill::REMOVE_DRILL,
     StopKubelet => teardown::STOP_KUBELET,
     RemoveNode => node::REMOVE_NODE,
     Reset => teardown::RESET,
@@ -115,7 +119,7 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 13] = [
+pub const LIBRARIES: [&str; 14] = [
     "lib",
     "etcd-lib",
     "packages-lib",
@@ -128,6 +132,7 @@ pub const LIBRARIES: [&str; 13] = [
     "certificates-lib",
     "rollout-lib",
     "addon-lib",
+    "drill-lib",
     "cleanup-lib",
 ];
 
@@ -144,6 +149,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("upload-manual"),
     script!("upload-state"),
     script!("kubeconfig"),
+    script!("access"),
     script!("cleanup-lib"),
     script!("lib"),
     script!("etcd-lib"),
@@ -156,6 +162,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("install-lib"),
     script!("certificates-lib"),
     script!("rollout-lib"),
+    script!("drill-lib"),
     script!("probe"),
     script!("token"),
     script!("host-history"),

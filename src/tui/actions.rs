@@ -7,8 +7,9 @@ use std::{collections::BTreeSet, num::NonZeroUsize};
 use jiff::Timestamp;
 
 use super::{
-    addons, automation, backups,
+    access, addons, automation, backups,
     context::Context,
+    drill,
     keymap::Command,
     screens::{
         Screen,
@@ -254,6 +255,8 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     let usage = PoolUsagePage::new(name.clone());
     actions.push(Action::new(format!("Show usage of {name}"), usage).key(Command::Usage));
     actions.push(super::logs::action(name));
+    actions.push(drill::action(name));
+    actions.extend(access::actions(name));
 
     let protect = |on: bool| CommandKind::Protect {
         pool: name.clone(),

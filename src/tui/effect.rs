@@ -1,11 +1,12 @@
 //! I/O that the dashboard asks its runtime to perform.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use crate::{
     inventory::enable::EnableFile,
     model::{
         PoolName, RunId, ServerName,
+        access::AccessRequest,
         usage::{HistoryRange, UsageScope},
     },
     plan::{Request, StepId},
@@ -35,6 +36,10 @@ pub enum Effect {
     Mouse(bool),
     /// Runs k9s or a kubectl shell in the foreground.
     LaunchTool(PoolName),
+    /// Issues a kubeconfig into a new file.
+    IssueKubeconfig(PoolName, AccessRequest, PathBuf),
+    /// Revokes the grants of this user, or the grant with this ID.
+    RevokeAccess(PoolName, String),
     Repaint,
     Suspend,
     Quit,
@@ -51,6 +56,8 @@ impl Effect {
                 | Self::Enable(..)
                 | Self::SaveLogs(_)
                 | Self::LaunchTool(_)
+                | Self::IssueKubeconfig(..)
+                | Self::RevokeAccess(..)
         )
     }
 }

@@ -5,6 +5,7 @@
 mod backup_archive;
 mod collect_logs_script;
 mod drain_script;
+mod drill_scripts;
 mod fuzz_corpus;
 mod inventory;
 mod kubeadm_script;

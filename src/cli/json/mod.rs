@@ -4,6 +4,7 @@
 //! Field names include their unit, unknown values are `null`, and doc comments become the schema's
 //! descriptions.
 
+mod access;
 mod addon;
 mod automation;
 mod health;
@@ -21,6 +22,7 @@ use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 use serde::Serialize;
 
 pub use self::{
+    access::{AccessPreviewJson, GrantListJson, KubeconfigJson},
     addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},
@@ -56,6 +58,9 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<AddonListJson>(),
         generator.subschema_for::<AddonJson>(),
         generator.subschema_for::<SourceListJson>(),
+        generator.subschema_for::<KubeconfigJson>(),
+        generator.subschema_for::<GrantListJson>(),
+        generator.subschema_for::<AccessPreviewJson>(),
         generator.subschema_for::<ServerListJson>(),
         generator.subschema_for::<ServerCheckJson>(),
         generator.subschema_for::<ServerDetailJson>(),

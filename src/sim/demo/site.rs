@@ -113,7 +113,8 @@ pub fn build(
         workers: (servers * percent / 100).clamp(min, MAX_WORKERS),
         addons: match name {
             "web" => &WEB_ADDONS,
-            _ => &[("metrics-server", None)],
+            "batch" => &[("metrics-server", None)],
+            _ => &[],
         },
     };
     let mut templates = vec![pool("web", 21, 2), pool("batch", 13, 1)];
@@ -231,7 +232,6 @@ fn deploy(cluster: &mut SimCluster, pool: &Pool) {
             .node_selector = Some(("disk", "ssd"));
     }
     cluster.recurring_warnings = WARNINGS.to_vec();
-    cluster.has_metrics_server = name != "lab";
     for (_, namespace, team, claims) in NAMESPACES.into_iter().filter(|it| it.0 == name) {
         let labels = [("team".to_owned(), team.to_owned())].into();
         cluster

@@ -69,7 +69,7 @@ fn usage_follows_the_label_setting_and_metrics_server() {
     let csv = fleet.run("pool usage web --by label -o csv").stdout;
     assert!(csv.starts_with("time,owner,") && csv.contains("Z,ann,,"));
 
-    rack.cluster("web", |it| it.has_metrics_server = true);
+    fleet.json("addon enable web metrics-server --yes --wait");
     ann(|it| it["cpu_used_millicores"]["current"].as_u64() > Some(0));
     assert_eq!(fleet.run("pool usage web").stderr, "");
 }
