@@ -1,7 +1,8 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
 # Waits until an add-on's workloads are rolled out, applies POOLDECK_CONFIGURE, and waits for POOLDECK_CONDITIONS, which
 # has lines of `NAMESPACE TYPE/NAME CONDITION` for `kubectl wait`.
-# Each attempt is short, so that the run can be paused or cancelled.
+# Each attempt is short, so that the run can be paused or cancelled. The step fails POOLDECK_DEADLINE seconds after the first.
+started=/run/pooldeck/await-addon-$POOLDECK_RUN-$POOLDECK_STEP
 
 check() {
     ready=$(addon_field ready 2>&1) || inconclusive "$ready"
@@ -9,11 +10,13 @@ check() {
 }
 
 apply() {
-    await 30 rolled_out || not_ready
+    [ -e "$started" ] || uptime_seconds >"$started"
+    await 20 rolled_out || not_ready
     # An admission webhook may refuse connections for a moment after its pod is Ready.
-    [ -z "$POOLDECK_CONFIGURE" ] || await 30 configure || not_ready
-    await 30 conditions_met || not_ready
+    [ -z "$POOLDECK_CONFIGURE" ] || await 20 configure || not_ready
+    await 20 conditions_met || not_ready
     set_addon_field ready "$POOLDECK_RUN"
+    rm -f "$started"
     say "$POOLDECK_ADDON is ready"
 }
 
@@ -45,10 +48,15 @@ conditions_met() {
 }
 
 not_ready() {
-    say "$reason" | tail -n 2
-    say "$reason" | sed -nE 's,^(Deployment|DaemonSet|StatefulSet) ([^/]*)/.*,\2,p' | sort -u | while read -r namespace; do
+    summary="$POOLDECK_ADDON is not ready: $(say "$reason" | tail -n 1 | cut -c -300)"
+    warnings=$(say "$reason" | sed -nE 's,^(Deployment|DaemonSet|StatefulSet) ([^/]*)/.*,\2,p' | sort -u | while read -r namespace; do
         pod_warnings --field-selector "metadata.namespace=$namespace" </dev/null | tail -n 2
-    done || :
-    keep_waiting "$POOLDECK_ADDON is not ready: $(say "$reason" | tail -n 1 | cut -c -300)" \
-        "check its pods with kubectl; then repeat \`pooldeck addon enable $POOLDECK_POOL $POOLDECK_ADDON\`, or disable it"
+    done) || :
+    if [ $(($(uptime_seconds) - $(cat "$started"))) -lt "$POOLDECK_DEADLINE" ]; then
+        [ -z "$warnings" ] || say "$warnings"
+        keep_waiting "$summary"
+    fi
+    rm -f "$started"
+    fail "$summary${warnings:+
+$warnings}" "check its pods with kubectl; then run \`pooldeck addon enable $POOLDECK_POOL $POOLDECK_ADDON\`, or disable it"
 }

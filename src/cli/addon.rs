@@ -225,7 +225,7 @@ fn show(ctx: &mut CliContext<'_>, name: &AddonName, as_yaml: bool) -> CliResult 
 
 fn list_sources(ctx: &mut CliContext<'_>, names: &[AddonName], version: &str) -> CliResult {
     let catalog = catalog(ctx)?;
-    let mut sources = sources::of_pool(version)?;
+    let mut sources = sources::of_pool(version).map_err(Diagnostic::from)?;
     if names.is_empty() {
         sources.extend(catalog.all().flat_map(sources::of_addon));
     }

@@ -159,7 +159,7 @@ mod tests {
             ("/metadata/name", json!("csr-a b")),
         ] {
             let request = read(KUBELET, |it| {
-                *it.pointer_mut(pointer).unwrap() = value.clone()
+                *it.pointer_mut(pointer).unwrap() = value.clone();
             });
             assert!(request.unwrap().defect.is_some(), "{pointer}");
         }

@@ -20,7 +20,7 @@ pub(super) const PREPARE_ADDONS: StepSpec = StepSpec {
 pub(super) const INSTALL_ADDON: StepSpec = StepSpec {
     description: "Verify the add-on's files, and apply its objects or install its Helm chart",
     label: "installing",
-    hint: "fix the reported problem, then repeat `pooldeck addon enable`",
+    hint: "fix the reported problem, then enable the add-on again",
     // Includes the download and Helm's five minutes for hooks.
     timeout_s: 900,
     variables: &["ADDON", "ADDON_RECORD"],
@@ -42,9 +42,11 @@ pub(super) const INSTALL_CNI: StepSpec = StepSpec {
 pub(super) const AWAIT_ADDON: StepSpec = StepSpec {
     description: "Wait until the add-on is ready, and apply its configuration",
     label: "starting",
-    hint: "check the add-on's pods with kubectl, then repeat `pooldeck addon enable`",
+    hint: "check the add-on's pods with kubectl, then enable the add-on again",
+    // Added to the add-on's own timeout, so that the script can fail first and give the reason.
+    timeout_s: 180,
     waits_only: true,
-    variables: &["ADDON"],
+    variables: &["ADDON", "DEADLINE"],
     ..StepSpec::new(
         script!("await-addon"),
         RunsOn::ControlPlane,
@@ -56,7 +58,7 @@ pub(super) const AWAIT_ADDON: StepSpec = StepSpec {
 pub(super) const REMOVE_ADDON: StepSpec = StepSpec {
     description: "Delete the add-on's objects, except namespaces, CRDs and volumes",
     label: "removing",
-    hint: "fix the reported problem, then repeat `pooldeck addon disable`",
+    hint: "fix the reported problem, then repeat the command",
     timeout_s: 900,
     variables: &["ADDON"],
     ..StepSpec::new(

@@ -17,6 +17,7 @@ import urllib.request
 
 import yaml
 
+from harness import usage_checks
 from harness.backups import BackupScenario
 from harness.lab import IMAGES, LAB_SOURCE, eventually, run
 
@@ -160,6 +161,10 @@ class Addons(BackupScenario):
         self.lab.pooldeck("pool", "resize", "web", "--add", LATER, "--yes", "--wait")
         self.assert_monitored([PLANE, *WORKERS, LATER])
 
+    def test_05_usage_and_logs(self):
+        usage_checks.check_usage(self, "web")
+        usage_checks.check_logs(self, "web")
+
     def test_06_only_matching_certificate_requests_are_approved(self):
         def request(name: str, address: str):
             """Makes a request with the credentials of a worker's kubelet, as for a renewal."""
@@ -259,6 +264,8 @@ class Addons(BackupScenario):
 
     def test_13_new_control_planes_get_the_encryption_key(self):
         self.addon("disable", "traefik", "metallb", "metrics-server")
+        usage_checks.check_usage_without_metrics(self, "web")
+        usage_checks.check_logs_with_unreachable_worker(self, "web")
         self.lab.pooldeck("pool", "resize", "web", "--control-planes", 3, "--add", *SPARES[1:], "--yes", "--wait", timeout=1800)
         for plane in SPARES:
             self.assert_secret_is_encrypted(plane)

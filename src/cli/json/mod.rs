@@ -87,7 +87,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
     json_schema!({
         "$schema": generator.settings().meta_schema,
         "title": "pooldeck output",
-        "anyOf": documents,
+        "anyOf": &documents[..],
         "$defs": generator.definitions(),
     })
 }

@@ -164,12 +164,12 @@ fn warn_about_consumers(
     let cluster = context.observed.pools.get(&pool.name);
     let observed = cluster.and_then(|it| it.addons.as_ref());
     for &capability in &addon.provides {
-        let effect = match capability {
-            Capability::LoadBalancer => "these Services lose their addresses",
-            Capability::Ingress => "these Ingresses are no longer served",
-            Capability::Storage => "these claims keep their data but can no longer be mounted",
-            Capability::Metrics => "these HorizontalPodAutoscalers stop scaling",
-            Capability::NetworkPolicy => "these NetworkPolicies are no longer enforced",
+        let loss = match capability {
+            Capability::LoadBalancer => "the addresses of the Services",
+            Capability::Ingress => "access through the Ingresses",
+            Capability::Storage => "access to the data, which is kept, of the claims",
+            Capability::Metrics => "the metrics of the HorizontalPodAutoscalers",
+            Capability::NetworkPolicy => "the enforcement of the NetworkPolicies",
             Capability::Cni => continue,
         };
         let subject = format!("{name}/{capability}");
@@ -184,7 +184,7 @@ fn warn_about_consumers(
                     more => format!(" and {more} more"),
                 };
                 let names = consumers.names.join(", ");
-                let message = format!("without {name}, {effect}: {names}{more}");
+                let message = format!("{loss} {names}{more} ({name})");
                 summary.warn(WarningKind::ServiceLoss, &subject, message);
             }
             None => {

@@ -9,7 +9,7 @@ use crate::{
     model::{Pool, PoolName, Role, ServerName, addon::AddonName},
     plan::{
         Action, OnFailure, PlanContext, PlanError, Request, StepId, WarningKind,
-        addons::{Installations, steps},
+        addons::{Installation, Installations, steps},
         builder::StepBuilder,
         command::CommandLine,
         draft::Draft,
@@ -78,7 +78,7 @@ impl<'a> AddonChange<'a> {
         pool: Pool,
         installations: &Installations,
     ) -> Result<Draft, PlanError> {
-        let context = self.context;
+        let (context, name) = (self.context, pool.name.clone());
         if !installations.0.is_empty() && context.observed.awaits_cni(&pool) {
             return Err(PlanError::precondition(
                 format!("pool \"{}\" has no CNI, so add-ons cannot start", pool.name),
@@ -98,11 +98,19 @@ impl<'a> AddonChange<'a> {
         let retry = format!(
             "`pooldeck addon enable {} {} --reinstall`",
             pool.name,
-            env::space_separated(installations.0.iter().map(|it| it.name()))
+            env::space_separated(installations.0.iter().map(Installation::name))
         );
         let restarts = self.changes_certificates(&pool);
         let mut draft = self.finish(request, pool, restarts, &format!("run {retry} later"));
         installations.describe(&mut draft, context);
+        if draft
+            .summary
+            .warnings_of(WarningKind::ServiceLoss)
+            .next()
+            .is_some()
+        {
+            draft.require_name(&name, "Services lose their addresses".to_owned());
+        }
         if !draft.steps.is_empty() {
             draft.note_rollback(
                 "a failure or cancellation reverts nothing; repeat the command, or disable the add-on",

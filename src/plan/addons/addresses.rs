@@ -138,7 +138,7 @@ pub(super) fn describe(
     let observed = cluster.and_then(|it| it.addons.as_ref());
     for (address, service) in observed.iter().flat_map(|it| &it.service_addresses) {
         if !ranges(pool).any(|it| it.contains(*address)) {
-            let message = format!("the Service {service} loses its address {address}");
+            let message = format!("the address {address} of the Service {service}");
             summary.warn(WarningKind::ServiceLoss, service, message);
         }
     }

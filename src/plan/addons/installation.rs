@@ -121,7 +121,7 @@ impl Installations {
             });
             if definition.unverified {
                 summary.unknown.push(format!(
-                    "{name} is unverified: it has never run in pooldeck's tests"
+                    "the add-on {name} is unverified: it has never run in pooldeck's tests"
                 ));
             }
             if let Some(export) = &rendered.nfs_export {

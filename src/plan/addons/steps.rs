@@ -115,10 +115,11 @@ impl Installation {
         let env = env::env([
             ("ADDON", self.name().to_string()),
             ("CONFIGURE", self.rendered.configure.clone()),
+            ("DEADLINE", self.definition.timeout_seconds.to_string()),
             ("CONDITIONS", conditions.collect::<Vec<_>>().join("\n")),
         ]);
         let step = pool_step(builder, Action::AwaitAddon, coordinator, needs, env);
-        builder.steps[step.0 as usize].timeout_s = self.definition.timeout_seconds.into();
+        builder.steps[step.0 as usize].timeout_s += u32::from(self.definition.timeout_seconds);
         let complete = InstalledAddon {
             complete: true,
             ..self.rendered.record.clone()

@@ -277,7 +277,7 @@ fn disabling_previews_what_depends_on_the_addon() {
     };
     let (unused, used) = (with_ingress("other"), with_ingress("traefik"));
     assert_eq!(unused.summary.confirm, Confirmation::Yes);
-    assert!(used.summary.all_lost(9)[0].ends_with("shop/page and 2 more"));
+    assert!(used.summary.all_lost(9)[0].contains("shop/page and 2 more"));
     assert!(!compare::regressions(&unused, &used).is_empty());
     assert!(
         after(fleet, disable("traefik metallb")).fleet.pools["web"]

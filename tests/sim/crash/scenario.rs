@@ -195,7 +195,7 @@ fn add_pending_cleanup(site: &TestSite) -> ServerName {
 impl Scenario {
     /// Creates the initial state of the scenario.
     pub async fn setup(self) -> TestSite {
-        let mut site = match self {
+        let site = match self {
             Self::Create | Self::CreateWithAddons | Self::Cancelled | Self::Paused => {
                 build_site(12, 1, 2, true)
             }
@@ -216,6 +216,11 @@ impl Scenario {
             Self::Large => build_site(120, 10, 90, false),
             _ => build_site(12, 0, 0, true),
         };
+        self.prepare(site).await
+    }
+
+    /// Runs the operations, and injects the faults, that the scenario starts from.
+    async fn prepare(self, mut site: TestSite) -> TestSite {
         match self {
             Self::AdoptCancelled => {
                 // Keeps the run open until it is cancelled.

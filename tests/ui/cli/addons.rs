@@ -50,6 +50,21 @@ fn addons_are_defined_enabled_listed_and_disabled() {
             .contains("nothing to do")
     );
 
+    add(&definition
+        .replacen("name: network-policy", "name: own", 1)
+        .replacen("version: v2", "version: v3", 1));
+    for command in ["addon upgrade web", "addon disable web own"] {
+        assert!(
+            fleet.run(command).stderr.contains("--yes"),
+            "{command} needs confirmation"
+        );
+    }
+    fleet.json("addon upgrade web --yes --wait");
+    assert_eq!(
+        fleet.json("pool show web")["addons"][0]["version"],
+        "v3.11.1"
+    );
+
     assert!(
         fleet
             .run("addon remove own")

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 52] = [
+const COMMANDS: [(&str, Requires); 61] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -32,6 +32,15 @@ const COMMANDS: [(&str, Requires); 52] = [
     ("server replace s02 --with s04", Requires::Name),
     ("fleet show", Requires::Nothing),
     ("fleet set --reserve-spares 2", Requires::Nothing),
+    ("addon list", Requires::Nothing),
+    ("addon show traefik", Requires::Nothing),
+    ("addon sources", Requires::Nothing),
+    ("addon set-defaults --none", Requires::Nothing),
+    ("addon enable web network-policy", Requires::Yes),
+    ("addon upgrade web", Requires::TestedElsewhere),
+    ("addon disable web traefik", Requires::TestedElsewhere),
+    ("addon add own.yaml", Requires::TestedElsewhere),
+    ("addon remove own", Requires::TestedElsewhere),
     ("pool list", Requires::Nothing),
     ("pool show web", Requires::Nothing),
     ("pool kubeconfig web", Requires::TestedElsewhere),
