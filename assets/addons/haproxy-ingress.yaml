@@ -12,7 +12,8 @@ settings:
     default: ""
   replicas:
     type: integer
-    description: number of pods; each requests 2 GiB of memory
+    description: number of pods, at least 1; each requests 2 GiB of memory
+    pattern: "[1-9][0-9]*"
     default: 2
   service_type:
     description: how the controller is exposed

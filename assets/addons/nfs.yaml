@@ -7,8 +7,10 @@ class: nfs.csi.k8s.io
 settings:
   server:
     description: host name or address of the NFS server
+    immutable: true
   path:
     description: exported directory, in which each volume gets a subdirectory
+    immutable: true
   default_class:
     type: boolean
     description: make the StorageClass `nfs` the default

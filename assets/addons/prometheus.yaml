@@ -4,13 +4,15 @@ description: Prometheus with node-exporter and kube-state-metrics
 requires: ['{% if settings.storage_size and not settings.storage_class %}storage{% endif %}']
 settings:
   retention:
-    description: how long samples are kept
+    description: how long samples are kept, such as 12h, 15d or 1y
+    pattern: "[1-9][0-9]*[hdwy]"
     default: 15d
   storage_size:
     description: size of a volume for the samples, such as 50Gi; without one they are lost when the pod moves
+    pattern: "([1-9][0-9]*[MGT]i?)?"
     default: ""
   storage_class:
-    description: StorageClass of that volume
+    description: StorageClass of that volume; Prometheus does not support NFS
     default: ""
 images:
   - quay.io/prometheus/prometheus:v3.13.5

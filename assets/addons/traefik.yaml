@@ -11,7 +11,8 @@ settings:
     default: ""
   replicas:
     type: integer
-    description: number of pods
+    description: number of pods, at least 1
+    pattern: "[1-9][0-9]*"
     default: 2
   service_type:
     description: how the controller is exposed

@@ -72,7 +72,12 @@ select_namespaces() {
         -o 'jsonpath={range .items[*]}{.metadata.name} {.metadata.labels.pod-security\.kubernetes\.io/enforce}{"\n"}{end}') ||
         api_failed 'failed to list the namespaces'
     if [ "$POOLDECK_CLUSTER_ROLE" != view ]; then
-        found=$(say "$found" | grep -vE '^(kube|pooldeck)-')
+        # An ingress controller's ServiceAccount, for example, can read every Secret.
+        addons=$(k get deployments,daemonsets,statefulsets -A -l pooldeck/addon -o 'jsonpath={range .items[*]}{.metadata.namespace}{"\n"}{end}') ||
+            api_failed 'failed to list the add-ons'
+        [ -z "$POOLDECK_NAMESPACE" ] || ! say "$addons" | grep -qxF "$POOLDECK_NAMESPACE" ||
+            fail "an add-on runs in the namespace \`$POOLDECK_NAMESPACE\`, and its privileges could be taken over" 'use `--role view`, or another namespace'
+        found=$({ say "$addons"; say -; say "$found"; } | awk '$0 == "-" { listed = 1; next } !listed { skip[$1]; next } !($1 in skip) && $1 !~ /^(kube|pooldeck)-/')
         unconfined=$(say "$found" | awk '$2 != "baseline" && $2 != "restricted" { print $1 }')
     fi
     namespaces=$(say "$found" | cut -d ' ' -f 1)

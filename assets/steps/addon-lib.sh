@@ -5,7 +5,9 @@
 #   workloads  one line `KIND NAMESPACE/NAME` per Deployment, DaemonSet and StatefulSet (read by src/k8s/addons.rs)
 #   record     the pool's record of the add-on, for `pooldeck recover`
 #   helm       the namespace of the Helm release, if it is one
-#   installed, ready  the last run that did so
+#   installed, ready  the last run that did so, with its fleet, because a recovered store numbers its runs anew
+# shellcheck disable=SC2034 # the steps use it
+addon_run=${POOLDECK_FLEET:-}-${POOLDECK_RUN:-}
 addon_record=pooldeck-addon-${POOLDECK_ADDON:-}
 addon_dir=$STATE/addons/${POOLDECK_ADDON:-}
 
@@ -78,13 +80,15 @@ delete_objects() {
         retry_later "failed to delete objects of $POOLDECK_ADDON" 'see the output above'
 }
 # retain_volumes LINES: keeps the volumes whose claims go away with these objects. A claim goes if it is listed, if its
-# namespace is, or if a StatefulSet's retention policy has made a listed object, or a pod, its owner.
+# namespace is, or if a StatefulSet's retention policy has made a listed object, or a pod, its owner. Deleting a CRD
+# deletes its custom resources, which may own any claim that has an owner.
 retain_volumes() {
     [ -n "$1" ] || return 0
     claims=$(k get pvc -A -o 'jsonpath={range .items[?(@.spec.volumeName)]}claim {.spec.volumeName} {.metadata.name} {.metadata.namespace} {.metadata.ownerReferences[*].name}{"\n"}{end}') ||
         retry_later 'the API server is unreachable'
     for volume in $({ say "$1"; say "$claims"; } | awk '
-        $1 != "claim" { listed[$2, $3, ($2 == "Namespace" ? "" : $4)]; named[$3, $4]; next }
+        $1 != "claim" { listed[$2, $3, ($2 == "Namespace" ? "" : $4)]; named[$3, $4]; if ($2 == "CustomResourceDefinition") has_crd = 1; next }
+        has_crd && NF > 4 { print $2; next }
         ("PersistentVolumeClaim", $3, $4) in listed || ("Namespace", $4, "") in listed { print $2; next }
         { for (i = 5; i <= NF; i++) { owner = $i; sub(/-[0-9]+$/, "", owner); if (($i, $4) in named || (owner, $4) in named) { print $2; next } } }'); do
         k patch pv "$volume" --type=merge -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}' >/dev/null ||

@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
+# shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`, and addon-lib.sh `addon_run`
 # Waits until an add-on's workloads are rolled out, applies POOLDECK_CONFIGURE, and waits for POOLDECK_CONDITIONS, which
 # has lines of `NAMESPACE TYPE/NAME CONDITION` for `kubectl wait`.
 # Each attempt is short, so that the run can be paused or cancelled. The step fails POOLDECK_DEADLINE seconds after the first.
@@ -6,7 +6,7 @@ started=/run/pooldeck/await-addon-$POOLDECK_RUN-$POOLDECK_STEP
 
 check() {
     ready=$(addon_field ready 2>&1) || inconclusive "$ready"
-    [ "$ready" = "$POOLDECK_RUN" ] || unsatisfied "$POOLDECK_ADDON is not ready yet"
+    [ "$ready" = "$addon_run" ] || unsatisfied "$POOLDECK_ADDON is not ready yet"
 }
 
 apply() {
@@ -15,7 +15,7 @@ apply() {
     # An admission webhook may refuse connections for a moment after its pod is Ready.
     [ -z "$POOLDECK_CONFIGURE" ] || await 20 configure || not_ready
     await 20 conditions_met || not_ready
-    set_addon_field ready "$POOLDECK_RUN"
+    set_addon_field ready "$addon_run"
     rm -f "$started"
     say "$POOLDECK_ADDON is ready"
 }

@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2154 # addon-lib.sh sets addon_dir
+# shellcheck shell=sh disable=SC2154 # addon-lib.sh sets addon_dir and addon_run
 # Applies an add-on's objects, or installs its Helm chart. await-addon.sh waits for the result.
 # POOLDECK_MANIFESTS: lines of `SHA256 URL`. The captain uploads these files, chart.tgz and helm through `fetch`.
 # POOLDECK_TEMPLATE: further objects. POOLDECK_PATCHES: kustomize patches, as JSON.
@@ -9,7 +9,7 @@ fetch() { receive_addon_file; }
 
 check() {
     installed=$(addon_field installed 2>&1) || inconclusive "$installed"
-    [ "$installed" = "$POOLDECK_RUN" ] || unsatisfied "this run has not installed $POOLDECK_ADDON"
+    [ "$installed" = "$addon_run" ] || unsatisfied "this run has not installed $POOLDECK_ADDON"
 }
 
 apply() {
@@ -29,7 +29,7 @@ apply() {
     dropped=$(say "$previous" | without "$(lines "$objects" "$configured")")
     [ -z "$dropped" ] || delete_objects "$dropped"
     set_addon_field objects "$(lines "$objects" "$configured")"
-    set_addon_field installed "$POOLDECK_RUN"
+    set_addon_field installed "$addon_run"
     rm -rf "$addon_dir"
     say "applied $POOLDECK_ADDON"
 }
@@ -44,12 +44,17 @@ without() {
         NF && !((group, $2, $3, $4) in known)'
 }
 
-# claim_objects LINES: records the objects, unless one of them exists and belongs to someone else.
+# claim_objects LINES: records the objects, unless one of them exists and belongs to someone else. What an earlier
+# installation kept has pooldeck as a field manager. A namespace is shared, unless that could change its Pod Security level.
 claim_objects() {
-    existing=$(say "$1" | without "$previous" | without_data_objects | on_objects get --ignore-not-found -o name) ||
+    columns='K:.kind,N:.metadata.name,P:.metadata.labels.pod-security\.kubernetes\.io/enforce,M:.metadata.managedFields[*].manager'
+    found=$(say "$1" | without "$previous" | on_objects get --ignore-not-found --no-headers -o "custom-columns=$columns") ||
         retry_later 'the API server is unreachable'
+    existing=$(say "$found" | awk '
+        !NF || $1 == "Namespace" && $3 == "<none>" { next }
+        $1 !~ /^(Namespace|CustomResourceDefinition|PersistentVolume|PersistentVolumeClaim)$/ || ("," $4 ",") !~ /,pooldeck,/ { print $1, $2 }')
     [ -z "$existing" ] || fail "$POOLDECK_ADDON would overwrite objects that it did not create
-$(say "$existing" | head -n 6)" 'remove the other installation, or keep it and disable this add-on; the cluster is unchanged'
+$(say "$existing" | head -n 6)" 'remove the other installation, or keep it and disable this add-on'
     set_addon_field objects "$(lines "$previous" "$1")"
     set_addon_field record "$POOLDECK_ADDON_RECORD"
 }

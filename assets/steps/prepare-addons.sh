@@ -16,8 +16,11 @@ apply() {
     for export in ${POOLDECK_NFS_EXPORTS:-}; do check_nfs_export "$export"; done
     firewall_open
     if [ -n "${POOLDECK_REMOVE_POLICY_RULES:-}" ]; then
-        wait_until 60 eval '! is_running kube-router' || keep_waiting 'kube-router is still running'
-        remove_policy_rules
+        if wait_until 90 eval '! is_running kube-router'; then
+            remove_policy_rules
+        else
+            say 'kept the policy rules, because another kube-router runs on this node'
+        fi
     fi
     configure_serving_certificate
     clear_marker 'addons-.*'
@@ -65,8 +68,13 @@ configure_serving_certificate() {
     fi
     if has_marker kubelet-serving-restart; then
         enable_kubelet_config_dir
-        restart_kubelet || fail "the kubelet did not restart
-$reason" "check \`journalctl -u kubelet\`, and remove $drop_in if it is the cause"
+        if ! restart_kubelet; then
+            problem=$reason
+            rm -f "$drop_in"
+            systemctl restart kubelet || :
+            fail "the kubelet did not restart
+$problem" "check \`journalctl -u kubelet\`; $drop_in has been removed"
+        fi
         clear_marker kubelet-serving-restart
     fi
     # The smoke test proves the certificate of a node that has yet to join.

@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154 # addon-lib.sh sets addon_dir and addon_record
-# Deletes what an add-on's record lists, except namespaces, CRDs, claims and volumes. Helm deletes a chart's claims too,
+# Deletes what an add-on's record lists, except namespaces, CRDs, bound claims and volumes. Helm deletes a chart's claims too,
 # so their volumes are first set to Retain. The record goes last.
 
 fetch() { receive_addon_file; }
@@ -14,6 +14,7 @@ apply() {
     objects=$(addon_field objects) && namespace=$(addon_field helm) || retry_later 'the API server is unreachable'
     if [ -n "$namespace" ]; then uninstall_chart; else delete_objects "$objects"; fi
     await 30 all_gone || keep_waiting "$(say "$reason" | tail -n 1)" 'check the finalizers of that object'
+    delete_unbound_claims
     k -n kube-system delete configmap "$addon_record" --ignore-not-found >/dev/null || retry_later 'the API server is unreachable'
     rm -rf "$addon_dir"
     say "removed $POOLDECK_ADDON"
@@ -34,7 +35,15 @@ uninstall_chart() {
     delete_objects "$objects"
     [ -n "$release" ] || return 0
     retain_volumes "$own"
-    run_helm "$namespace" uninstall "$POOLDECK_ADDON" || retry_later "Helm failed to uninstall $POOLDECK_ADDON" 'see the output above'
+    run_helm "$namespace" uninstall "$POOLDECK_ADDON" --wait || retry_later "Helm failed to uninstall $POOLDECK_ADDON" 'see the output above'
+}
+
+# A claim that never got a volume has no data. It is immutable, so it would block another attempt with another class.
+delete_unbound_claims() {
+    say "$objects" | awk '$2 == "PersistentVolumeClaim" { print $4, $3 }' | while read -r claim_namespace claim; do
+        state=$(k -n "$claim_namespace" get pvc "$claim" --ignore-not-found -o 'jsonpath={.status.phase}/{.spec.volumeName}' </dev/null) &&
+            { [ "$state" != Pending/ ] || k -n "$claim_namespace" delete pvc "$claim" --wait=false </dev/null; } || exit 1
+    done || retry_later 'the API server is unreachable'
 }
 
 all_gone() {

@@ -18,10 +18,10 @@ check() {
 apply() {
     say "deploying the sample service on $POOLDECK_DRILL_NODE and $POOLDECK_NODE"
     create service_objects
-    await replicas_are_ready 'the sample service did not start' 'check that both nodes have room for it and can pull `drill_image`'
+    expect replicas_are_ready 'the sample service did not start' 'check that both nodes have room for it and can pull `drill_image`'
     say "starting the load generator on $POOLDECK_NODE"
     create generator_pod
-    await load_succeeds 'the sample service does not answer reliably' 'check cluster DNS, kube-proxy and NetworkPolicies; nothing was rebooted'
+    expect load_succeeds 'the sample service does not answer reliably' 'check cluster DNS, kube-proxy and NetworkPolicies; nothing was rebooted'
     k annotate namespace "$(drill_namespace)" --overwrite pooldeck/drill-started=true >/dev/null || retry_later 'the API server is unreachable'
 }
 
@@ -33,8 +33,8 @@ create() {
 $(say "$output" | grep -v 'serverside-applied$')" "check the cluster's admission policies and quotas"
 }
 
-# await CONDITION MESSAGE HINT: waits for 90 seconds, and longer while an image is being pulled.
-await() {
+# expect CONDITION MESSAGE HINT: waits for 90 seconds, and longer while an image is being pulled.
+expect() {
     deadline=$(($(uptime_seconds) + 90))
     until "$1"; do
         if [ "$(uptime_seconds)" -ge "$deadline" ]; then

@@ -28,7 +28,8 @@ fetch() {
     if [ "${POOLDECK_ROLE:-}" = control-plane ]; then
         require_shared_encryption >&2
         # Trailing text makes the test below fail.
-        files=$(control_plane_files | { tar -C / -czhf - -T - 2>/dev/null || say failed; } | base64 -w 0)
+        # The other patches may hold one host's addresses. CoreDNS's is for the whole cluster.
+        files=$(control_plane_files | sed '\,^/etc/kubernetes/patches/,{/corednsdeployment/!d}' | { tar -C / -czhf - -T - 2>/dev/null || say failed; } | base64 -w 0)
         say "$files" | base64 -d | gzip -t || { say "failed to read the files that the control plane's flags name" >&2; return 75; }
         key=$(certificate_key) || { say 'failed to upload the cluster certificates' >&2; return 75; }
     fi

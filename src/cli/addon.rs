@@ -316,6 +316,8 @@ fn read_definition(file: &Path) -> Result<AddonDefinition, Diagnostic> {
 
 fn add(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
     let definition = read_definition(file).map_err(CliError::Usage)?;
+    let checked = definition.check_templates();
+    checked.map_err(|error| CliError::Usage(error.context(file.display())))?;
     update(ctx, |catalog, fleet| {
         let (name, version) = (definition.name.clone(), definition.version.clone());
         if catalog.get(&name).is_some() && !catalog.custom.contains_key(&name) {

@@ -136,9 +136,12 @@ fn field<'a>(record: &'a ConfigMap, key: &str) -> &'a str {
     value.map_or("", String::as_str)
 }
 
+fn installed(record: &ConfigMap) -> Option<InstalledAddon> {
+    serde_json::from_str(field(record, "record")).ok()
+}
+
 fn provided(records: &[ConfigMap]) -> BTreeSet<Capability> {
-    let parse = |it| serde_json::from_str::<InstalledAddon>(field(it, "record")).ok();
-    let addons = records.iter().filter_map(parse);
+    let addons = records.iter().filter_map(installed);
     addons.flat_map(|it| it.provides).collect()
 }
 
@@ -186,7 +189,12 @@ fn health(
             .collect();
         let since = previous.and_then(|it| it.health.get(addon)?.since);
         let since = (!problems.is_empty()).then(|| since.unwrap_or(now));
-        Some((addon.clone(), AddonHealth { problems, since }))
+        let health = AddonHealth {
+            problems,
+            since,
+            configuration: installed(record).map(|it| it.configuration()),
+        };
+        Some((addon.clone(), health))
     });
     all.collect()
 }
@@ -302,6 +310,7 @@ mod tests {
                 "StatefulSet a/gone is missing".to_owned(),
             ],
             since: Some(start),
+            configuration: None,
         };
         assert_eq!(
             health(&records, &workloads, Some(&first), later)["app"],

@@ -95,7 +95,7 @@ impl AccessRequest {
         let scope = match (&self.namespace, self.role) {
             (Some(namespace), _) => namespace,
             (None, AccessRole::View) => "all",
-            (None, _) => "all that exist now, except kube-* and pooldeck-*",
+            (None, _) => "all that exist now, except kube-*, pooldeck-* and add-ons'",
         };
         [
             ("User", self.user.clone()),

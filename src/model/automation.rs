@@ -239,9 +239,11 @@ impl AutomationSettings {
     }
 }
 
-/// Parses a duration such as `90s` or `1h30m`.
+/// Parses a duration such as `90s`, `1h30m` or `7d`. A day has 24 hours.
 pub fn parse_duration(text: &str) -> Result<SignedDuration, Diagnostic> {
-    text.parse().map_err(|_| {
+    let span = text.parse::<jiff::Span>();
+    let duration = span.and_then(|it| it.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
+    duration.map_err(|_| {
         Diagnostic::invalid_input(
             format!("invalid duration `{text}`"),
             "use a number and a unit, such as 90s, 5m or 2h",

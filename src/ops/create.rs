@@ -271,7 +271,9 @@ fn finish(
     draft.summary.notes.push(protected.to_owned());
     addons.describe(&mut draft, context);
     if !addons.0.is_empty() {
-        draft.note_rollback("if an add-on fails to start, the pool is kept");
+        draft.note_rollback(
+            "if an add-on fails to start, the pool is kept; cancelling the run removes it",
+        );
     }
     draft.note_survey(survey);
     Ok(draft)

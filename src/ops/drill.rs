@@ -156,8 +156,13 @@ impl Drill {
         }
         let attempts = || pool.with_role(Role::Worker).map(|(name, _)| pair(name));
         let risks = |(target, _): &(&ServerName, _)| {
-            let impact = PodImpact::losses(context, pool, &[(*target).clone()], &[]);
-            (impact.losing().count(), impact.protected().count())
+            let impact = PodImpact::temporary(context, pool, &[vec![(*target).clone()]]);
+            let stops_pods = impact.unschedulable().is_some();
+            (
+                impact.losing().count(),
+                stops_pods,
+                impact.protected().count(),
+            )
         };
         let safest = attempts().flatten().min_by_key(risks);
         let selected = safest.map(Ok).or_else(|| attempts().next());

@@ -10,7 +10,7 @@ use crate::{
     download::Downloader,
     model::{
         Diagnostic, ErrorKind, Pool,
-        addon::{AddonHealth, AddonObservations, Capability, Consumers},
+        addon::{AddonHealth, AddonObservations, Capability, Consumers, InstalledAddon},
         serving_request::ServingRequest,
     },
     plan::policy::{Download, Downloads},
@@ -70,7 +70,11 @@ impl SimCluster {
     /// Returns what a poll that started `at` finds.
     pub(super) fn observe_addons(&self, at: Timestamp, now: Timestamp) -> AddonObservations {
         let health = self.addons.installed.iter().map(|(name, addon)| {
-            let mut health = AddonHealth::default();
+            let record = serde_json::from_str::<InstalledAddon>(&addon.record);
+            let mut health = AddonHealth {
+                configuration: record.ok().map(|it| it.configuration()),
+                ..AddonHealth::default()
+            };
             if !self.is_addon_ready(addon, now) {
                 health.problems = vec![format!("Deployment {name}/{name} has 0 of 1 pods ready")];
                 health.since = Some(addon.ready_at);

@@ -27,6 +27,8 @@ pub enum AddonState {
     Incomplete,
     /// The cluster has no record of it, for example after the restore of an older backup.
     Missing,
+    /// The cluster has another version or other settings, for the same reason.
+    Drifted,
     /// The cluster has not been read since it last changed.
     Unknown,
 }
@@ -36,7 +38,7 @@ impl AddonState {
         match self {
             Self::Healthy => Health::Ok,
             Self::Changing => Health::Changing,
-            Self::Degraded | Self::Incomplete | Self::Missing => Health::Degraded,
+            Self::Degraded | Self::Incomplete | Self::Missing | Self::Drifted => Health::Degraded,
             Self::Unknown => Health::Unknown,
         }
     }
@@ -95,11 +97,14 @@ pub fn rows<'a>(snapshot: &'a Snapshot, pool: &'a Pool, now: Timestamp) -> Vec<A
         |it: &AddonObservations| last_run.is_some_and(|run| it.at < run.last_event_at);
     let row = |(name, installed): (&'a AddonName, &'a InstalledAddon)| {
         let health = observed.and_then(|it| it.health.get(name.as_str()));
+        let configuration = health.and_then(|it| it.configuration.as_ref());
+        let differs = configuration.is_some_and(|it| *it != installed.configuration());
         let state = match health {
             _ if !installed.complete && is_busy => AddonState::Changing,
             _ if !installed.complete => AddonState::Incomplete,
-            Some(health) if health.problems.is_empty() => AddonState::Healthy,
+            Some(health) if health.problems.is_empty() && !differs => AddonState::Healthy,
             _ if observed.is_none_or(predates_run) => AddonState::Unknown,
+            Some(_) if differs => AddonState::Drifted,
             Some(_) => AddonState::Degraded,
             None => AddonState::Missing,
         };

@@ -216,6 +216,7 @@ impl AddonDefinition {
                 &format!("invalid setting name `{key}`"),
                 "use letters, digits and `_`",
             )?;
+            setting.regex().map_err(|error| error.context(key))?;
             if let Some(default) = &setting.default {
                 let parsed = setting.parse(default);
                 parsed.map_err(|error| error.context(format!("default of `{key}`")))?;

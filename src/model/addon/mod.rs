@@ -81,6 +81,10 @@ pub struct InstalledAddon {
     pub class: Option<String>,
     /// Addresses that no server, virtual IP or other pool may use.
     pub addresses: Vec<AddressRange>,
+    /// Addresses from before an incomplete change. They stay reserved, as the cluster may still use them.
+    pub former_addresses: Vec<AddressRange>,
+    /// A pod of its template has an `emptyDir` volume on disk, whose data goes when the pod is replaced.
+    pub local_data: bool,
     pub nodes: NodeRequirements,
     pub uses_helm: bool,
     /// Whether the last installation passed the readiness check.
@@ -88,6 +92,28 @@ pub struct InstalledAddon {
 }
 
 impl InstalledAddon {
+    /// Returns a digest of the definition and the settings, which determine the add-on's objects.
+    pub fn configuration(&self) -> String {
+        let both = serde_json::json!([self.definition, self.settings]);
+        super::checksum::sha256(both.to_string())[..16].to_owned()
+    }
+
+    /// Returns the current and the former addresses.
+    pub fn reserved_addresses(&self) -> impl Iterator<Item = &AddressRange> {
+        self.addresses.iter().chain(&self.former_addresses)
+    }
+
+    /// Returns the record for the time in which this installation replaces `old`.
+    #[must_use]
+    pub fn replacing(&self, old: &Self) -> Self {
+        let former = old.reserved_addresses().copied();
+        Self {
+            former_addresses: former.filter(|it| !self.addresses.contains(it)).collect(),
+            local_data: self.local_data || old.local_data,
+            ..self.clone()
+        }
+    }
+
     /// Returns whether this add-on, called `name`, meets a requirement of another.
     pub fn meets(&self, name: &AddonName, requirement: &str) -> bool {
         name.as_str() == requirement || self.provides.iter().any(|it| it.to_string() == requirement)

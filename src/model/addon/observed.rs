@@ -45,6 +45,9 @@ pub struct AddonHealth {
     pub problems: Vec<String>,
     /// Since when there have continuously been problems.
     pub since: Option<Timestamp>,
+    /// The [`configuration`](super::InstalledAddon::configuration) in the cluster's own record.
+    #[serde(default)]
+    pub configuration: Option<String>,
 }
 
 /// Objects that stop working without a capability, such as the Ingresses of one class.

@@ -54,15 +54,14 @@ impl AddonDefinition {
                 _ => (),
             }
         }
-        let context = json!({
-            "settings": values,
-            "digest": self.digest(),
-            "pool": {
+        let context = self.context(
+            &values,
+            &json!({
                 "name": pool.name,
                 "pod_cidr": pool.pod_cidr,
                 "service_cidr": pool.service_cidr,
-            },
-        });
+            }),
+        );
         let mut settings = settings.clone();
         settings.retain(|key, value| self.settings[key].default.as_ref() != Some(value));
         let mut rendered = self
@@ -71,6 +70,29 @@ impl AddonDefinition {
         (rendered.record.settings, rendered.record.addresses) = (settings, addresses);
         rendered.fixed_addresses = fixed_addresses;
         Ok(rendered)
+    }
+
+    /// Renders the add-on with example settings, to find errors and Secrets before it is stored.
+    ///
+    /// # Errors
+    /// If a template fails or gives invalid objects.
+    pub fn check_templates(&self) -> Result<(), Diagnostic> {
+        let values = self.settings.iter();
+        let values = values.map(|(key, spec)| Ok((key.as_str(), spec.example()?)));
+        let values = values.collect::<Result<_, Diagnostic>>()?;
+        let pool =
+            json!({"name": "example", "pod_cidr": "10.244.0.0/16", "service_cidr": "10.96.0.0/16"});
+        // Arbitrary values do not make a valid export.
+        let without_export = Self {
+            nfs_export: None,
+            ..self.clone()
+        };
+        let rendered = without_export.render_templates(&self.context(&values, &pool));
+        rendered.map(drop)
+    }
+
+    fn context(&self, settings: &BTreeMap<&str, Value>, pool: &Value) -> Value {
+        json!({"settings": settings, "digest": self.digest(), "pool": pool})
     }
 
     /// Returns the text of every setting.
@@ -135,6 +157,7 @@ impl AddonDefinition {
             })
         });
         let nfs_export = self.nfs_export.as_ref().map(|it| render("nfs_export", it));
+        let template = objects("template", &self.template)?;
         Ok(RenderedAddon {
             record: InstalledAddon {
                 version: self.version.clone(),
@@ -143,10 +166,11 @@ impl AddonDefinition {
                 requires: requires.into_iter().filter(|it| !it.is_empty()).collect(),
                 class: self.class.clone(),
                 nodes: self.nodes.clone(),
+                local_data: documents("template", &template)?.iter().any(has_local_data),
                 uses_helm: self.helm.is_some(),
                 ..InstalledAddon::default()
             },
-            template: objects("template", &self.template)?,
+            template,
             patches,
             values,
             configure: objects("configure", &self.configure)?,
@@ -216,6 +240,13 @@ fn check_object(object: &Value) -> Result<(), Diagnostic> {
         ));
     }
     images(object).into_iter().try_for_each(require_pinned)
+}
+
+fn has_local_data(object: &Value) -> bool {
+    let specs = [&object["spec"], &object["spec"]["template"]["spec"]];
+    let volumes = specs.into_iter().filter_map(|it| it["volumes"].as_array());
+    let mut directories = volumes.flatten().map(|it| &it["emptyDir"]);
+    directories.any(|it| it.is_object() && it["medium"] != "Memory")
 }
 
 /// Returns the images of all containers in `value`.

@@ -2,6 +2,7 @@
 
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 
+use regex::Regex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use serde_json::{Value, json};
@@ -27,6 +28,12 @@ pub struct SettingSpec {
     /// If not empty, the only allowed values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub choices: Vec<String>,
+    /// A regular expression that the whole value must match.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pattern: Option<String>,
+    /// The setting cannot be changed while the add-on is installed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub immutable: bool,
 }
 
 /// How a setting is parsed.
@@ -55,6 +62,30 @@ fn scalar<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, 
 }
 
 impl SettingSpec {
+    pub(super) fn regex(&self) -> Result<Option<Regex>, Diagnostic> {
+        let pattern = self.pattern.as_ref();
+        let regex = pattern.map(|it| Regex::new(&format!("^(?:{it})$")));
+        regex.transpose().map_err(|error| {
+            Diagnostic::invalid_input("invalid `pattern`", "write classes as [0-9] or [a-z]")
+                .with_cause(error)
+        })
+    }
+
+    /// Returns the default as templates see it, or else an arbitrary value of the setting's type.
+    pub(super) fn example(&self) -> Result<Value, Diagnostic> {
+        if let Some(text) = self.default.as_ref().or(self.choices.first()) {
+            return self.parse(text);
+        }
+        Ok(match self.kind {
+            // With a tag, in case it is used as an image.
+            SettingType::String => json!("example:1"),
+            SettingType::Integer => json!(1),
+            SettingType::Boolean => json!(true),
+            SettingType::Address => json!("192.0.2.1"),
+            SettingType::AddressRanges => json!(["192.0.2.1-192.0.2.9"]),
+        })
+    }
+
     /// Returns the value that templates see. Address ranges become a list of strings.
     ///
     /// # Errors
@@ -64,6 +95,9 @@ impl SettingSpec {
             |hint: &str| Diagnostic::invalid_input(format!("invalid value `{text}`"), hint);
         if !self.choices.is_empty() && !self.choices.iter().any(|it| it == text) {
             return Err(invalid(&format!("use one of {}", self.choices.join(", "))));
+        }
+        if self.regex()?.is_some_and(|it| !it.is_match(text)) {
+            return Err(invalid(&format!("the setting is: {}", self.description)));
         }
         match self.kind {
             SettingType::String => Ok(json!(text)),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AddonChange, require_enabled};
+use super::{AddonChange, require_enabled, require_name_for_losses};
 use crate::{
     model::{
         Pool, PoolName,
@@ -11,7 +11,7 @@ use crate::{
     ops::Operation,
     plan::{
         Action, PlanContext, PlanError, PlanSummary, StateChange, WarningKind,
-        addons::steps,
+        addons::{steps, warn_about_local_data},
         command::CommandLine,
         draft::Draft,
         env::{self, Env},
@@ -78,18 +78,20 @@ impl Operation for DisableAddons {
         let summary = &mut draft.summary;
         let names = format::list(removed.iter().map(|(name, _)| name), usize::MAX);
         summary.title = format!("disable {names} in {}", self.pool);
-        let warnings = summary.warnings.len();
+        let disruptions = summary.disruptions().len();
         for (name, addon) in &removed {
             warn_about_consumers(summary, context, stored, (name, addon));
+            if addon.local_data {
+                warn_about_local_data(summary, name);
+            }
         }
-        let is_used = summary.warnings.len() > warnings;
-        summary.cautions.push(
-            "keeps the data in PersistentVolumes; data in emptyDir volumes is deleted with its pod"
-                .to_owned(),
-        );
-        if is_used {
-            draft.require_name(&self.pool, "workloads depend on the add-on".to_owned());
+        let caution = "deletes the add-on's pods, but no PersistentVolume".to_owned();
+        summary.cautions.push(caution);
+        // The only further disruption is that an add-on's users could not be listed.
+        if summary.disruptions().len() > disruptions {
+            draft.require_name(&self.pool, "workloads may depend on the add-on".to_owned());
         }
+        require_name_for_losses(&mut draft, &self.pool);
         Ok(draft)
     }
 

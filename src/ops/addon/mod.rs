@@ -87,12 +87,19 @@ impl<'a> AddonChange<'a> {
         }
         let mut needs = Vec::new();
         if installations.affects_nodes() || self.changes_certificates(&pool) {
-            needs = self.prepare_nodes(
-                &pool,
-                self.stored.members.keys(),
-                &[],
-                &installations.export_checks(),
+            let (mut names, checks) = (
+                Vec::from_iter(self.stored.members.keys()),
+                installations.export_checks(),
             );
+            let is_canary = |it: &&ServerName| {
+                !pool.is_control_plane(it) && is_available(context, self.stored, it)
+            };
+            // One kubelet restarts first, so that a failure does not affect every node.
+            let canary = names.iter().position(is_canary);
+            if let Some(index) = canary.filter(|_| self.changes_certificates(&pool)) {
+                needs = self.prepare_nodes(&pool, [names.remove(index)], &[], &checks);
+            }
+            needs = self.prepare_nodes(&pool, names, &needs, &checks);
         }
         installations.add_steps(&mut self.builder, &pool, (self.coordinator, &needs), None);
         let retry = format!(
@@ -103,14 +110,7 @@ impl<'a> AddonChange<'a> {
         let restarts = self.changes_certificates(&pool);
         let mut draft = self.finish(request, pool, restarts, &format!("run {retry} later"));
         installations.describe(&mut draft, context);
-        if draft
-            .summary
-            .warnings_of(WarningKind::ServiceLoss)
-            .next()
-            .is_some()
-        {
-            draft.require_name(&name, "Services lose their addresses".to_owned());
-        }
+        require_name_for_losses(&mut draft, &name);
         if !draft.steps.is_empty() {
             draft.note_rollback(
                 "a failure or cancellation reverts nothing; repeat the command, or disable the add-on",
@@ -148,6 +148,17 @@ impl<'a> AddonChange<'a> {
             summary.warn(WarningKind::Disruption, &names, message);
         }
         draft
+    }
+}
+
+fn require_name_for_losses(draft: &mut Draft, pool: &PoolName) {
+    for (kind, reason) in [
+        (WarningKind::ServiceLoss, "workloads depend on the add-on"),
+        (WarningKind::DataLoss, "an add-on loses its local data"),
+    ] {
+        if draft.summary.warnings_of(kind).next().is_some() {
+            draft.require_name(pool, reason.to_owned());
+        }
     }
 }
 

@@ -6,14 +6,22 @@ use ipnet::Ipv4Net;
 
 use super::Installation;
 use crate::{
-    model::{Fleet, Pool, addon::AddressRange},
+    model::{
+        Fleet, Pool,
+        addon::{AddressRange, InstalledAddon},
+    },
     plan::{PlanContext, PlanError, PlanSummary, WarningKind, endpoint},
 };
 
 /// Returns the pool that has reserved `address` for its Services.
 pub(crate) fn owner(fleet: &Fleet, address: Ipv4Addr) -> Option<&Pool> {
     let mut pools = fleet.pools.values();
-    pools.find(|pool| ranges(pool).any(|it| it.contains(address)))
+    pools.find(|pool| reserved(pool).any(|it| it.contains(address)))
+}
+
+fn reserved(pool: &Pool) -> impl Iterator<Item = &AddressRange> {
+    let addons = pool.addons.values();
+    addons.flat_map(InstalledAddon::reserved_addresses)
 }
 
 fn ranges(pool: &Pool) -> impl Iterator<Item = &AddressRange> {
@@ -98,7 +106,7 @@ fn taken_addresses(context: &PlanContext<'_>, pool: &Pool) -> Vec<(AddressRange,
     }
     for other in others() {
         let user = |range| format!("{range} of pool \"{}\"", other.name);
-        taken.extend(ranges(other).map(|it| (*it, user(it))));
+        taken.extend(reserved(other).map(|it| (*it, user(it))));
     }
     for (network, kind) in [(pool.pod_cidr, "pod"), (pool.service_cidr, "service")] {
         taken.push((network.into(), format!("the {kind} CIDR {network}")));

@@ -6,9 +6,12 @@ use super::addresses;
 use crate::{
     model::{
         Cni, Pool,
-        addon::{AddonDefinition, AddonName, Assignment, Capability, RenderedAddon},
+        addon::{
+            AddonDefinition, AddonName, Assignment, Capability, InstalledAddon, RenderedAddon,
+            SettingSpec,
+        },
     },
-    plan::{PlanContext, PlanError, draft::Draft, format},
+    plan::{PlanContext, PlanError, PlanSummary, WarningKind, draft::Draft, format},
 };
 
 /// An add-on with the settings that it gets.
@@ -60,7 +63,10 @@ impl Installations {
             }
             let definition = context.fleet.addons.find(name)?.clone();
             let rendered = definition.render(pool, &settings(pool, &definition, set))?;
-            pool.addons.insert(name.clone(), rendered.record.clone());
+            let old = pool.addons.get(name).cloned().unwrap_or_default();
+            check_immutable(pool, &definition, &old, &rendered.record)?;
+            let record = rendered.record.replacing(&old);
+            pool.addons.insert(name.clone(), record);
             all.push(Installation {
                 definition,
                 rendered,
@@ -105,20 +111,35 @@ impl Installations {
         } in &self.0
         {
             let (name, version) = (&definition.name, &definition.version);
-            let settings = rendered.record.settings.iter();
-            let settings = settings.map(|(key, value)| format!(" {key}={value}"));
-            let stored = context.fleet.pools.get(&pool.name);
-            let change = match stored.and_then(|it| it.addons.get(name)) {
+            let (stored, new) = (context.fleet.pools.get(&pool.name), &rendered.record);
+            let old = stored.and_then(|it| it.addons.get(name));
+            let change = match old {
                 None => format!("installs {name} {version}"),
                 Some(old) if old.version != *version => {
                     format!("upgrades {name} from {} to {version}", old.version)
                 }
-                Some(_) => format!("reapplies {name} {version}"),
+                Some(old) if old.complete => format!("reapplies {name} {version}"),
+                Some(_) => format!("finishes a failed or cancelled change of {name} {version}"),
             };
-            summary.cautions.push(match settings.collect::<String>() {
+            let settings = describe_settings(definition, old, new);
+            summary.cautions.push(match settings.join(", ") {
                 settings if settings.is_empty() => change,
-                settings => format!("{change} with{settings}"),
+                settings => format!("{change} with {settings}"),
             });
+            let is_replaced = |old: &InstalledAddon| {
+                old.configuration() != new.configuration() || !new.local_data
+            };
+            if old.is_some_and(|it| it.local_data && is_replaced(it)) {
+                warn_about_local_data(summary, name);
+            }
+            let is_ingress = |it: &InstalledAddon| it.provides.contains(&Capability::Ingress);
+            let mut others = pool.addons.iter().filter(|(other, _)| *other != name);
+            let other = others.find(|(_, it)| old.is_none() && is_ingress(new) && is_ingress(it));
+            if let Some((other, _)) = other {
+                summary.cautions.push(format!(
+                    "{other} is also an ingress controller; make only one of them the default class"
+                ));
+            }
             if definition.unverified {
                 summary.unknown.push(format!(
                     "the add-on {name} is unverified: it has never run in pooldeck's tests"
@@ -159,6 +180,53 @@ impl Installations {
             summary.notes.push(note.to_owned());
         }
     }
+}
+
+/// Warns that the pods of an add-on with [`InstalledAddon::local_data`] are deleted.
+pub(crate) fn warn_about_local_data(summary: &mut PlanSummary, name: &AddonName) {
+    let message = format!("the data that {name} keeps on its node's disk (emptyDir)");
+    summary.warn(WarningKind::DataLoss, name, message);
+}
+
+/// Returns the text of a setting in `addon`, or its default.
+fn value<'a>(addon: &'a InstalledAddon, (key, spec): (&String, &'a SettingSpec)) -> &'a str {
+    let text = addon.settings.get(key).or(spec.default.as_ref());
+    text.map_or("", String::as_str)
+}
+
+/// Lists the settings that differ from their defaults or from `old`.
+fn describe_settings(
+    definition: &AddonDefinition,
+    old: Option<&InstalledAddon>,
+    new: &InstalledAddon,
+) -> Vec<String> {
+    let described = definition.settings.iter().filter_map(|setting| {
+        let (key, after) = (setting.0, value(new, setting));
+        match old.map(|it| value(it, setting)).filter(|it| *it != after) {
+            Some("") => Some(format!("{key}={after} (was unset)")),
+            Some(before) => Some(format!("{key}={after} (was {before})")),
+            None => (new.settings.contains_key(key)).then(|| format!("{key}={after}")),
+        }
+    });
+    described.collect()
+}
+
+/// An incomplete installation is exempt, so that a mistyped value can be corrected.
+fn check_immutable(
+    pool: &Pool,
+    definition: &AddonDefinition,
+    old: &InstalledAddon,
+    new: &InstalledAddon,
+) -> Result<(), PlanError> {
+    let mut fixed = (definition.settings.iter()).filter(|(_, it)| it.immutable && old.complete);
+    let Some((key, _)) = fixed.find(|it| value(old, *it) != value(new, *it)) else {
+        return Ok(());
+    };
+    let name = &definition.name;
+    Err(PlanError::precondition(
+        format!("`{key}` cannot be changed while {name} is enabled"),
+        format!("run `pooldeck addon disable {} {name}` first", pool.name),
+    ))
 }
 
 fn settings(
@@ -229,7 +297,7 @@ fn check_requirements(
         let name = installation.name();
         let hint = match context.fleet.addons.providers(requirement).next() {
             Some(provider) => format!(
-                "add {provider} to the command, or change the settings in `pooldeck addon show {name}`"
+                "see the settings in `pooldeck addon show {name}`, or add {provider} to the command"
             ),
             None => "define such an add-on with `pooldeck addon add FILE`".to_owned(),
         };

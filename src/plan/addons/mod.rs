@@ -7,10 +7,10 @@ pub(crate) mod steps;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::installation::{Installation, Installations};
-use super::{PlanContext, PlanError, command::CommandLine, command::quoted};
+pub(crate) use self::installation::{Installation, Installations, warn_about_local_data};
+use super::{PlanContext, PlanError, command::CommandLine, command::quoted, format};
 use crate::model::{
-    Cni, Pool,
+    Cni, Diagnostic, Pool,
     addon::{AddonName, Assignment},
 };
 
@@ -30,11 +30,13 @@ pub struct AddonSelection {
 
 impl AddonSelection {
     /// Parses a form field: names and settings separated by spaces. `none` omits the defaults.
-    pub fn from_field(text: &str) -> Result<Self, crate::model::Diagnostic> {
+    pub fn from_field(text: &str) -> Result<Self, Diagnostic> {
         let mut selection = Self::default();
         for word in text.split_whitespace() {
             match word {
-                "none" => selection.no_default_addons = true,
+                // Error hints name these options.
+                "--set" | "--addon" => (),
+                "none" | "--no-default-addons" => selection.no_default_addons = true,
                 _ if word.contains('=') => selection.set.push(word.parse()?),
                 _ => selection.addons.push(word.parse()?),
             }
@@ -73,11 +75,19 @@ impl AddonSelection {
             };
             names.extend(catalog.defaults.iter().filter(is_wanted).cloned());
         }
+        let defaults = names.iter().filter(|it| catalog.defaults.contains(it));
+        let defaults = format::list(defaults, usize::MAX);
         names.extend(self.addons.iter().cloned());
         let mut set = catalog.default_settings.clone();
         set.retain(|it| it.addon.as_ref().is_some_and(|it| names.contains(it)));
         set.extend(qualify(&self.set, &self.addons)?);
-        Installations::resolve(context, pool, &names, &set)
+        Installations::resolve(context, pool, &names, &set).map_err(|error| {
+            let mut error = Diagnostic::from(error);
+            if let Some(hint) = error.hint.as_mut().filter(|_| !defaults.is_empty()) {
+                *hint = format!("{hint}; `--no-default-addons` omits {defaults}");
+            }
+            error.into()
+        })
     }
 }
 

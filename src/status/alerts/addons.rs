@@ -50,8 +50,10 @@ fn alert(pool: &Pool, kind: AlertKind, message: String, hint: String) -> Alert {
 fn unhealthy(pool: &Pool, row: &AddonRow<'_>, now: Timestamp) -> Option<Alert> {
     let enable = format!("pooldeck addon enable {} {}", pool.name, row.name);
     let hint = match row.state {
-        AddonState::Incomplete => format!("run `{enable}`, or disable the add-on"),
-        AddonState::Missing => format!("run `{enable} --reinstall`"),
+        AddonState::Incomplete => format!(
+            "run `{enable}` to finish the change, with `--set` to take it back, or disable the add-on"
+        ),
+        AddonState::Missing | AddonState::Drifted => format!("run `{enable} --reinstall`"),
         AddonState::Degraded if row.since.is_none_or(|it| now.duration_since(it) >= GRACE) => {
             format!("check its pods with kubectl; `{enable} --reinstall` restores its objects")
         }

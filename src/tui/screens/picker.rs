@@ -646,7 +646,7 @@ impl Picker {
                     plan::format::list(defaults, 3)
                 ),
             };
-            let width = usize::from(area.width).saturating_sub(15).min(100);
+            let width = usize::from(area.width).saturating_sub(17).min(100);
             vec![
                 [field(Focus::Name, "Name", &self.name, 16, ""), size].concat(),
                 cluster.concat(),

@@ -144,6 +144,56 @@ fn enabling_twice_plans_nothing_until_a_setting_changes() {
 }
 
 #[test]
+fn old_addresses_stay_reserved_until_a_change_succeeds() {
+    let mut fleet = after(fleet(), enable("web", METALLB));
+    let change = enable("web", "metallb addresses=10.77.0.220");
+    let during = plan(&fleet, change.clone()).pool.clone().unwrap();
+    fleet.fleet.pools.insert(during.name.clone(), during);
+    assert!(error(&fleet, enable("db", METALLB)).contains("overlap"));
+    assert!(!plan(&after(fleet, change), enable("db", METALLB)).is_empty());
+}
+
+#[test]
+fn losing_the_samples_of_prometheus_needs_the_pool_name() {
+    let needs_name = |plan: Plan| plan.summary.confirm != Confirmation::Yes;
+    assert!(!needs_name(plan(&fleet(), enable("web", "prometheus"))));
+    let fleet = after(fleet(), enable("web", "prometheus"));
+    let volume = enable("web", "prometheus storage_size=5Gi storage_class=fast");
+    assert!(needs_name(plan(&fleet, disable("prometheus"))));
+    assert!(needs_name(plan(&fleet, volume.clone())));
+    let fleet = after(fleet, volume);
+    assert!(!needs_name(plan(&fleet, disable("prometheus"))));
+    let changed = plan(&fleet, enable("web", "prometheus retention=30d"));
+    assert!(
+        changed
+            .summary
+            .cautions
+            .concat()
+            .contains("retention=30d (was 15d)")
+    );
+    assert!(!needs_name(changed));
+}
+
+#[test]
+fn settings_must_match_their_pattern_and_may_be_immutable() {
+    let fleet = after(fleet(), enable("web", "nfs server=nas path=/k8s"));
+    for (words, expected) in [
+        ("nfs server=other", "cannot be changed"),
+        ("prometheus retention=forever", "invalid value"),
+        ("prometheus storage_size=50GB", "invalid value"),
+        ("traefik replicas=0", "invalid value"),
+    ] {
+        assert!(
+            error(&fleet, enable("web", words)).contains(expected),
+            "{words}"
+        );
+    }
+    for definition in fleet.fleet.addons.all() {
+        definition.check_templates().unwrap();
+    }
+}
+
+#[test]
 fn invalid_requests_are_rejected() {
     let fleet = after(fleet(), enable("db", METALLB));
     let address = |server: &str| fleet.fleet.pools["web"].members[server].address;

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{
     json::assert_matches_schema,
-    support::{CliFleet, run},
+    support::{CliFleet, eventually, run},
 };
 
 #[test]
@@ -20,6 +20,11 @@ fn addons_are_defined_enabled_listed_and_disabled() {
         fleet.run(&format!("addon add {}", file.display()))
     };
     assert!(add(&definition).stderr.contains("built-in"));
+    let secret = "{apiVersion: v1, kind: Secret, metadata: {name: a}, stringData: {a: b}}";
+    let output = add(&format!(
+        "{{name: own, version: '1', description: a, template: '{secret}'}}"
+    ));
+    assert!(output.stderr.contains("would store"), "{}", output.stderr);
     let error = add("name: own\nversoin: '1'").stderr;
     assert!(
         error.contains("own.yaml") && error.contains("line 2"),
@@ -33,16 +38,13 @@ fn addons_are_defined_enabled_listed_and_disabled() {
     assert_eq!(fleet.run("addon set-defaults own --set replicas=2").code, 2);
     fleet.json("addon set-defaults own");
     fleet.json("pool create web --cores 1 --yes --wait");
-    fleet.run_until("addon list web", "healthy");
+    eventually("the add-on is healthy", || {
+        let shown = fleet.run("pool show web").stdout;
+        shown.contains("own v2.11.1: healthy").then_some(())
+    });
     let listed = fleet.json("addon list");
     assert_matches_schema(&listed, "AddonListJson");
     assert_eq!(listed["enabled"]["web"][0]["name"], json!("own"));
-    assert!(
-        fleet
-            .run("pool show web")
-            .stdout
-            .contains("own v2.11.1: healthy")
-    );
     assert!(
         fleet
             .run("addon enable web own --yes")

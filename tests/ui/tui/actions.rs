@@ -353,7 +353,7 @@ fn addon_settings_are_validated_and_reviewed() {
         .shows("required");
     ui.press("10.9 Enter Enter").shows("invalid address range");
     ui.press("Up .0.5 Enter Enter")
-        .shows("enable metallb in web")
+        .shows("Enable metallb in web")
         .wrote_nothing();
     assert_eq!(
         ui.press("Y").submitted_plan().request.to_string(),

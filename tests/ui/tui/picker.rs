@@ -170,7 +170,7 @@ fn digits_after_plus_do_not_become_a_smaller_total() {
 fn new_pool_can_be_created_without_a_cni() {
     let plan = Driver::at("N db Tab 8 Tab Tab Tab Tab")
         .shows("flannel")
-        .press("Space Enter Y")
+        .press("Space Space Space Enter Y")
         .submitted_plan();
     assert!(plan.request.to_string().contains("--cni none"));
 }
