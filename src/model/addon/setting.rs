@@ -97,7 +97,7 @@ impl SettingSpec {
             return Err(invalid(&format!("use one of {}", self.choices.join(", "))));
         }
         if self.regex()?.is_some_and(|it| !it.is_match(text)) {
-            return Err(invalid(&format!("the setting is: {}", self.description)));
+            return Err(invalid(&format!("expected: {}", self.description)));
         }
         match self.kind {
             SettingType::String => Ok(json!(text)),

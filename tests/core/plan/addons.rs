@@ -114,7 +114,7 @@ fn independent_addons_are_applied_before_any_wait() {
     );
     assert_eq!(
         order(&plan(&fleet(), request)),
-        "prepare c1, prepare w2, install metrics-server, install metallb, install network-policy, \
+        "prepare w2, prepare c1, install metrics-server, install metallb, install network-policy, \
          await metallb, install traefik, await metrics-server, await network-policy, await traefik"
     );
 }
@@ -204,7 +204,7 @@ fn invalid_requests_are_rejected() {
         ("metallb".to_owned(), "needs the setting `addresses`"),
         ("traefik".to_owned(), "requires load-balancer"),
         ("traefik replica=1".to_owned(), "no setting `replica`"),
-        ("traefik replicas=many".to_owned(), "whole number"),
+        ("traefik replicas=many".to_owned(), "number of pods"),
         (
             "traefik service_type=Other".to_owned(),
             "LoadBalancer, NodePort",
