@@ -87,10 +87,8 @@ impl<'a> AddonChange<'a> {
         }
         let mut needs = Vec::new();
         if installations.affects_nodes() || self.changes_certificates(&pool) {
-            let (mut names, checks) = (
-                Vec::from_iter(self.stored.members.keys()),
-                installations.export_checks(),
-            );
+            let mut names: Vec<_> = self.stored.members.keys().collect();
+            let checks = installations.export_checks();
             let is_canary = |it: &&ServerName| {
                 !pool.is_control_plane(it) && is_available(context, self.stored, it)
             };
