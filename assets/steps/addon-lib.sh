@@ -5,7 +5,7 @@
 #   workloads  one line `KIND NAMESPACE/NAME` per Deployment, DaemonSet and StatefulSet (read by src/k8s/addons.rs)
 #   record     the pool's record of the add-on, for `pooldeck recover`
 #   helm       the namespace of the Helm release, if it is one
-#   installed, ready  the last run that did so, with its fleet, because a recovered store numbers its runs anew
+#   installed, ready  FLEET-RUN of the last run that installed it or found it ready; run IDs restart after `recover`
 # shellcheck disable=SC2034 # the steps use it
 addon_run=${POOLDECK_FLEET:-}-${POOLDECK_RUN:-}
 addon_record=pooldeck-addon-${POOLDECK_ADDON:-}

@@ -22,7 +22,7 @@ use super::{Diagnostic, PoolName, name::is_label, usage::HistoryRange};
 /// The label that groups usage unless a pool names another.
 pub const DEFAULT_LABEL: &str = "team";
 
-/// The time between two samples of a pool. It is half of the shortest point of the history.
+/// The sampling interval of a pool: half of the finest resolution of the usage history.
 pub const SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
 /// How pods and claims are grouped.
