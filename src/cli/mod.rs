@@ -16,7 +16,7 @@ mod follow;
 mod host_keys;
 mod init;
 mod inventory;
-mod json;
+pub mod json;
 mod kubeconfig;
 mod manual;
 mod notify;
