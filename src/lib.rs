@@ -4,6 +4,8 @@
 //! [`run`] over [`ssh`] and journals every event in the [`store`]. The [`cli`], [`tui`] and
 //! [`wall`] show the [`status`] derived from the store. See `docs/architecture.md`.
 
+pub mod access;
+pub mod api;
 pub mod automation;
 pub mod backup;
 pub mod captain;

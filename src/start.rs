@@ -1,28 +1,30 @@
 //! Wires up the commands that need a terminal or a transport: dashboard, wall, demo, captain and
 //! recovery.
 
-use std::{env, ffi::OsString, fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{env, ffi::OsString, fmt::Display, io, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
+    api::{ApiServer, ServerOptions},
     captain::{self, ControllerOptions, ExitReason, InventoryProvider},
     cli::{
         self, CaptainArgs, CliContext, CliError, CliExit, CliResult, DemoArgs, DisplayFlags,
-        RecoverArgs, WallArgs, session,
+        ListenArgs, RecoverArgs, WallArgs, session,
     },
     k8s::watch::KubeApi,
-    model::{Diagnostic, ErrorKind},
+    model::{Diagnostic, ErrorKind, token::TokenRole},
     recovery::collect,
     sim::demo::{self, DemoOptions},
     ssh::openssh::{OpenSsh, SshOptions},
     status::time_zone,
     store::{
+        Store,
         actor::actor,
         location::{DefaultLocations, StoreLocation},
     },
     tui,
     wall::{
-        self, feed,
+        self,
         publish::{self, PublishOptions},
     },
 };
@@ -41,6 +43,11 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult 
         .map(|launcher| -> tui::AutostartFn { Arc::new(move || launcher.ensure_running()) });
     options.inventory = session::inventory_path(ctx);
     options.settings.demo = opened.is_demo()?;
+    if opened.store.remote().is_some() {
+        // Only an admin sees tokens other than its own.
+        let tokens = opened.snapshot()?.tokens;
+        options.settings.read_only |= tokens.values().all(|it| it.role == TokenRole::Viewer);
+    }
     if !options.settings.demo {
         options.kubeconfig = pool_command(ctx, "kubeconfig")?;
     }
@@ -82,6 +89,8 @@ fn pool_command(ctx: &CliContext<'_>, subcommand: &str) -> io::Result<Vec<OsStri
 /// Runs a simulated fleet with its captain and, unless it is headless, a dashboard.
 pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     ctx.require_writable()?;
+    // The demo is always local, even if POOLDECK_API is set.
+    ctx.global.api = None;
     let options = DemoOptions {
         servers: args.servers as usize,
         seed: args.seed,
@@ -96,6 +105,7 @@ pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     let _publisher = publish::start(&demo.store, &location, view)?;
     // Makes printed commands refer to the demo's store.
     ctx.global.store = Some(demo.location.clone());
+    let _api = listen(ctx, &demo.store, &args.api)?;
     if args.headless {
         ctx.note("the simulated fleet is running; try `pooldeck pool list`")?;
         ctx.note(DEMO_NOTICE)?;
@@ -135,13 +145,17 @@ pub fn recover(ctx: &mut CliContext<'_>, args: &RecoverArgs) -> CliResult {
 pub fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
     let source = if let Some(via) = &args.via {
         wall::ViewSource::Via(via.parse().map_err(|error| invalid_flag("--via", error))?)
+    } else if let (None, Some(urls)) = (&args.view, &ctx.global.api) {
+        // Report a bad URL or a missing token now. A captain that is down is shown on the wall.
+        session::api(ctx)?;
+        wall::ViewSource::Api(urls.clone())
     } else {
         let paths = publish::view_paths(args.view.clone(), ctx.global.store.as_deref())?;
-        if args.feed {
-            return print_feed(ctx, paths);
-        }
         wall::ViewSource::File(paths)
     };
+    if args.feed {
+        return print_feed(ctx, source);
+    }
     let model = wall::WallModel {
         page_seconds: args.page_seconds,
         dim: args.dim,
@@ -161,9 +175,9 @@ fn wall_model() -> wall::WallModel {
 }
 
 /// Prints the wall's view as JSON lines until stdout closes.
-fn print_feed(ctx: &mut CliContext<'_>, paths: Vec<PathBuf>) -> CliResult {
+fn print_feed(ctx: &mut CliContext<'_>, source: wall::ViewSource) -> CliResult {
     let mut written = Ok(());
-    feed::follow(paths, Timestamp::now, |message| {
+    source.follow(|message| {
         let line = serde_json::to_string(&message).map_err(io::Error::from);
         written = line.and_then(|line| {
             writeln!(ctx.stdout, "{line}")?;
@@ -178,6 +192,14 @@ fn print_feed(ctx: &mut CliContext<'_>, paths: Vec<PathBuf>) -> CliResult {
 /// Runs the captain until it is idle, terminated or fenced.
 pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     ctx.require_writable()?;
+    session::require_local(ctx)?;
+    // Fails only if a subscriber is already installed.
+    drop(
+        tracing_subscriber::fmt()
+            .with_env_filter("pooldeck=warn")
+            .with_writer(io::stderr)
+            .try_init(),
+    );
     if args.detached {
         // Survive a logout. This fails only for a process group leader, which we are not when
         // another command starts us.
@@ -191,6 +213,12 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         title: args.site_name.clone(),
     };
     let _publisher = publish::start(&opened.store, &opened.location, view)?;
+    // A temporary captain may inherit POOLDECK_LISTEN, but would stop serving at any time.
+    let _api = if args.until_idle {
+        None
+    } else {
+        listen(ctx, &opened.store, &args.api)?
+    };
     let options = ControllerOptions {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
         probe_interval: Duration::from_secs(args.probe_interval),
@@ -214,6 +242,22 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         }
     })?;
     Ok(CliExit::Success)
+}
+
+/// Starts the HTTP API if `--listen` is set.
+fn listen(
+    ctx: &mut CliContext<'_>,
+    store: &Arc<dyn Store>,
+    args: &ListenArgs,
+) -> CliResult<Option<ApiServer>> {
+    let Some(address) = args.listen else {
+        return Ok(None);
+    };
+    let tls = args.tls_cert.clone().zip(args.tls_key.clone());
+    let server = ApiServer::start(Arc::clone(store), ServerOptions { address, tls })?;
+    ctx.note(format!("serving the API at {}", server.url()))?;
+    ctx.hint("create a token with `pooldeck token create NAME --role admin`")?;
+    Ok(Some(server))
 }
 
 fn transport() -> Result<OpenSsh, Diagnostic> {

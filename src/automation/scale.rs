@@ -12,7 +12,7 @@ use super::{
 use crate::{
     model::{
         Automation, AutomationMode, Bytes, Capacity, ClusterStatus, NodeStatus, Pool, Role,
-        ServerName, pods::Resources,
+        ServerName, pods::Resources, token::Token,
     },
     ops::Resize,
     plan::{format, pods},
@@ -175,10 +175,13 @@ impl<'a> Scaler<'_, 'a> {
         let spares = self.scan.spares(pool, Automation::Autoscale);
         let spares: Vec<Spare<'_>> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
         let reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
-        let room = pool
+        let below_maximum = pool
             .automation
             .upper_limit()
             .saturating_sub(self.capacity());
+        let room = self.quotas().fold(below_maximum, |room, (_, left)| {
+            Capacity::new(room.cores.min(left.cores), room.memory.min(left.memory))
+        });
         let Some(Demand {
             reason, servers, ..
         }) = self.demand(&spares, spares.len().saturating_sub(reserve), room)
@@ -203,6 +206,16 @@ impl<'a> Scaler<'_, 'a> {
         )))
     }
 
+    /// Returns each API token whose quota covers the pool, with the room that it leaves. Expired
+    /// tokens count, because expiry must not lift a limit.
+    fn quotas(&self) -> impl Iterator<Item = (&Token, Capacity)> {
+        let snapshot = &self.scan.snapshot;
+        let tokens = snapshot.tokens.values();
+        tokens
+            .filter(|it| it.has_quota() && it.covers(self.pool.name.as_str()))
+            .map(|it| (it, it.room(&snapshot.fleet)))
+    }
+
     fn explain_no_growth(&self, reason: &str, spares: &[Spare<'_>], room: Capacity) -> Verdict {
         let helps = |demand: &Demand| !demand.servers.is_empty();
         let unlimited = self.demand(spares, 1, UNLIMITED);
@@ -215,6 +228,19 @@ impl<'a> Scaler<'_, 'a> {
             (
                 "the remaining spares are reserved for auto-heal".to_owned(),
                 "enable more servers, or run `pooldeck fleet set --reserve-spares 0`".to_owned(),
+            )
+        } else if unlimited.as_ref().is_some_and(helps)
+            && let Some((token, _)) = self
+                .quotas()
+                .find(|(_, left)| !self.demand(spares, 1, *left).as_ref().is_some_and(helps))
+        {
+            (
+                format!(
+                    "another server would exceed the quota of token \"{}\" ({})",
+                    token.name,
+                    token.limit()
+                ),
+                "shrink another pool in its scope, or replace the token".to_owned(),
             )
         } else if unlimited.as_ref().is_some_and(helps) {
             (

@@ -12,7 +12,7 @@ use crate::{
     k8s::ClusterApi,
     model::{
         Automation, BackupSettings, Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName,
-        RunId, ServerName, power::PowerAction,
+        RunId, ServerName, power::PowerAction, token::Token,
     },
     plan::{Confirmation, Plan, Site, compare, lint, plan},
     run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
@@ -465,11 +465,25 @@ fn confirm_plan(
     else {
         return Ok(());
     };
-    let fresh = match revalidate_plan(state, previewed, typed.as_deref(), site, now) {
-        Ok(fresh) => fresh,
-        Err(reason) => return complete(state, key, command, CommandResult::Rejected(reason)),
+    let fresh = revalidate_plan(state, previewed, typed.as_deref(), site, now)
+        .and_then(|fresh| check_token(state, &command.by, &fresh).map(|()| fresh));
+    match fresh {
+        Ok(fresh) => accept_plan(state, key, command, fresh, now),
+        Err(reason) => complete(state, key, command, CommandResult::Rejected(reason)),
+    }
+}
+
+/// Enforces the quota of an API token. Commands are handled one at a time, so two concurrent
+/// requests cannot both use the same room.
+fn check_token(state: &ControllerState, by: &str, plan: &Plan) -> Result<(), Diagnostic> {
+    let Some(name) = Token::name_of_actor(by) else {
+        return Ok(());
     };
-    accept_plan(state, key, command, fresh, now)
+    let token = state.snapshot.tokens.get(name).ok_or_else(|| {
+        let message = format!("token \"{name}\" has been revoked");
+        Diagnostic::new(ErrorKind::PermissionDenied, message)
+    })?;
+    token.check_quota(&state.snapshot.fleet, plan.pools())
 }
 
 /// Resumes a run if its remaining steps are no worse than what was confirmed.

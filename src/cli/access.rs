@@ -1,33 +1,25 @@
-//! The flags of `pool kubeconfig` that issue, list and revoke limited access.
-//!
-//! They run `assets/steps/access.sh` over the operator's own SSH login, so a token never passes
-//! through the captain or the store.
-
-use std::{
-    io::{self, Write},
-    process::Stdio,
-};
+//! `pooldeck pool kubeconfig`: prints the admin kubeconfig, and manages limited access.
 
 use clap::{ArgGroup, Args};
 use jiff::SignedDuration;
+use reqwest::Method;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::{
     CliContext, CliError, CliResult,
-    json::{AccessPreviewJson, GrantListJson, KubeconfigJson},
-    kubeconfig, pool, session,
+    json::AccessPreviewJson,
+    pool, session,
     table::{Align::Left, field, table},
 };
 use crate::{
-    client::{self, OpenStore},
+    access::{GrantListJson, KubeconfigJson, PoolAccess},
     model::{
-        Diagnostic, ErrorKind, Member, Pool, PoolName, RunId, Script, ScriptVerb, SshAccess,
+        Diagnostic, PoolName,
         access::{AccessRequest, AccessRole, Grant, parse_subject},
         automation::parse_duration,
-        script_output,
     },
-    plan::{RunsOn, script::RunEnv},
-    ssh,
-    store::Commit,
+    store::actor::actor,
 };
 
 #[derive(Debug, Args)]
@@ -65,7 +57,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult {
         return if ctx.flags.plan_only {
             preview(ctx, name, &request)
         } else {
-            issue(ctx, name, &request)
+            issue(ctx, name, Some(&request))
         };
     }
     match &args.revoke {
@@ -76,7 +68,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult {
             "the admin kubeconfig has no preview",
             "use `--plan-only` with `--user` or `--revoke`",
         )),
-        None => kubeconfig::kubeconfig(ctx, name),
+        None => issue(ctx, name, None),
     }
 }
 
@@ -89,56 +81,60 @@ fn preview(ctx: &mut CliContext<'_>, name: &PoolName, request: &AccessRequest) -
     ctx.print_all(request.preview().map(|(label, value)| field(label, value)))
 }
 
-fn issue(ctx: &mut CliContext<'_>, name: &PoolName, request: &AccessRequest) -> CliResult {
+/// Runs `local` over the operator's SSH login or, with `--api`, has the captain do the same.
+fn perform<T: DeserializeOwned>(
+    ctx: &mut CliContext<'_>,
+    name: &PoolName,
+    (method, path, body): (Method, &str, Option<serde_json::Value>),
+    local: impl FnOnce(&PoolAccess<'_>) -> Result<T, Diagnostic>,
+) -> CliResult<T> {
+    if let Some(api) = session::api(ctx)? {
+        ctx.require_writable()?;
+        return Ok(api.call(&method, &format!("v1/pools/{name}/{path}"), body.as_ref())?);
+    }
     let opened = session::open_for_ssh(ctx)?;
-    let namespace = request.namespace.as_deref();
-    let variables = [
-        ("POOLDECK_ACCESS", "issue"),
-        ("POOLDECK_USER", &request.user),
-        ("POOLDECK_CLUSTER_ROLE", &request.role.to_string()),
-        ("POOLDECK_NAMESPACE", namespace.unwrap_or_default()),
-        ("POOLDECK_TTL", &request.ttl.as_secs().to_string()),
-    ];
-    let parse = |output: &str, pool: &Pool, member: &Member| {
-        let grant = grants(output).pop()?;
-        let (authority, token) = results(output, "credentials").next()?.split_once(' ')?;
-        let text = kubeconfig::with_token(pool, member, authority, (&grant.id, token), namespace)?;
-        let unconfined = results(output, "unconfined").next().map(str::to_owned);
-        Some((grant, text, unconfined))
-    };
-    let (grant, text, unconfined) =
-        run(&opened, name, "issue a kubeconfig for", &variables, parse)?;
+    let snapshot = opened.snapshot()?;
+    Ok(local(&PoolAccess {
+        store: &*opened.store,
+        snapshot: &snapshot,
+        pool: pool::find(&snapshot.fleet, name)?,
+        by: &actor(),
+    })?)
+}
 
-    // If this fails, nobody ever sees the token.
-    let mut commit = Commit::default();
-    client::audit(&mut commit, &format!("grant access to {name} as {grant}"))?;
-    opened.store.commit(&commit)?;
-
-    ctx.note(format!("issued {grant}"))?;
-    if let Some(namespaces) = unconfined {
-        ctx.warn(format!(
-            "{} can become root on a node with a privileged pod, because Pod Security is not enforced in {namespaces}",
-            grant.user
-        ))?;
-        ctx.hint("run `kubectl label namespace NAME pod-security.kubernetes.io/enforce=baseline`")?;
+/// Prints a kubeconfig for `request`, or else the admin kubeconfig.
+fn issue(ctx: &mut CliContext<'_>, name: &PoolName, request: Option<&AccessRequest>) -> CliResult {
+    let body = request.map(|it| {
+        json!({
+            "user": it.user,
+            "role": it.role,
+            "namespace": it.namespace,
+            "ttl_seconds": it.ttl.as_secs(),
+        })
+    });
+    let call = (
+        Method::POST,
+        request.map_or("kubeconfig", |_| "grants"),
+        body,
+    );
+    let issued: KubeconfigJson = perform(ctx, name, call, |access| access.kubeconfig(request))?;
+    if let Some(grant) = &issued.grant {
+        ctx.note(format!("issued {grant}"))?;
     }
+    issued.warnings.iter().try_for_each(|it| ctx.warn(it))?;
     if ctx.flags.json {
-        return ctx.print_json(&KubeconfigJson {
-            kubeconfig: text,
-            grant: Some(grant),
-        });
+        return ctx.print_json(&issued);
     }
-    ctx.print_all([text.trim_end()])
+    ctx.print_all([issued.kubeconfig.trim_end()])
 }
 
 /// Prints the grants of `subject`, or all if it is empty.
 fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
-    let opened = session::open_for_ssh(ctx)?;
-    let variables = [("POOLDECK_ACCESS", "list"), ("POOLDECK_SUBJECT", subject)];
-    let parse = |output: &str, _: &Pool, _: &Member| Some(grants(output));
-    let grants = run(&opened, name, "list the grants of", &variables, parse)?;
+    let path = format!("grants/{subject}");
+    let call = (Method::GET, path.trim_end_matches('/'), None);
+    let found: GrantListJson = perform(ctx, name, call, |access| access.list(subject))?;
     if ctx.flags.json {
-        return ctx.print_json(&GrantListJson { grants });
+        return ctx.print_json(&found);
     }
     let now = ctx.now();
     let cells = |it: &Grant| {
@@ -158,105 +154,17 @@ fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
     let heading = ["GRANT", "USER", "ROLE", "EXPIRES", "NAMESPACES"].map(|title| (title, Left));
     ctx.print_all(table(
         heading,
-        &grants.iter().map(cells).collect::<Vec<_>>(),
+        &found.grants.iter().map(cells).collect::<Vec<_>>(),
     ))
 }
 
 fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
-    let opened = session::open_for_ssh(ctx)?;
-    let variables = [("POOLDECK_ACCESS", "revoke"), ("POOLDECK_SUBJECT", subject)];
-    let parse = |output: &str, _: &Pool, _: &Member| Some(grants(output));
-    let grants = run(&opened, name, "revoke access to", &variables, parse)?;
-    if grants.is_empty() {
-        return Err(CliError::failed(
-            ErrorKind::NotFound,
-            format!("pool \"{name}\" has no grant for `{subject}`"),
-            format!("see `pooldeck pool kubeconfig {name} --list`"),
-        ));
-    }
-    let ids: Vec<&str> = grants.iter().map(|it| it.id.as_str()).collect();
-    let ids = ids.join(", ");
-    session::audit_secret_access(ctx, &opened, &format!("revoke access to {name}: {ids}"))?;
+    let call = (Method::DELETE, &*format!("grants/{subject}"), None);
+    let revoked: GrantListJson = perform(ctx, name, call, |access| access.revoke(subject))?;
+    revoked.warnings.iter().try_for_each(|it| ctx.warn(it))?;
     if ctx.flags.json {
-        return ctx.print_json(&GrantListJson { grants });
+        return ctx.print_json(&revoked);
     }
-    ctx.print_all([format!("revoked {ids}")])
-}
-
-/// Returns the rest of each output line that starts with the word `kind`.
-fn results<'a>(output: &'a str, kind: &'a str) -> impl Iterator<Item = &'a str> {
-    let lines = output.lines();
-    lines.filter_map(move |line| line.strip_prefix(kind)?.strip_prefix(' '))
-}
-
-fn grants(output: &str) -> Vec<Grant> {
-    results(output, "grant").filter_map(Grant::parse).collect()
-}
-
-/// Runs the script on the first control plane where it succeeds, and parses its output.
-fn run<T>(
-    opened: &OpenStore,
-    name: &PoolName,
-    action: &str,
-    variables: &[(&str, &str)],
-    parse: impl Fn(&str, &Pool, &Member) -> Option<T>,
-) -> CliResult<T> {
-    let snapshot = opened.snapshot()?;
-    let pool = pool::find(&snapshot.fleet, name)?;
-    let env = RunEnv {
-        epoch: snapshot
-            .lease
-            .as_ref()
-            .map(|it| it.epoch)
-            .unwrap_or_default(),
-        ..RunEnv::new(snapshot.fleet.id.clone(), RunId(0), Some(name.clone()))
-    };
-    let result = kubeconfig::from_control_plane(&snapshot.fleet, pool, action, |server, member| {
-        let script = env
-            .script(
-                "access",
-                ScriptVerb::Fetch,
-                &server.name,
-                RunsOn::ControlPlane,
-            )
-            .with("POOLDECK_HOST_MACHINE", &member.machine);
-        let script = variables
-            .iter()
-            .fold(script, |it, (key, value)| it.with(key, value));
-        parse(&fetch(&server.access, &script)?, pool, member).ok_or_else(|| {
-            Diagnostic::new(ErrorKind::Unavailable, "the server's response is malformed")
-                .with_hint("check that kubectl on the server matches the cluster's version")
-        })
-    });
-    Ok(result?)
-}
-
-/// Returns the script's stdout. Errors quote only stderr, because stdout may hold a token.
-fn fetch(access: &SshAccess, script: &Script) -> Result<String, Diagnostic> {
-    const MARKER: &str = "#pooldeck-access";
-    let (command, input) = ssh::scripts::for_ssh(script, access.needs_sudo(), MARKER)
-        .ok_or_else(|| Diagnostic::new(ErrorKind::Internal, "the script is not embedded"))?;
-    let failed = |error: io::Error| {
-        Diagnostic::new(ErrorKind::Io, "failed to run ssh")
-            .with_cause(error)
-            .with_hint("check that OpenSSH is installed")
-    };
-    let mut child = ssh::operator_command(access, &command)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(failed)?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // If ssh exits early, its own error is the useful one.
-        drop(stdin.write_all(input.as_bytes()));
-    }
-    let output = child.wait_with_output().map_err(failed)?;
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    match stdout.split_once(MARKER) {
-        Some((_, text)) if output.status.success() => Ok(text.to_owned()),
-        _ => Err(script_output::diagnose(&String::from_utf8_lossy(
-            &output.stderr,
-        ))),
-    }
+    let ids: Vec<&str> = revoked.grants.iter().map(|it| it.id.as_str()).collect();
+    ctx.print_all([format!("revoked {}", ids.join(", "))])
 }

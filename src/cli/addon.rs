@@ -17,7 +17,6 @@ use super::{
     table::{Align::Left, field, or_dash, table},
 };
 use crate::{
-    client,
     model::{
         Diagnostic, ErrorKind, Fleet, Pool, PoolName,
         addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
@@ -26,7 +25,7 @@ use crate::{
     ops::{DisableAddons, EnableAddons, UpgradeAddons},
     plan::addons::{self as planning, sources},
     status::{addons, format},
-    store::{Commit, json, record::key},
+    store::{change::Change, record::key},
 };
 
 #[derive(Debug, Subcommand)]
@@ -252,10 +251,12 @@ fn update(
     let snapshot = opened.snapshot()?;
     let mut catalog = (*snapshot.fleet.addons).clone();
     let message = change(&mut catalog, &snapshot.fleet).map_err(CliError::Usage)?;
-    let mut commit = Commit::default();
-    commit.put(&snapshot, key::ADDONS.to_owned(), Some(json(&catalog)?));
-    client::audit(&mut commit, &message)?;
-    opened.store.commit(&commit)?;
+    let change = Change::SetAddons {
+        revision: snapshot.revisions.get(key::ADDONS).copied().unwrap_or(0),
+        catalog,
+        description: message,
+    };
+    let message = session::apply(ctx, &opened, &change)?;
     ctx.done(message)
 }
 

@@ -1,6 +1,6 @@
 //! Commands and their arguments. Doc comments on variants and fields are the `--help` text.
 
-use std::{ffi::OsString, num::ParseIntError, path::PathBuf};
+use std::{ffi::OsString, net::SocketAddr, num::ParseIntError, path::PathBuf};
 
 use clap::{
     ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum, value_parser,
@@ -71,6 +71,12 @@ impl Cli {
             return Err(Self::command().error(
                 clap::error::ErrorKind::ArgumentConflict,
                 "dashboard options cannot precede a command",
+            ));
+        }
+        if global.api.is_some() && (global.store.is_some() || global.inventory.is_some()) {
+            return Err(Self::command().error(
+                clap::error::ErrorKind::ArgumentConflict,
+                "`--api` (or POOLDECK_API) cannot be used with `--store` or `--inventory`",
             ));
         }
         if flags::has_unused_output(&matches) {
@@ -175,6 +181,9 @@ pub enum FleetCommand {
     /// Check the delivery of alerts to chat, email and ticket systems
     #[command(subcommand)]
     Notify(NotifyCommand),
+    /// Create and revoke tokens for the HTTP API
+    #[command(subcommand)]
+    Token(super::token::TokenCommand),
     /// Show current and past CPU, memory and disk usage
     #[command(arg = flags::output(), after_help = example("usage --pool web --range 24h"))]
     Usage(UsageArgs),
@@ -381,7 +390,7 @@ pub struct SetArgs {
     /// Pool name
     pub name: PoolName,
     /// Tag shown next to the pool name, such as PROD; an empty value removes it
-    #[arg(long, group = "change", value_name = "TAG", value_parser = env_tag)]
+    #[arg(long, group = "change", value_name = "TAG", value_parser = crate::model::Pool::parse_env)]
     pub env: Option<String>,
     /// Require the pool name to confirm every server removal (the default for new pools)
     #[arg(long, group = "change")]
@@ -396,15 +405,6 @@ pub struct SetArgs {
     pub automation: super::automation::AutomationArgs,
     #[command(flatten)]
     pub backups: super::backup::BackupArgs,
-}
-
-fn env_tag(tag: &str) -> Result<String, &'static str> {
-    let is_allowed = |c: char| c.is_alphanumeric() || "-_.".contains(c);
-    if tag.chars().count() <= 16 && tag.chars().all(is_allowed) {
-        Ok(tag.to_owned())
-    } else {
-        Err("use at most 16 letters, digits, `-`, `_` and `.`")
-    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -790,6 +790,8 @@ pub struct DemoArgs {
     #[arg(long, conflicts_with_all = ["headless", "theme", "slow_link"])]
     pub wall: bool,
     #[command(flatten)]
+    pub api: ListenArgs,
+    #[command(flatten)]
     pub display: DisplayFlags,
 }
 
@@ -852,4 +854,24 @@ pub struct CaptainArgs {
         hide_env_values = true
     )]
     pub site_name: Option<String>,
+    #[command(flatten)]
+    pub api: ListenArgs,
+}
+
+/// The flags that start the HTTP API.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "HTTP API")]
+pub struct ListenArgs {
+    /// Serve the HTTP API and metrics on this address, such as 127.0.0.1:7443
+    #[arg(long, value_name = "ADDRESS")]
+    #[arg(env = "POOLDECK_LISTEN", hide_env_values = true)]
+    pub listen: Option<SocketAddr>,
+    /// PEM certificate chain; required unless the address is a loopback address
+    #[arg(long, value_name = "FILE", requires_all = ["listen", "tls_key"])]
+    #[arg(env = "POOLDECK_TLS_CERT", hide_env_values = true)]
+    pub tls_cert: Option<PathBuf>,
+    /// PEM private key of the certificate
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    #[arg(env = "POOLDECK_TLS_KEY", hide_env_values = true)]
+    pub tls_key: Option<PathBuf>,
 }

@@ -63,7 +63,10 @@ pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
 }
 
 fn inspect(ctx: &CliContext<'_>) -> Result<(FleetStatus, LocalChecks), StoreError> {
-    let opened = OpenStore::read_only(ctx.global.store.as_deref())?;
+    let opened = match &ctx.global.api {
+        Some(urls) => OpenStore::remote(urls)?,
+        None => OpenStore::read_only(ctx.global.store.as_deref())?,
+    };
     let store = &*opened.store;
     let integrity_errors = store
         .check_integrity()

@@ -14,6 +14,11 @@ use crate::{
 
 /// Formats an event as `12:40:11  s08  drain: started`. Returns `None` if it is not shown.
 pub fn line(run: &Run, event: &Event) -> Option<String> {
+    Some(format!("{}  {}", clock(event.at), describe(run, event)?))
+}
+
+/// Like [`line`], without the time.
+pub fn describe(run: &Run, event: &Event) -> Option<String> {
     let step_line = |id: &StepId, text: &str| match run.plan().step(*id) {
         Some(step) => format!("{}  {}: {text}", step.target, step.action.name()),
         None => format!("step {}: {text}", id.0),
@@ -82,7 +87,7 @@ pub fn line(run: &Run, event: &Event) -> Option<String> {
             return None;
         }
     };
-    Some(format!("{}  {text}", clock(event.at)))
+    Some(text)
 }
 
 /// Reduces a journal to phase changes, problems and operator actions.

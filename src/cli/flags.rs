@@ -23,6 +23,12 @@ pub struct GlobalFlags {
     /// State store, such as sqlite:FILE
     #[arg(long, global = true, value_name = "URL")]
     pub store: Option<String>,
+    #[arg(long, global = true, value_name = "URL")]
+    #[arg(
+        help = "Use a captain's HTTP API, with the token in $POOLDECK_TOKEN or $POOLDECK_TOKEN_FILE"
+    )]
+    #[arg(env = "POOLDECK_API", hide_env_values = true)]
+    pub api: Option<String>,
     /// Reject all changes and do not start a captain
     #[arg(long, global = true)]
     pub read_only: bool,
@@ -34,6 +40,9 @@ impl GlobalFlags {
         let mut args = Vec::new();
         if let Some(store) = &self.store {
             args.extend(["--store".into(), store.into()]);
+        }
+        if let Some(api) = &self.api {
+            args.extend(["--api".into(), api.into()]);
         }
         if let Some(inventory) = &self.inventory {
             let inventory = path::absolute(inventory).unwrap_or_else(|_| inventory.clone());

@@ -12,6 +12,7 @@ use crate::{
 pub fn init(ctx: &mut CliContext<'_>, hosts: &[String], enable: bool) -> CliResult {
     ctx.require_writable()?;
     let text = inventory::init::render(hosts, enable).map_err(CliError::Usage)?;
+    session::require_local(ctx)?;
     let root = session::inventory_path(ctx).unwrap_or_else(|| "inventory".into());
     if root.exists() && !root.read_dir().is_ok_and(|mut it| it.next().is_none()) {
         return Err(CliError::failed(

@@ -9,7 +9,7 @@ mod backup;
 mod confirm;
 mod context;
 mod doctor;
-mod events;
+pub mod events;
 mod flags;
 mod fleet;
 mod follow;
@@ -17,7 +17,6 @@ mod host_keys;
 mod init;
 mod inventory;
 pub mod json;
-mod kubeconfig;
 mod manual;
 mod notify;
 mod operation;
@@ -36,10 +35,13 @@ mod slow_steps;
 mod stop;
 mod style;
 mod table;
+mod token;
 mod usage;
 
 pub use self::{
-    args::{CaptainArgs, Cli, CliCommand, DemoArgs, FleetCommand, RecoverArgs, WallArgs},
+    args::{
+        CaptainArgs, Cli, CliCommand, DemoArgs, FleetCommand, ListenArgs, RecoverArgs, WallArgs,
+    },
     context::{CliContext, CliError, CliExit, CliResult},
     flags::{CommandFlags, DisplayFlags, GlobalFlags},
     json::schema,
@@ -59,6 +61,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
         FleetCommand::Alert(command) => alert::dispatch(ctx, command),
         FleetCommand::Notify(command) => notify::dispatch(ctx, command),
+        FleetCommand::Token(command) => token::dispatch(ctx, command),
         FleetCommand::Usage(args) => usage::usage(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
         FleetCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),

@@ -20,6 +20,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &NotifyCommand) -> CliResult 
     if sends {
         ctx.require_writable()?;
     }
+    session::require_local(ctx)?;
     let opened = session::open(ctx)?;
     let path = opened.store.notifications_file().ok_or_else(|| {
         CliError::usage(

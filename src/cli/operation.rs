@@ -34,19 +34,22 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     if let Some(error) = snapshot.inventory.blocking_error() {
         return Err(CliError::Usage(error));
     }
-    let mut plan = client::preview(snapshot, request, ctx.now());
+    let mut plan = client::plan(&*opened.store, snapshot, request, ctx.now());
     let stale = match request.inspects() {
         Some(server) => vec![server.clone()],
         None => stale_preflights(snapshot, plan.as_ref().ok(), ctx.now()),
     };
     if !stale.is_empty() && !ctx.global.read_only {
         // A preview must work on a full disk, and the captain checks again on confirmation.
-        if let Err(error) = session::submit(ctx, &opened, CommandKind::Check(stale)) {
-            ctx.warn(format!("failed to run preflight: {error}"))?;
+        match session::submit(ctx, &opened, CommandKind::Check(stale)) {
+            // A viewer's preview uses the last report.
+            Err(CliError::Failed(error)) if error.kind == ErrorKind::PermissionDenied => (),
+            Err(error) => ctx.warn(format!("failed to run preflight: {error}"))?,
+            Ok(_) => (),
         }
         reader.refresh(&*opened.store)?;
         snapshot = reader.snapshot();
-        plan = client::preview(snapshot, request, ctx.now());
+        plan = client::plan(&*opened.store, snapshot, request, ctx.now());
     }
     let plan = plan?;
     check_plan_id(ctx, &plan)?;

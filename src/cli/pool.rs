@@ -1,6 +1,6 @@
 //! `pooldeck pool`: lists, shows and changes pools.
 
-use std::{collections::BTreeSet, io};
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
@@ -16,7 +16,6 @@ use super::{
     },
 };
 use crate::{
-    client,
     model::{
         AutomationMode, BackupSettings, BackupStatus, Capacity, Fleet, Pool, PoolName, Role,
         plural::count, usage::Ratio,
@@ -28,7 +27,11 @@ use crate::{
         certificate_expiries,
         format::{amount, exact_age},
     },
-    store::{Commit, record::key, snapshot},
+    store::{
+        change::{Change, PoolSettings},
+        record::key,
+        snapshot,
+    },
 };
 
 const MILLICORES_PER_CORE: u64 = 1000;
@@ -143,9 +146,6 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
     pool.automation = args.automation.apply(pool.automation);
     pool.automation.validate().map_err(CliError::Usage)?;
     pool.backups = args.backups.apply(pool.backups).map_err(CliError::Usage)?;
-    if pool.backups.is_some() {
-        pool.require_stacked_etcd().map_err(CliError::Usage)?;
-    }
     if args.unprotected && pool.protected {
         let reason = "removing less than a quarter of the pool will no longer require its name";
         confirm::name(ctx, name.as_str(), reason)?;
@@ -156,30 +156,25 @@ fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
     pool.protected = (pool.protected || args.protected) && !args.unprotected;
     pool.usage_label = args.usage_label.clone().or(pool.usage_label);
 
-    let env = pool.env.as_deref().unwrap_or("no tag");
-    let protection = if pool.protected {
-        "protected"
-    } else {
-        "not protected"
+    let settings = Box::new(PoolSettings {
+        env: pool.env.clone(),
+        protected: pool.protected,
+        usage_label: pool.usage_label.clone(),
+        automation: pool.automation,
+        backups: pool.backups.clone(),
+    });
+    let pool = settings.applied_to(pool).map_err(CliError::Usage)?;
+    let change = Change::SetPool {
+        pool: name.clone(),
+        revision: stored.revision,
+        settings,
     };
-    let label = pool.usage_label.as_ref();
-    let label = label.map_or_else(String::new, |it| format!("; usage label {it}"));
-    let settings = format!(
-        "{name}: {env}, {protection}; {}; backups {}{label}",
-        pool.automation.summary(),
-        BackupSettings::describe(pool.backups.as_ref())
-    );
-    let record = serde_json::to_string(&pool).map_err(io::Error::from)?;
-    let mut commit = Commit::default();
-    commit.reads.insert(key.clone(), stored.revision);
-    commit.writes.insert(key, Some(record));
-    client::audit(&mut commit, &format!("set {settings}"))?;
-    opened.store.commit(&commit)?;
+    session::apply(ctx, &opened, &change)?;
     if pool.needs_captain() {
         explain_automation(ctx, &opened.snapshot()?, &pool)?;
         session::ensure_captain(ctx, &opened)?;
     }
-    ctx.done(settings)
+    ctx.done(PoolSettings::describe(&pool))
 }
 
 /// Points out what would keep automation from doing what the operator expects.

@@ -104,7 +104,7 @@ pub fn recent<'r>(runs: impl Iterator<Item = &'r Run>, now: Timestamp) -> Vec<St
 fn history(ctx: &mut CliContext<'_>) -> CliResult {
     let status = session::open(ctx)?.status()?;
     if ctx.flags.json {
-        return ctx.print_json(&HistoryJson::from(&status));
+        return ctx.print_json(&HistoryJson::new(status.history.iter()));
     }
     let now = ctx.now();
     let heading = [

@@ -10,12 +10,14 @@ use jiff::Timestamp;
 
 use super::{CliContext, CliError, CliResult};
 use crate::{
-    client::{self, CaptainLauncher, OpenStore},
+    client::{self, ApiClient, CaptainLauncher, OpenStore},
     inventory::{self, Environment, Inventory},
     model::{Diagnostic, ErrorKind, Fleet, RunId, logs::LogRequest},
     status::FleetStatus,
     store::{
-        Commit, StoreError,
+        StoreError,
+        actor::actor,
+        change::Change,
         command::{BackupQuery, CommandKind, CommandResult},
         location::{DefaultLocations, StoreLocation},
         snapshot::SnapshotReader,
@@ -36,6 +38,23 @@ pub fn open(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     }
 }
 
+/// Returns a client for `--api`, if that is set.
+pub fn api(ctx: &CliContext<'_>) -> CliResult<Option<ApiClient>> {
+    let client = ctx.global.api.as_deref().map(ApiClient::from_env);
+    client.transpose().map_err(CliError::Usage)
+}
+
+/// Fails under `--api`.
+pub fn require_local(ctx: &CliContext<'_>) -> CliResult<()> {
+    if ctx.global.api.is_some() {
+        return Err(CliError::usage(
+            "this command does not work through the API",
+            "run it on the captain's host, without `--api` and POOLDECK_API",
+        ));
+    }
+    Ok(())
+}
+
 /// Like [`open`], but fails under `--read-only`.
 pub(super) fn open_writable(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     ctx.require_writable()?;
@@ -46,6 +65,7 @@ pub(super) fn open_writable(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
 ///
 /// Fails for a demo, whose simulated addresses might belong to real machines.
 pub(super) fn open_for_ssh(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
+    require_local(ctx)?;
     let opened = open_writable(ctx)?;
     if opened.is_demo()? {
         return Err(CliError::failed(
@@ -129,7 +149,7 @@ impl WaitNotice {
 pub fn open_for_dashboard(
     ctx: &mut CliContext<'_>,
 ) -> CliResult<Option<(OpenStore, Option<CaptainLauncher>)>> {
-    if inventory_path(ctx).is_none() {
+    if ctx.global.api.is_none() && inventory_path(ctx).is_none() {
         let url = ctx.global.store.as_deref();
         let location = StoreLocation::resolve_read_only(url, &DefaultLocations::detect()?)?;
         if !location.file().is_some_and(|file| file.exists()) {
@@ -156,10 +176,13 @@ pub(super) fn has_fleet(ctx: &CliContext<'_>) -> bool {
     let url = ctx.global.store.as_deref();
     let location = DefaultLocations::detect().and_then(|it| StoreLocation::resolve(url, &it));
     let is_new = location.is_ok_and(|it| it.file().is_some_and(|file| !file.exists()));
-    !is_new || inventory_path(ctx).is_some()
+    ctx.global.api.is_some() || !is_new || inventory_path(ctx).is_some()
 }
 
 fn open_store(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
+    if let Some(urls) = &ctx.global.api {
+        return Ok(OpenStore::remote(urls)?);
+    }
     let url = ctx.global.store.as_deref();
     if ctx.global.read_only {
         return Ok(OpenStore::read_only(url)?);
@@ -208,7 +231,11 @@ pub(super) fn status(ctx: &mut CliContext<'_>) -> CliResult<FleetStatus> {
 }
 
 /// Returns the absolute path of the inventory, if one is configured or at a default location.
+/// A local inventory says nothing about the fleet behind `--api`.
 pub fn inventory_path(ctx: &CliContext<'_>) -> Option<PathBuf> {
+    if ctx.global.api.is_some() {
+        return None;
+    }
     let cwd = env::current_dir().unwrap_or_default();
     inventory::find(
         ctx.global.inventory.as_deref(),
@@ -219,6 +246,7 @@ pub fn inventory_path(ctx: &CliContext<'_>) -> Option<PathBuf> {
 }
 
 pub(super) fn inventory(ctx: &CliContext<'_>) -> CliResult<Inventory> {
+    require_local(ctx)?;
     let path = inventory_path(ctx).ok_or_else(no_inventory)?;
     // Prefer a relative path, because it appears in every error message.
     let path = env::current_dir()
@@ -302,7 +330,7 @@ pub(super) fn submit(
         _ => "the captain",
     };
     let mut notice = WaitNotice::new();
-    match client::submit(&*opened.store, kind, || {
+    match client::submit(&*opened.store, &actor(), kind, || {
         notice.print(ctx, subject);
         ensure_captain(ctx, opened).map(drop)
     })? {
@@ -322,10 +350,15 @@ pub(super) fn query(
     query: BackupQuery,
 ) -> CliResult<CommandResult> {
     let mut notice = WaitNotice::new();
-    match client::submit(&*opened.store, CommandKind::ReadBackups(query), || {
-        notice.print(ctx, "the captain to read the backups");
-        ensure_captain(ctx, opened).map(drop)
-    })? {
+    match client::submit(
+        &*opened.store,
+        &actor(),
+        CommandKind::ReadBackups(query),
+        || {
+            notice.print(ctx, "the captain to read the backups");
+            ensure_captain(ctx, opened).map(drop)
+        },
+    )? {
         CommandResult::Rejected(error) => Err(error.into()),
         result => Ok(result),
     }
@@ -338,10 +371,15 @@ pub(super) fn collect_logs(
     request: LogRequest,
 ) -> CliResult<String> {
     let mut notice = WaitNotice::new();
-    match client::submit(&*opened.store, CommandKind::CollectLogs(request), || {
-        notice.print(ctx, "the captain to collect the logs");
-        ensure_captain(ctx, opened).map(drop)
-    })? {
+    match client::submit(
+        &*opened.store,
+        &actor(),
+        CommandKind::CollectLogs(request),
+        || {
+            notice.print(ctx, "the captain to collect the logs");
+            ensure_captain(ctx, opened).map(drop)
+        },
+    )? {
         CommandResult::Logs(key) => Ok(key),
         CommandResult::Rejected(error) => Err(error.into()),
         _ => Err(unexpected_result()),
@@ -361,16 +399,11 @@ pub(super) fn submit_and_print(
     ctx.done(accepted.to_string())
 }
 
-/// Records that the operator downloaded cluster credentials.
-///
-/// A store failure is only a warning: the credentials may be needed to repair it.
-pub(super) fn audit_secret_access(
-    ctx: &mut CliContext<'_>,
+/// Writes a change that needs no captain, and returns its message.
+pub(super) fn apply(
+    ctx: &CliContext<'_>,
     opened: &OpenStore,
-    action: &str,
-) -> CliResult<()> {
-    let mut commit = Commit::default();
-    client::audit(&mut commit, action)
-        .and_then(|()| opened.store.commit(&commit))
-        .or_else(|error| ctx.warn(format!("failed to write the audit log: {error}")))
+    change: &Change,
+) -> CliResult<String> {
+    Ok(client::apply(&*opened.store, change, &actor(), ctx.now())?)
 }

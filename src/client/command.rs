@@ -1,17 +1,16 @@
 //! Previews operations and submits commands to the captain.
 
-use std::{process, thread, time::Instant};
+use std::{thread, time::Instant};
 
 use jiff::Timestamp;
 
 use super::POLL_INTERVAL;
 use crate::{
     model::{Diagnostic, ErrorKind},
-    plan::{Plan, Request, plan},
+    plan::{self, Plan, Request},
     store::{
-        Commit, Store, StoreError,
-        actor::actor,
-        audit::AuditEntry,
+        Store, StoreError,
+        change::Change,
         command::{Command, CommandKind, CommandResult},
         heartbeat::ControllerStatus,
         snapshot::{self, Snapshot},
@@ -25,7 +24,7 @@ pub fn preview(snapshot: &Snapshot, request: &Request, now: Timestamp) -> Result
         .as_ref()
         .map(ControllerStatus::site)
         .unwrap_or_default();
-    Ok(plan(
+    Ok(plan::plan(
         &snapshot.fleet,
         &snapshot.observed,
         request,
@@ -34,20 +33,46 @@ pub fn preview(snapshot: &Snapshot, request: &Request, now: Timestamp) -> Result
     )?)
 }
 
-/// Queues a command without waiting. Returns the store key that will hold its result.
-pub fn enqueue(
+/// Like [`preview`], but has the captain plan if the store is remote.
+pub fn plan(
     store: &dyn Store,
-    kind: CommandKind,
+    snapshot: &Snapshot,
+    request: &Request,
+    now: Timestamp,
+) -> Result<Plan, Diagnostic> {
+    match store.remote() {
+        Some(remote) => remote.plan(request),
+        None => preview(snapshot, request, now),
+    }
+}
+
+/// Writes a change; see [`Change::commit`]. A remote captain replaces `by` with the token's name
+/// and `at` with its own time.
+pub fn apply(
+    store: &dyn Store,
+    change: &Change,
     by: &str,
     at: Timestamp,
-) -> Result<String, StoreError> {
-    let command = Command {
-        by: by.to_owned(),
-        at,
-        kind,
-        result: None,
-    };
-    command.submit(store)
+) -> Result<String, Diagnostic> {
+    match store.remote() {
+        Some(remote) => remote.apply(change),
+        None => change.commit(store, by, at),
+    }
+}
+
+/// Removes a pending command. Returns `false` if the captain has already acted on it.
+pub fn withdraw(store: &dyn Store, key: &str) -> Result<bool, Diagnostic> {
+    // A withdrawal is not audited, so it needs no actor.
+    match apply(
+        store,
+        &Change::Withdraw(key.to_owned()),
+        "",
+        Timestamp::now(),
+    ) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind == ErrorKind::FailedPrecondition => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Queues a command and waits for the captain's result.
@@ -59,6 +84,7 @@ pub fn enqueue(
 /// a later captain does not execute what was reported as failed.
 pub fn submit<E>(
     store: &dyn Store,
+    by: &str,
     kind: CommandKind,
     mut ensure_captain: impl FnMut() -> Result<(), E>,
 ) -> Result<CommandResult, E>
@@ -66,12 +92,12 @@ where
     E: From<Diagnostic> + From<StoreError>,
 {
     let timeout = kind.timeout().unsigned_abs();
-    let key = enqueue(store, kind, &actor(), Timestamp::now())?;
+    let key = apply(store, &Change::Enqueue(kind), by, Timestamp::now())?;
     let started = Instant::now();
     let mut last_version = None;
     while started.elapsed() < timeout {
         if let Err(error) = ensure_captain()
-            && Command::withdraw(store, &key)?
+            && withdraw(store, &key)?
         {
             return Err(error);
         }
@@ -85,7 +111,7 @@ where
         thread::sleep(POLL_INTERVAL / 5);
     }
     // The result may have arrived since the last poll.
-    let message = if Command::withdraw(store, &key)? {
+    let message = if withdraw(store, &key)? {
         "timed out waiting for the captain; nothing was changed"
     } else if let Some(result) = read_result(store, &key)? {
         return Ok(result);
@@ -102,11 +128,4 @@ fn read_result(store: &dyn Store, key: &str) -> Result<Option<CommandResult>, St
         return Ok(None);
     };
     Ok(snapshot::decode::<Command>(key, &stored.value)?.result)
-}
-
-/// Adds an audit entry to `commit`, for actions that do not go through the captain.
-pub fn audit(commit: &mut Commit, action: &str) -> Result<(), StoreError> {
-    let at = Timestamp::now();
-    let name = format!("{:015}-{}", at.as_millisecond(), process::id());
-    AuditEntry::new(&actor(), at, action.to_owned(), None).add_to(commit, &name)
 }

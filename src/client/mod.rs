@@ -1,20 +1,24 @@
 //! What the CLI, the dashboard and the wall need from a fleet: open the store, read its status,
 //! preview an operation, submit a command and follow a run.
 //!
-//! Clients talk to the captain only through the store. Nothing here prints or prompts.
+//! Clients talk to the captain only through the store, or a copy of it that the HTTP API serves.
+//! Nothing here prints or prompts.
 
+mod api;
 mod autostart;
 mod command;
 mod follow;
 mod freshness;
 mod logs;
 mod open;
+mod remote_store;
 
 use std::time::Duration;
 
 pub use self::{
+    api::{ApiClient, STANDBY_HEADER, VERSION_HEADER},
     autostart::{CaptainLauncher, has_captain, write_reader_heartbeat},
-    command::{audit, enqueue, preview, submit},
+    command::{apply, plan, preview, submit, withdraw},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
     logs::save_logs,

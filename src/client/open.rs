@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
+use super::{ApiClient, remote_store::RemoteStore};
 use crate::{
     status::FleetStatus,
     store::{
@@ -32,6 +33,16 @@ impl OpenStore {
         let location = StoreLocation::resolve_read_only(url, &DefaultLocations::detect()?)?;
         let store = location.open_read_only()?;
         Ok(Self { store, location })
+    }
+
+    /// Connects to the HTTP API at one of the comma-separated `urls`.
+    pub fn remote(urls: &str) -> Result<Self, StoreError> {
+        let api = ApiClient::from_env(urls).map_err(StoreError::Api)?;
+        Ok(Self {
+            store: Arc::new(RemoteStore::connect(api)?),
+            // The copy has no files on this host.
+            location: StoreLocation::Memory,
+        })
     }
 
     pub fn snapshot(&self) -> Result<Snapshot, StoreError> {

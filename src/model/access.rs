@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr};
 
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Diagnostic, name::is_label};
 
@@ -18,7 +18,16 @@ const SYSTEM_PREFIXES: [&str; 2] = ["kube-", "pooldeck-"];
 
 /// One of the user-facing ClusterRoles that are built into Kubernetes.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema, clap::ValueEnum, strum::Display,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    clap::ValueEnum,
+    strum::Display,
 )]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
@@ -149,7 +158,7 @@ pub fn parse_subject(text: &str) -> Result<String, Diagnostic> {
 }
 
 /// Access that was issued.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Grant {
     /// Also the name of its ServiceAccount in the namespace `pooldeck-access`.
     pub id: String,

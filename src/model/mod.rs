@@ -45,6 +45,7 @@ pub mod server_state;
 pub mod serving_request;
 pub mod settings;
 mod ssh_option;
+pub mod token;
 pub mod usage;
 
 use std::{

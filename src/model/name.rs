@@ -25,6 +25,19 @@ macro_rules! name {
         #[serde(try_from = "String", into = "String")]
         pub struct $name(String);
 
+        impl schemars::JsonSchema for $name {
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::json_schema!({
+                    "type": "string",
+                    "pattern": "^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$",
+                })
+            }
+        }
+
         impl $name {
             #[must_use]
             pub fn as_str(&self) -> &str {
@@ -81,6 +94,12 @@ name!(
     /// An add-on's name, also used for its Helm release and in the labels of its objects.
     AddonName,
     validate_addon_name
+);
+
+name!(
+    /// An API token's name, which identifies its holder in the audit log.
+    TokenName,
+    validate_token_name
 );
 
 impl ServerName {
@@ -143,6 +162,14 @@ fn validate_pool_name(text: &str) -> Result<(), Diagnostic> {
         )),
         _ if is_label(text) => Ok(()),
         _ => Err(invalid_name(text)),
+    }
+}
+
+fn validate_token_name(text: &str) -> Result<(), Diagnostic> {
+    if is_label(text) {
+        Ok(())
+    } else {
+        Err(invalid_name(text))
     }
 }
 

@@ -97,6 +97,16 @@ pub struct Member {
 }
 
 impl Pool {
+    /// Validates an environment tag.
+    pub fn parse_env(tag: &str) -> Result<String, &'static str> {
+        let is_allowed = |c: char| c.is_alphanumeric() || "-_.".contains(c);
+        if tag.chars().count() <= 16 && tag.chars().all(is_allowed) {
+            Ok(tag.to_owned())
+        } else {
+            Err("use at most 16 letters, digits, `-`, `_` and `.`")
+        }
+    }
+
     /// Returns the host name of [`Endpoint::Hosts`]: `web.pooldeck.internal`.
     pub fn internal_name(&self) -> String {
         format!("{}.pooldeck.internal", self.name)

@@ -169,6 +169,12 @@ impl Plan {
         servers
     }
 
+    /// Returns the pool records that the run and its successor write when they start.
+    pub fn pools(&self) -> impl Iterator<Item = &Pool> {
+        let next = self.policy.next.iter().filter_map(|it| it.pool.as_ref());
+        self.pool.iter().chain(next)
+    }
+
     /// Returns the phases of the steps, in the order in which a server passes through them.
     pub fn phases(&self) -> Vec<Phase> {
         let phases: BTreeSet<_> = self.steps.iter().map(|step| step.action.phase()).collect();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Commit, StoreError};
+use super::{Commit, Store, StoreError, record::unique_name};
 
 /// Key prefix of [`AuditEntry`] records.
 pub const AUDIT_PREFIX: &str = "audit/";
@@ -39,6 +39,13 @@ impl AuditEntry {
             action: truncate(action),
             rejection: rejection.map(first_line).map(truncate),
         }
+    }
+
+    /// Commits the entry by itself, for an action that does not change the store.
+    pub fn write(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let mut commit = Commit::default();
+        self.add_to(&mut commit, &unique_name(self.at))?;
+        store.commit(&commit)
     }
 
     /// Adds the entry under a unique `name` to the commit that performs the action.

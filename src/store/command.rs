@@ -1,10 +1,6 @@
 //! The command queue from clients to the controller.
 
-use std::{
-    collections::BTreeMap,
-    process,
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -35,11 +31,7 @@ pub struct Command {
 impl Command {
     /// Queues the command and returns its unique key. Keys sort in submission order.
     pub fn submit(&self, store: &dyn Store) -> Result<String, StoreError> {
-        static SEQUENCE: AtomicU64 = AtomicU64::new(0);
-        let number = SEQUENCE.fetch_add(1, Ordering::Relaxed);
-        // Zero-padding makes the keys sort numerically; 15 digits last until the year 33658.
-        let at = self.at.as_millisecond();
-        let key = key::command(&format!("{at:015}-{}-{number}", process::id()));
+        let key = key::command(&super::record::unique_name(self.at));
         let text = super::json(self)?;
         store.commit(&Commit {
             reads: BTreeMap::from([(key.clone(), 0)]),

@@ -19,6 +19,8 @@ pub enum StoreError {
     Full { location: String, free_mb: u64 },
     /// The path, or the file found there, cannot be used.
     InvalidLocation(Diagnostic),
+    /// The HTTP API is unreachable or has rejected a request.
+    Api(Diagnostic),
     /// Another process has held the write lock for several seconds.
     Busy,
     /// The database failed its integrity check.
@@ -54,7 +56,7 @@ impl From<StoreError> for Diagnostic {
             StoreError::Conflict(key) => Self::new(ErrorKind::Conflict, format!("`{key}` was changed by another process")).with_hint("retry the command"),
             StoreError::Fenced { current, stale } => Self::new(ErrorKind::Conflict, format!("lost the lease to a newer captain (epoch {current}; this process had epoch {stale})")).with_hint("run only one captain per store"),
             StoreError::Full { location, free_mb } => Self::new(ErrorKind::Store, format!("only {free_mb} MB are free at `{location}`")).with_hint(format!("free some space; new work needs at least {} MB", FREE_TO_START / 1_000_000)),
-            StoreError::InvalidLocation(diagnostic) => diagnostic,
+            StoreError::InvalidLocation(diagnostic) | StoreError::Api(diagnostic) => diagnostic,
             StoreError::Busy => Self::new(ErrorKind::Store, "the store is locked by another process").with_hint("retry; if pooldeck was suspended with Ctrl-Z, resume it with `fg`"),
             StoreError::Corrupt(cause) => Self::new(ErrorKind::Store, "the store is corrupt").with_cause(cause).with_hint(RECOVER_HINT),
             StoreError::ReadOnly => Self::new(ErrorKind::PermissionDenied, "failed to write to the store: permission denied").with_hint("use `--read-only`, or join the group that owns the store's files"),

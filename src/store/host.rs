@@ -41,11 +41,16 @@ fn since_boot() -> Duration {
 
 /// Generates a fleet ID of 16 random hex digits.
 pub fn new_fleet_id() -> Result<FleetId, StoreError> {
-    let mut bytes = [0; 8];
+    Ok(FleetId(format!("{:016x}", u64::from_ne_bytes(random()?))))
+}
+
+/// Returns bytes from the kernel's cryptographic random number generator.
+pub fn random<const N: usize>() -> Result<[u8; N], StoreError> {
+    let mut bytes = [0; N];
     fs::File::open("/dev/urandom")
         .and_then(|mut file| file.read_exact(&mut bytes))
         .map_err(|error| StoreError::Backend(format!("failed to read `/dev/urandom`: {error}")))?;
-    Ok(FleetId(format!("{:016x}", u64::from_ne_bytes(bytes))))
+    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -107,6 +107,11 @@ impl AlertId {
         Self(format!("{}/{}", slug(subject, "."), slug(kind, "")))
     }
 
+    /// Returns the part before the slash.
+    pub fn subject(&self) -> &str {
+        self.0.split('/').next().unwrap_or_default()
+    }
+
     /// Returns the part after the slash.
     pub fn kind(&self) -> &str {
         self.0.rsplit('/').next().unwrap_or_default()

@@ -7,6 +7,7 @@
 pub mod actor;
 pub mod atomic_write;
 pub mod audit;
+pub mod change;
 pub mod command;
 pub mod decision;
 pub mod disk;
@@ -20,6 +21,7 @@ pub mod memory;
 pub mod metadata;
 pub mod pool_usage;
 pub mod record;
+pub mod replica;
 pub mod snapshot;
 pub mod sqlite;
 pub mod usage;
@@ -29,7 +31,10 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use serde::{Deserialize, Serialize};
 
 pub use self::{error::StoreError, record::json};
-use crate::model::{Epoch, FleetId};
+use crate::{
+    model::{Diagnostic, Epoch, FleetId},
+    plan::{Plan, Request},
+};
 
 /// The number of the commit that last wrote a key; 0 if the key does not exist.
 pub type Revision = u64;
@@ -88,6 +93,14 @@ pub const FREE_TO_COMMIT: u64 = 20_000_000;
 /// How long a lease lasts without renewal.
 pub const LEASE_TTL: Duration = Duration::from_secs(10);
 
+/// A captain that plans and writes on behalf of a client which can only read a copy of the store.
+pub trait Remote {
+    /// Has the captain authorize the change and call [`change::Change::commit`].
+    fn apply(&self, change: &change::Change) -> Result<String, Diagnostic>;
+    /// Has the captain plan the request. The copy may lack pools that the planner has to consider.
+    fn plan(&self, request: &Request) -> Result<Plan, Diagnostic>;
+}
+
 /// A storage backend. All calls block, normally for milliseconds.
 pub trait Store: Send + Sync {
     /// Returns the fleet ID, generated when the store was created.
@@ -96,6 +109,10 @@ pub trait Store: Send + Sync {
     fn location(&self) -> String;
     /// Returns where the notification settings belong, or `None` if the backend has no directory.
     fn notifications_file(&self) -> Option<PathBuf> {
+        None
+    }
+    /// Returns the captain behind this store, if the store is a copy read through the HTTP API.
+    fn remote(&self) -> Option<&dyn Remote> {
         None
     }
     /// Reads one durable record.

@@ -3,6 +3,8 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    process,
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use jiff::Timestamp;
@@ -18,7 +20,7 @@ use crate::model::{
 
 /// Keys of durable records.
 pub mod key {
-    use crate::model::{PoolName, RunId, ServerName};
+    use crate::model::{PoolName, RunId, ServerName, name::TokenName};
 
     /// Key of [`super::InventoryRecord`].
     pub const INVENTORY: &str = "inventory";
@@ -39,6 +41,12 @@ pub mod key {
     /// Prefix of runs and their events.
     pub const RUNS: &str = "run/";
     pub const COMMANDS: &str = "command/";
+    /// Prefix of [`crate::model::token::Token`] records.
+    pub const TOKENS: &str = "token/";
+
+    pub fn token(name: &TokenName) -> String {
+        format!("{TOKENS}{name}")
+    }
 
     pub fn pool(name: &PoolName) -> String {
         format!("{POOLS}{name}")
@@ -82,6 +90,13 @@ pub mod cache_key {
     pub const CAPTAIN: &str = "captain";
     /// Prefix of client heartbeats, which keep an automatically started controller running.
     pub const READERS: &str = "reader/";
+
+    /// Returns whether a key or prefix belongs to the entries that a snapshot includes.
+    pub fn is_status(key: &str) -> bool {
+        [SERVERS, POOLS, BMCS, CAPTAIN]
+            .iter()
+            .any(|it| key.starts_with(it))
+    }
 
     pub fn server(name: &ServerName) -> String {
         format!("{SERVERS}{name}")
@@ -195,6 +210,14 @@ pub fn encode_reader_heartbeat(at: Timestamp) -> String {
 
 pub fn decode_reader_heartbeat(text: &str) -> Option<Timestamp> {
     text.parse().ok()
+}
+
+/// Returns a name for a command or audit entry. Names sort by `at`.
+pub fn unique_name(at: Timestamp) -> String {
+    static SEQUENCE: AtomicU64 = AtomicU64::new(0);
+    let number = SEQUENCE.fetch_add(1, Ordering::Relaxed);
+    // Zero-padding makes the names sort numerically; 15 digits last until the year 33658.
+    format!("{:015}-{}-{number}", at.as_millisecond(), process::id())
 }
 
 /// Encodes a value for storage.

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
 use super::{
-    Lease, Revision, Store, StoreError,
+    Lease, Revision, Store, StoreError, Versioned,
     audit::{AUDIT_PREFIX, AuditEntry},
     command::Command,
     heartbeat::ControllerStatus,
@@ -19,7 +19,9 @@ use crate::{
     model::{
         Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName,
         automation::WARM_SPARES,
+        name::TokenName,
         power::{Bmc, PowerAction},
+        token::Token,
     },
     run::{Event, Run, RunRecord},
 };
@@ -47,6 +49,8 @@ pub struct Snapshot {
     pub recovered: Option<RecoveryRecord>,
     pub acknowledged: BTreeMap<AlertId, Acknowledged>,
     pub audit_log: BTreeMap<String, AuditEntry>,
+    /// API tokens, including expired ones.
+    pub tokens: BTreeMap<TokenName, Token>,
     /// The store's location, for display.
     pub location: String,
     /// The latest commit included.
@@ -171,6 +175,12 @@ impl Snapshot {
             set(
                 &mut self.audit_log,
                 id.to_owned(),
+                decode_optional(name, value)?,
+            );
+        } else if let Some(token) = name.strip_prefix(key::TOKENS) {
+            set(
+                &mut self.tokens,
+                parse_name(name, token)?,
                 decode_optional(name, value)?,
             );
         } else if let Some(run) = name.strip_prefix(key::RUNS) {
@@ -378,7 +388,8 @@ impl Snapshot {
         Ok(SnapshotReader::new(store)?.snapshot)
     }
 
-    pub(super) fn empty(store: &dyn Store) -> Self {
+    /// Returns a snapshot of `store` without any records.
+    pub fn empty(store: &dyn Store) -> Self {
         Self {
             fleet: Fleet::empty(store.fleet()),
             observed: Observed::default(),
@@ -392,6 +403,7 @@ impl Snapshot {
             recovered: None,
             acknowledged: BTreeMap::new(),
             audit_log: BTreeMap::new(),
+            tokens: BTreeMap::new(),
             location: store.location(),
             revision: 0,
             revisions: BTreeMap::new(),
@@ -413,6 +425,15 @@ impl Snapshot {
             self.observed = observed;
             return Ok(());
         }
+        self.apply_listing(&durable, revision)
+    }
+
+    /// Makes the durable part match `durable`, a list of all records from `revision` or later.
+    pub fn apply_listing(
+        &mut self,
+        durable: &BTreeMap<String, Versioned>,
+        revision: Revision,
+    ) -> Result<(), StoreError> {
         let known = self.revisions.keys();
         let deleted: Vec<String> = known
             .filter(|entry| !durable.contains_key(*entry))
@@ -423,11 +444,11 @@ impl Snapshot {
         }
         // Key order puts a run's record before its events.
         for (name, entry) in durable {
-            if self.revisions.get(&name) == Some(&entry.revision) {
+            if self.revisions.get(name) == Some(&entry.revision) {
                 continue;
             }
-            if let Err(error) = self.apply_record(&name, Some(&entry.value), entry.revision) {
-                self.revisions.remove(&name);
+            if let Err(error) = self.apply_record(name, Some(&entry.value), entry.revision) {
+                self.revisions.remove(name);
                 return Err(error);
             }
         }
@@ -438,7 +459,7 @@ impl Snapshot {
 }
 
 /// Reads the raw cache entries that [`Snapshot::apply_cache_entry`] decodes.
-pub(super) fn status_entries(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError> {
+pub fn status_entries(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError> {
     let mut entries = store.read_cache(cache_key::SERVERS)?;
     entries.append(&mut store.read_cache(cache_key::POOLS)?);
     entries.append(&mut store.read_cache(cache_key::BMCS)?);

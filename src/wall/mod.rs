@@ -4,6 +4,7 @@
 //! that file locally ([`feed`]) or over SSH ([`remote`]) and renders it ([`draw`]). It has no
 //! access to the store, the servers or the clusters.
 
+mod api_feed;
 pub mod draw;
 pub mod feed;
 pub mod model;

@@ -30,6 +30,20 @@ pub enum ViewSource {
     File(Vec<PathBuf>),
     /// Another host, over SSH.
     Via(Via),
+    /// The HTTP API at one of these comma-separated URLs.
+    Api(String),
+}
+
+impl ViewSource {
+    /// Calls `on_message` for each update until it returns false. A source that is read over SSH
+    /// has its own process, and yields nothing here.
+    pub fn follow(self, on_message: impl FnMut(feed::FeedMessage) -> bool) {
+        match self {
+            Self::File(paths) => feed::follow(paths, Timestamp::now, on_message),
+            Self::Api(urls) => super::api_feed::follow(&urls, on_message),
+            Self::Via(_) => (),
+        }
+    }
 }
 
 /// Runs the wall until the user quits.
@@ -154,12 +168,12 @@ impl Drop for ExitOnDrop {
 fn start_feed(source: ViewSource, events: Sender<UiEvent<WallMsg>>) -> Result<()> {
     match source {
         ViewSource::Via(via) => remote::start(via, events)?,
-        ViewSource::File(paths) => {
+        ViewSource::File(_) | ViewSource::Api(_) => {
             thread::Builder::new()
                 .name("wall-view".to_owned())
                 .spawn(move || {
                     let _guard = ExitOnDrop(events.clone());
-                    feed::follow(paths, Timestamp::now, |feed| {
+                    source.follow(|feed| {
                         events
                             .send(UiEvent::Msg(WallMsg::Feed(Box::new(feed))))
                             .is_ok()

@@ -3,22 +3,7 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::model::access::{AccessRequest, AccessRole, Grant};
-
-/// Output of `pool kubeconfig`. It contains a secret.
-#[derive(Serialize, JsonSchema)]
-pub struct KubeconfigJson {
-    /// The file's content, as YAML.
-    pub kubeconfig: String,
-    /// `null` for the admin kubeconfig.
-    pub grant: Option<Grant>,
-}
-
-/// Output of `pool kubeconfig --list` and `--revoke`.
-#[derive(Serialize, JsonSchema)]
-pub struct GrantListJson {
-    pub grants: Vec<Grant>,
-}
+use crate::model::access::{AccessRequest, AccessRole};
 
 /// Output of `pool kubeconfig --user --plan-only`.
 #[derive(Serialize, JsonSchema)]

@@ -16,13 +16,14 @@ mod pool_usage;
 mod power;
 mod run;
 mod server;
+mod token;
 mod usage;
 
 use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 use serde::Serialize;
 
 pub use self::{
-    access::{AccessPreviewJson, GrantListJson, KubeconfigJson},
+    access::AccessPreviewJson,
     addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},
@@ -33,10 +34,12 @@ pub use self::{
     power::PowerJson,
     run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
+    token::{NewTokenJson, TokenJson, TokenListJson},
     usage::UsageReportJson,
 };
 use super::{pool_logs::PoolLogsJson, recover::RecoverOutput};
 use crate::{
+    access::{GrantListJson, KubeconfigJson},
     model::{Capacity, Diagnostic, FleetSettings},
     run::manual::ManualProcedure,
 };
@@ -77,6 +80,8 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<CandidateListJson>(),
         generator.subschema_for::<AlertListJson>(),
         generator.subschema_for::<NotifyTestJson>(),
+        generator.subschema_for::<TokenListJson>(),
+        generator.subschema_for::<NewTokenJson>(),
         generator.subschema_for::<DoctorJson>(),
         generator.subschema_for::<ManualProcedure>(),
         generator.subschema_for::<RecoverOutput>(),

@@ -25,8 +25,14 @@ pub struct PoolListJson {
 
 impl From<&FleetStatus> for PoolListJson {
     fn from(status: &FleetStatus) -> Self {
+        Self::new(status, status.pools.iter())
+    }
+}
+
+impl PoolListJson {
+    pub fn new<'a>(status: &FleetStatus, pools: impl Iterator<Item = &'a PoolRow>) -> Self {
         Self {
-            pools: status.pools.iter().map(Into::into).collect(),
+            pools: pools.map(Into::into).collect(),
             spare: status.spares().map(Into::into).collect(),
         }
     }

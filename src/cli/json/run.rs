@@ -12,7 +12,7 @@ use crate::{
     model::{Diagnostic, ServerName, drill::DrillReport},
     plan::{IfBlocked, pods::ActualPods},
     run::{BlockCause, BlockedDrain, BlockedPod, Outcome, Reply, Run, StepStatus},
-    status::{FleetStatus, HistoryEntry},
+    status::HistoryEntry,
     store::{record::EmergencyStop, snapshot::Snapshot},
 };
 
@@ -34,9 +34,15 @@ pub struct RunListJson {
 
 impl From<&Snapshot> for RunListJson {
     fn from(snapshot: &Snapshot) -> Self {
+        Self::new(snapshot, snapshot.runs.values().rev())
+    }
+}
+
+impl RunListJson {
+    pub fn new<'a>(snapshot: &Snapshot, runs: impl Iterator<Item = &'a Run>) -> Self {
         Self {
             stop: snapshot.stop.clone(),
-            runs: snapshot.runs.values().rev().map(Into::into).collect(),
+            runs: runs.map(Into::into).collect(),
         }
     }
 }
@@ -269,10 +275,10 @@ pub struct HistoryJson {
     history: Vec<HistoryEntryJson>,
 }
 
-impl From<&FleetStatus> for HistoryJson {
-    fn from(status: &FleetStatus) -> Self {
+impl HistoryJson {
+    pub fn new<'a>(entries: impl Iterator<Item = &'a HistoryEntry>) -> Self {
         Self {
-            history: status.history.iter().map(Into::into).collect(),
+            history: entries.map(Into::into).collect(),
         }
     }
 }

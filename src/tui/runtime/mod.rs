@@ -51,7 +51,7 @@ use crate::{
     inventory::{Environment, enable},
     model::{Diagnostic, ErrorKind, PoolName},
     status::{FleetStatus, time_zone},
-    store::{Store, command::Command, snapshot::Snapshot},
+    store::{Store, change::Change, snapshot::Snapshot},
 };
 
 /// Time for SIGTSTP to stop every thread.
@@ -375,18 +375,18 @@ impl EventLoop {
             }
             Effect::Plan(ticket, request) => self.worker.run(
                 move |result| Msg::Planned(ticket, result),
-                move || client::preview(&status.snapshot, &request, now).map(Arc::new),
+                move || client::plan(&*store, &status.snapshot, &request, now).map(Arc::new),
             ),
             Effect::Submit(command) => {
                 let operator = self.options.operator.clone();
                 self.worker.write(Msg::Submitted, move || {
-                    Ok(client::enqueue(&*store, command, &operator, now)?)
+                    client::apply(&*store, &Change::Enqueue(command), &operator, now)
                 });
                 drop(self.watcher.send(WatcherRequest::PollFast));
             }
-            Effect::Withdraw(key) => self.worker.write(Msg::Withdrawn, move || {
-                Ok(Command::withdraw(&*store, &key)?)
-            }),
+            Effect::Withdraw(key) => self
+                .worker
+                .write(Msg::Withdrawn, move || client::withdraw(&*store, &key)),
             Effect::SaveLogs(key) => self.worker.write(Msg::Finished, move || {
                 let (file, manifest) = client::save_logs(&*store, &key, None)?;
                 Ok(super::logs::describe(&file, &manifest))

@@ -41,8 +41,10 @@ const LAYERS: &[(&str, &str)] = &[
     ("wall", "model steps plan run store status client tui"),
     (
         "cli",
-        "model inventory steps plan ops run store status client ssh notifications recovery",
+        "model inventory steps plan ops run store status client ssh access notifications recovery",
     ),
+    ("access", "model plan store ssh"),
+    ("api", "model plan ops run store status client access cli"),
     (
         "sim",
         "model inventory steps plan ops run store ssh backup k8s power captain",

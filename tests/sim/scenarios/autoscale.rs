@@ -2,9 +2,16 @@
 
 use jiff::SignedDuration;
 use pooldeck::{
-    model::{Automation::Autoscale, AutomationMode, AutomationSettings, Bytes},
+    model::{
+        Automation::Autoscale,
+        AutomationMode, AutomationSettings, Bytes, Capacity,
+        token::{Token, TokenRole},
+    },
     sim::cluster::PodController,
-    store::decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
+    store::{
+        change::Change,
+        decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
+    },
 };
 
 use crate::support::{automation::sleep_minutes, site::TestSite};
@@ -58,6 +65,30 @@ async fn growth_stops_at_the_maximum_and_at_the_reserve() {
         .await;
     assert_eq!(site.workers("web").len(), 3);
     assert!(site.has_alert("web/scale-blocked"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn growth_stops_at_a_token_quota_until_the_token_is_revoked() {
+    let site = start(1, 4, |_| ());
+    let now = site.sim.clock.now();
+    let mut token = Token {
+        name: "shop".parse().unwrap(),
+        role: TokenRole::Operator,
+        pools: vec!["w*".parse().unwrap()],
+        quota: Capacity::default(),
+        // Expiry must not lift the limit.
+        expires: now,
+        sha256: String::new(),
+    };
+    token.quota.cores = token.usage(&site.snapshot().fleet).cores + 31;
+    let apply = |change: Change| change.commit(&*site.store, "ops1", now).unwrap();
+    apply(Change::CreateToken(token.clone()));
+    set_pods(&site, 3, 10);
+    site.expect_decision(Autoscale, Blocked, "quota of token \"shop\"")
+        .await;
+    assert_eq!(site.workers("web").len(), 2);
+    apply(Change::RevokeToken(token.name));
+    site.expect_runs(&["scale up", "scale up"]).await;
 }
 
 #[tokio::test(start_paused = true)]

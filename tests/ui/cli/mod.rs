@@ -1,6 +1,7 @@
 //! End-to-end tests of the `pooldeck` binary against a simulated fleet.
 
 mod addons;
+mod api;
 mod automation;
 mod backups;
 mod blocked_drain;

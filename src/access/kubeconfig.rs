@@ -1,4 +1,4 @@
-//! `pooldeck pool kubeconfig`: fetches the admin kubeconfig over SSH. It is never logged or stored.
+//! Builds kubeconfigs from the credentials that a control plane returns.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -8,7 +8,6 @@ use std::{
 use kube::config::Kubeconfig;
 use secrecy::ExposeSecret;
 
-use super::{CliContext, CliResult, json::KubeconfigJson, pool, session};
 use crate::{
     model::{
         Diagnostic, Endpoint, ErrorKind, Fleet, HostPort, Member, Pool, PoolName, Role, Server,
@@ -17,31 +16,17 @@ use crate::{
     ssh,
 };
 
-pub fn kubeconfig(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
-    let opened = session::open_for_ssh(ctx)?;
-    let fleet = opened.snapshot()?.fleet;
-    let pool = pool::find(&fleet, name)?;
-    let text = from_control_plane(
-        &fleet,
-        pool,
-        "download the kubeconfig of",
-        |server, member| {
-            rebuild(
-                &read_admin_conf(&server.access)?,
-                name,
-                &pool.api(),
-                direct_address(pool, member),
-            )
-        },
-    )?;
-    session::audit_secret_access(ctx, &opened, &format!("download the kubeconfig of {name}"))?;
-    if ctx.flags.json {
-        return ctx.print_json(&KubeconfigJson {
-            kubeconfig: text,
-            grant: None,
-        });
-    }
-    ctx.print_all([text.trim_end()])
+/// Downloads the admin kubeconfig.
+pub fn admin(fleet: &Fleet, pool: &Pool) -> Result<String, Diagnostic> {
+    let fetch = |server: &Server, member: &Member| {
+        rebuild(
+            &read_admin_conf(&server.access)?,
+            &pool.name,
+            &pool.api(),
+            direct_address(pool, member),
+        )
+    };
+    from_control_plane(fleet, pool, "download the kubeconfig of", fetch)
 }
 
 /// Builds a kubeconfig for a bearer token. Returns `None` if the base64 CA certificate or the

@@ -1,0 +1,175 @@
+//! Decides which changes a token may make. Whatever is not listed for operators needs an admin.
+
+use super::visibility::Visibility;
+use crate::{
+    model::{
+        Diagnostic, ErrorKind, Pool, PoolName, RunId,
+        addon::{AddonName, Assignment},
+        token::{Token, TokenRole},
+    },
+    plan::Request,
+    run::AnswerRequest,
+    store::{
+        change::Change,
+        command::{BackupQuery, CommandKind},
+        metadata::MetadataUpdate,
+        snapshot::Snapshot,
+    },
+};
+
+/// Checks the actions of one token.
+pub struct Authorizer<'a> {
+    pub token: &'a Token,
+    pub snapshot: &'a Snapshot,
+}
+
+type Verdict = Result<(), Diagnostic>;
+
+impl Authorizer<'_> {
+    /// Checks a request for a preview. A viewer may preview what an operator may apply.
+    pub fn request(&self, request: &Request) -> Verdict {
+        if let Some(pool) = request.pool() {
+            self.token.require_pool(pool)?;
+        }
+        match request {
+            Request::Create(it) if it.sources.is_some() => self.admin("set package sources"),
+            Request::Create(it) => self.addons(&it.addons.addons, &it.addons.set),
+            Request::EnableAddons(it) => self.addons(&it.addons, &it.set),
+            Request::UpgradeAddons(it) if it.addons.is_empty() => {
+                let installed = self
+                    .pool(&it.pool)
+                    .into_iter()
+                    .flat_map(|it| it.addons.keys());
+                self.addons(&installed.cloned().collect::<Vec<_>>(), &it.set)
+            }
+            Request::UpgradeAddons(it) => self.addons(&it.addons, &it.set),
+            Request::Move(it) => [&it.from, &it.to]
+                .into_iter()
+                .try_for_each(|pool| self.token.require_pool(pool)),
+            // The captain would write wherever the request says, with its own credentials.
+            Request::Backup(it) if it.to.is_some() || !it.recipients.is_empty() => {
+                self.admin("choose a backup destination")
+            }
+            Request::Backup(_)
+            | Request::Resize(_)
+            | Request::ResizeControlPlanes(_)
+            | Request::SetEndpoint(_)
+            | Request::Destroy(_)
+            | Request::Reboot(_)
+            | Request::Drill(_)
+            | Request::RenewCerts(_)
+            | Request::Upgrade(_)
+            | Request::Repair(_)
+            | Request::Maintain(_)
+            | Request::Return(_)
+            | Request::DisableAddons(_) => Ok(()),
+            Request::SetSources(_) => self.admin("set package sources"),
+            Request::Reconfigure(_) => self.admin("apply configuration overrides"),
+            Request::Restore(_) => self.admin("restore a pool"),
+            Request::Adopt(_) => self.admin("adopt a cluster"),
+            Request::Replace(_) | Request::Prewarm(_) | Request::Clean(_) => {
+                self.admin("manage spare servers")
+            }
+        }
+    }
+
+    pub fn change(&self, change: &Change) -> Verdict {
+        self.token
+            .require_role(TokenRole::Operator, "make changes")?;
+        match change {
+            Change::Enqueue(command) => self.command(command),
+            Change::Withdraw(key) => match self.snapshot.commands.get(key) {
+                Some(command) if command.by == self.token.actor() => Ok(()),
+                _ => Err(Diagnostic::new(
+                    ErrorKind::PermissionDenied,
+                    "a token can withdraw only its own commands",
+                )),
+            },
+            Change::SetPool { pool, settings, .. } => {
+                if self.pool(pool).map(|it| &it.backups) != Some(&settings.backups) {
+                    self.token.require_pool(pool)?;
+                    self.admin("change backup settings")?;
+                }
+                self.automation(pool, settings.automation.priority)
+            }
+            Change::Stop { .. } | Change::ClearStop => self.admin("use the emergency stop"),
+            Change::SetAddons { .. } => self.admin("define add-ons"),
+            Change::CreateToken(_) | Change::RevokeToken(_) => self.admin("manage tokens"),
+        }
+    }
+
+    fn command(&self, command: &CommandKind) -> Verdict {
+        match command {
+            CommandKind::Confirm { plan, .. } => self.request(&plan.request),
+            CommandKind::Pause(run)
+            | CommandKind::Resume(run)
+            | CommandKind::Cancel(run)
+            | CommandKind::Rollback(run)
+            | CommandKind::Decide(AnswerRequest { run, .. }) => self.run(*run),
+            // Probes change nothing, and the result is only a list of names.
+            CommandKind::Check(_) => Ok(()),
+            CommandKind::Protect { pool, .. } => self.token.require_pool(pool),
+            CommandKind::CollectLogs(request) => self.token.require_pool(&request.pool),
+            CommandKind::ReadBackups(BackupQuery::List { pool, location })
+                if (self.pool(pool).and_then(|it| it.backups.as_ref()))
+                    .is_some_and(|it| it.target.destination == *location) =>
+            {
+                self.token.require_pool(pool)
+            }
+            CommandKind::UpdateMetadata(MetadataUpdate::Automation { pool, settings }) => {
+                self.automation(pool, settings.priority)
+            }
+            CommandKind::UpdateMetadata(
+                MetadataUpdate::Acknowledge { alert, .. } | MetadataUpdate::Unacknowledge(alert),
+            ) if Visibility::new(self.token, self.snapshot).owns_alert(alert) => Ok(()),
+            CommandKind::Power { .. } => self.admin("control power"),
+            _ => self.admin("make this change"),
+        }
+    }
+
+    /// A token controls the runs that it could have started.
+    fn run(&self, id: RunId) -> Verdict {
+        match self.snapshot.runs.get(&id) {
+            Some(run) if Visibility::new(self.token, self.snapshot).run(run) => {
+                self.request(&run.plan().request)
+            }
+            _ => Err(Diagnostic::new(
+                ErrorKind::NotFound,
+                format!("run {id} not found"),
+            )),
+        }
+    }
+
+    /// A higher priority takes spares from other pools.
+    fn automation(&self, pool: &PoolName, priority: i32) -> Verdict {
+        self.token.require_pool(pool)?;
+        match self.pool(pool) {
+            Some(it) if it.automation.priority != priority => {
+                self.admin("change a pool's priority")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Custom add-ons are rendered on the captain's host, with Helm and local files.
+    fn addons(&self, names: &[AddonName], settings: &[Assignment]) -> Verdict {
+        let custom = &self.snapshot.fleet.addons.custom;
+        let configured = settings.iter().filter_map(|it| it.addon.as_ref());
+        match names
+            .iter()
+            .chain(configured)
+            .find(|it| custom.contains_key(*it))
+        {
+            Some(name) => self.admin(&format!("install the custom add-on {name}")),
+            None => Ok(()),
+        }
+    }
+
+    fn pool(&self, name: &PoolName) -> Option<&Pool> {
+        self.snapshot.fleet.pools.get(name)
+    }
+
+    fn admin(&self, action: &str) -> Verdict {
+        self.token.require_role(TokenRole::Admin, action)
+    }
+}

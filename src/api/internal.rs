@@ -1,0 +1,76 @@
+//! The endpoints behind `pooldeck --api`. They exchange stored records, so they change with each
+//! version and are not in the `OpenAPI` document.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+
+use super::{
+    error::{ApiError, ApiResult},
+    plans,
+    route::Route,
+    service::Call,
+};
+use crate::{
+    model::{Diagnostic, ErrorKind},
+    plan::{Plan, Request, compare},
+    store::{
+        change::Change,
+        command::CommandKind,
+        record::cache_key,
+        replica::{Digests, Update},
+    },
+};
+
+pub fn routes() -> [Route; 4] {
+    [
+        Route::internal("/internal/replica", replica),
+        Route::internal("/internal/cache", cache),
+        Route::internal("/internal/plans", plan),
+        Route::internal("/internal/changes", change).for_operators(),
+    ]
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "a handler owns its body")]
+fn replica(call: &Call, known: Digests) -> ApiResult<Update> {
+    Ok(call.view.update(&call.visible(), &known)?)
+}
+
+/// Returns cache entries that are not part of the replica.
+#[expect(clippy::needless_pass_by_value, reason = "a handler owns its body")]
+fn cache(call: &Call, prefix: String) -> ApiResult<BTreeMap<String, String>> {
+    let visible = call.visible();
+    if !visible.key(&prefix) || prefix.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let mut entries = call.store().read_cache(&prefix)?;
+    entries.retain(|key, _| !cache_key::is_status(key) && visible.key(key));
+    Ok(entries)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "a handler owns its body")]
+fn plan(call: &Call, request: Request) -> ApiResult<Plan> {
+    plans::preview(call, call.snapshot(), &request)
+}
+
+fn change(call: &Call, mut change: Change) -> ApiResult<String> {
+    call.authorize().change(&change)?;
+    // The captain probes the servers and downloads the files that a confirmed plan names, so it
+    // must never receive one that a client wrote.
+    if let Change::Enqueue(CommandKind::Confirm { plan, .. }) = &mut change {
+        let fresh = plans::preview(call, call.snapshot(), &plan.request)?;
+        let worse = compare::regressions(plan, &fresh);
+        if !worse.is_empty() {
+            let message = format!("changed since the preview: {}", worse.join("; "));
+            let error = Diagnostic::new(ErrorKind::Conflict, message);
+            return Err(ApiError::from(
+                error.with_hint("review and confirm the new plan"),
+            ));
+        }
+        **plan = fresh;
+    }
+    let result = change.commit(call.store(), &call.token.actor(), Timestamp::now())?;
+    // The client's next read must see its change. If this fails, so does that read.
+    drop(call.service.views.current(call.store()));
+    Ok(result)
+}

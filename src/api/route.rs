@@ -1,0 +1,248 @@
+//! An endpoint with its handler. The `OpenAPI` document is generated from the handler's types.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    body::{Body, Bytes, to_bytes},
+    extract::{FromRequestParts, RawPathParams, Request},
+    http::{HeaderMap, Method, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{task::spawn_blocking, time::timeout};
+
+use super::{
+    error::{ApiError, ApiResult},
+    events,
+    service::{Call, Service},
+};
+use crate::{
+    client::VERSION_HEADER,
+    model::{Diagnostic, ErrorKind, token::TokenRole},
+};
+
+/// Public requests only name a few servers or settings.
+const MAX_BODY_BYTES: usize = 64 << 10;
+/// A confirmed plan for a thousand servers has about 3 MB.
+const MAX_INTERNAL_BODY_BYTES: usize = 16 << 20;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
+type Handler = Box<dyn Fn(&Call, &[u8]) -> ApiResult<Bytes> + Send + Sync>;
+
+pub struct Route {
+    pub method: Method,
+    pub path: &'static str,
+    pub role: TokenRole,
+    /// `None` for an internal endpoint.
+    pub doc: Option<RouteDoc>,
+    /// The response must reflect the latest commit, instead of one up to a second old.
+    needs_current_view: bool,
+    handler: Handler,
+}
+
+pub struct RouteDoc {
+    /// The `operationId`.
+    pub id: &'static str,
+    pub summary: &'static str,
+    pub body: Option<SchemaFn>,
+    pub response: SchemaFn,
+    /// The endpoint also serves a run's events as `text/event-stream`.
+    pub streams_events: bool,
+}
+
+impl Route {
+    /// A public endpoint without a request body.
+    pub fn new<R: Serialize + JsonSchema + 'static>(
+        (method, path): (Method, &'static str),
+        (id, summary): (&'static str, &'static str),
+        handler: fn(&Call) -> ApiResult<R>,
+    ) -> Self {
+        Self {
+            needs_current_view: method != Method::GET,
+            method,
+            path,
+            role: TokenRole::Viewer,
+            doc: Some(RouteDoc {
+                id,
+                summary,
+                body: None,
+                response: SchemaGenerator::subschema_for::<R>,
+                streams_events: false,
+            }),
+            handler: Box::new(move |call, _| encode(&handler(call)?)),
+        }
+    }
+
+    /// A public POST endpoint with a JSON body.
+    pub fn post<B: DeserializeOwned + JsonSchema + 'static, R: Serialize + JsonSchema + 'static>(
+        path: &'static str,
+        (id, summary): (&'static str, &'static str),
+        handler: fn(&Call, B) -> ApiResult<R>,
+    ) -> Self {
+        Self {
+            doc: Some(RouteDoc {
+                id,
+                summary,
+                body: Some(SchemaGenerator::subschema_for::<B>),
+                response: SchemaGenerator::subschema_for::<R>,
+                streams_events: false,
+            }),
+            needs_current_view: true,
+            ..Self::internal(path, handler)
+        }
+    }
+
+    /// A POST endpoint that exchanges stored records with a client of the same version.
+    pub fn internal<B: DeserializeOwned + 'static, R: Serialize + 'static>(
+        path: &'static str,
+        handler: fn(&Call, B) -> ApiResult<R>,
+    ) -> Self {
+        Self {
+            method: Method::POST,
+            path,
+            role: TokenRole::Viewer,
+            doc: None,
+            needs_current_view: false,
+            handler: Box::new(move |call, body| encode(&handler(call, decode(body)?)?)),
+        }
+    }
+
+    pub fn for_operators(self) -> Self {
+        Self {
+            role: TokenRole::Operator,
+            needs_current_view: true,
+            ..self
+        }
+    }
+
+    /// Encodes the response once per view and pool scope. It must depend on nothing else.
+    pub fn cached(self) -> Self {
+        let (path, handler) = (self.path, self.handler);
+        let handler = move |call: &Call, body: &[u8]| {
+            let key = format!("{path} {:?}", call.token.pools);
+            call.view.response(key, || handler(call, body))
+        };
+        Self {
+            handler: Box::new(handler),
+            ..self
+        }
+    }
+
+    pub fn streaming_events(mut self) -> Self {
+        if let Some(doc) = &mut self.doc {
+            doc.streams_events = true;
+        }
+        self
+    }
+
+    /// Authenticates and answers a request.
+    pub async fn serve(
+        self: Arc<Self>,
+        service: Arc<Service>,
+        request: Request,
+    ) -> ApiResult<Response> {
+        let (mut parts, body) = request.into_parts();
+        let parameters = RawPathParams::from_request_parts(&mut parts, &()).await;
+        let parameters = parameters.map_err(|_| ApiError::not_found("path", parts.uri.path()))?;
+        let parameters = parameters.iter().map(|(_, it)| it.to_owned()).collect();
+        let headers = parts.headers;
+        // Nothing is buffered for a client without a token.
+        let body = if self.method == Method::POST {
+            let (service, headers) = (Arc::clone(&service), headers.clone());
+            blocking(move || service.authenticate(&headers)).await?;
+            self.read_body(body).await?
+        } else {
+            Bytes::new()
+        };
+        blocking(move || {
+            let token = service.authenticate(&headers)?;
+            let name = token.name.clone();
+            let call = self.check_version(&headers).and_then(|()| {
+                token.require_role(self.role, "make changes or read credentials")?;
+                Ok(Call {
+                    view: service.active_view(self.needs_current_view)?,
+                    service,
+                    token,
+                    parameters,
+                })
+            });
+            let response = call.and_then(|call| self.respond(&call, headers, &body));
+            response.inspect_err(|refused| {
+                if refused.status == StatusCode::FORBIDDEN {
+                    let (path, reason) = (self.path, refused.error.summary());
+                    tracing::warn!("refused {path} for token {name}: {reason}");
+                }
+            })
+        })
+        .await
+    }
+
+    fn respond(&self, call: &Call, headers: HeaderMap, body: &[u8]) -> ApiResult<Response> {
+        let streams = self.doc.as_ref().is_some_and(|it| it.streams_events);
+        if streams && events::is_requested(&headers) {
+            return events::stream(call, headers);
+        }
+        let headers = [
+            (header::CONTENT_TYPE, "application/json"),
+            (header::CACHE_CONTROL, "no-store"),
+        ];
+        Ok((headers, (self.handler)(call, body)?).into_response())
+    }
+
+    async fn read_body(&self, body: Body) -> ApiResult<Bytes> {
+        let limit = if self.doc.is_some() {
+            MAX_BODY_BYTES
+        } else {
+            MAX_INTERNAL_BODY_BYTES
+        };
+        let (status, message) = match timeout(BODY_TIMEOUT, to_bytes(body, limit)).await {
+            Ok(Ok(bytes)) => return Ok(bytes),
+            Ok(Err(_)) => (
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("the request body is incomplete or exceeds {limit} bytes"),
+            ),
+            Err(_) => (
+                StatusCode::REQUEST_TIMEOUT,
+                "timed out reading the request body".to_owned(),
+            ),
+        };
+        let error = Diagnostic::new(ErrorKind::InvalidInput, message);
+        Err(ApiError::new(status, error))
+    }
+
+    fn check_version(&self, headers: &HeaderMap) -> ApiResult<()> {
+        let version = env!("CARGO_PKG_VERSION");
+        if self.doc.is_some() || headers.get(VERSION_HEADER).is_some_and(|it| it == version) {
+            return Ok(());
+        }
+        let message = format!("the captain runs pooldeck {version}, and this client does not");
+        let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
+        Err(error.with_hint("install that version").into())
+    }
+}
+
+/// Runs code that reads the store or plans. A panic fails only this request.
+pub async fn blocking<T: Send + 'static>(
+    task: impl FnOnce() -> ApiResult<T> + Send + 'static,
+) -> ApiResult<T> {
+    spawn_blocking(task).await.unwrap_or_else(|_| {
+        let error = Diagnostic::new(ErrorKind::Internal, "internal error");
+        Err(error.with_hint("see the captain's log").into())
+    })
+}
+
+fn encode(document: &impl Serialize) -> ApiResult<Bytes> {
+    let mut bytes = serde_json::to_vec(document)?;
+    bytes.push(b'\n');
+    Ok(bytes.into())
+}
+
+/// Treats an empty body as `{}`, and ignores the content type, so that a plain `curl -d` works.
+fn decode<B: DeserializeOwned>(body: &[u8]) -> ApiResult<B> {
+    serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(|error| {
+        let invalid = Diagnostic::invalid_input("invalid request body", "see /openapi.json");
+        invalid.with_cause(error).into()
+    })
+}

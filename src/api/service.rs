@@ -1,0 +1,170 @@
+//! The state that all requests share, and what one authenticated request can do with it.
+
+use std::{str::FromStr, sync::Arc};
+
+use axum::http::{HeaderMap, StatusCode, header};
+use jiff::Timestamp;
+
+use super::{
+    authorize::Authorizer,
+    error::{ApiError, ApiResult},
+    metrics::RequestCounter,
+    plans::PlanCache,
+    view::{View, ViewCache},
+    visibility::Visibility,
+};
+use crate::{
+    client,
+    model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, token::Token},
+    run::Run,
+    store::{
+        Store,
+        change::Change,
+        command::{CommandKind, CommandResult},
+        record::key,
+        snapshot::{Snapshot, decode},
+    },
+};
+
+pub struct Service {
+    pub store: Arc<dyn Store>,
+    pub views: ViewCache,
+    pub plans: PlanCache,
+    pub requests: RequestCounter,
+}
+
+impl Service {
+    pub fn new(store: Arc<dyn Store>) -> Self {
+        Self {
+            store,
+            views: ViewCache::default(),
+            plans: PlanCache::default(),
+            requests: RequestCounter::default(),
+        }
+    }
+
+    /// Verifies the bearer token. It is read from the store each time, so that revocation is
+    /// immediate.
+    pub fn authenticate(&self, headers: &HeaderMap) -> ApiResult<Token> {
+        let refuse = |message: String, hint: &str| {
+            let error = Diagnostic::new(ErrorKind::PermissionDenied, message).with_hint(hint);
+            ApiError::new(StatusCode::UNAUTHORIZED, error)
+        };
+        let value = headers.get(header::AUTHORIZATION);
+        let secret = value
+            .and_then(|it| it.to_str().ok()?.split_once(' '))
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
+            .map(|(_, secret)| secret.trim())
+            .ok_or_else(|| {
+                let hint = "send the header `Authorization: Bearer TOKEN`";
+                refuse("no bearer token".to_owned(), hint)
+            })?;
+        let stored = match Token::name_in(secret) {
+            Some(name) => self.store.get(&key::token(&name)),
+            None => Ok(None),
+        };
+        let stored = stored.map_err(ApiError::standby)?;
+        let token = stored.map(|it| decode::<Token>(key::TOKENS, &it.value));
+        let hint = "ask an administrator for a new token";
+        // The time of this comparison reveals only a prefix of the hash, not of the secret.
+        match token.transpose()? {
+            Some(token) if token.sha256 == Token::digest(secret) => {
+                if token.expires <= Timestamp::now() {
+                    let message = format!("token \"{}\" has expired", token.name);
+                    return Err(refuse(message, hint));
+                }
+                Ok(token)
+            }
+            _ => Err(refuse("the token is invalid or revoked".to_owned(), hint)),
+        }
+    }
+
+    /// Returns the fleet's state, unless this process belongs to a standby. With `is_current`, it
+    /// includes the latest commit.
+    pub fn active_view(&self, is_current: bool) -> ApiResult<Arc<View>> {
+        let view = if is_current {
+            self.views.current(&*self.store)
+        } else {
+            self.views.recent(&*self.store)
+        };
+        let view = view.map_err(ApiError::standby)?;
+        if view.is_active() {
+            return Ok(view);
+        }
+        let error = Diagnostic::new(ErrorKind::Unavailable, "this captain is not active");
+        Err(ApiError::standby(error.with_hint(
+            "use the active captain's URL, or retry in a few seconds",
+        )))
+    }
+}
+
+/// An authenticated request.
+pub struct Call {
+    pub service: Arc<Service>,
+    pub token: Token,
+    pub view: Arc<View>,
+    /// The values of the path's placeholders, in order.
+    pub parameters: Vec<String>,
+}
+
+impl Call {
+    pub fn store(&self) -> &dyn Store {
+        &*self.service.store
+    }
+
+    pub fn snapshot(&self) -> &Snapshot {
+        self.view.snapshot()
+    }
+
+    pub fn visible(&self) -> Visibility<'_> {
+        Visibility::new(&self.token, self.snapshot())
+    }
+
+    pub fn authorize(&self) -> Authorizer<'_> {
+        Authorizer {
+            token: &self.token,
+            snapshot: self.snapshot(),
+        }
+    }
+
+    /// Parses a path parameter. A malformed name cannot exist, so the error is a 404.
+    pub fn parameter<T: FromStr>(&self, index: usize, noun: &str) -> ApiResult<T> {
+        let text = self.parameters.get(index).map_or("", String::as_str);
+        text.parse()
+            .map_err(|_| ApiError::not_found(noun, text.escape_debug()))
+    }
+
+    /// Returns the pool that the first path parameter names.
+    pub fn pool(&self) -> ApiResult<&Pool> {
+        let name: PoolName = self.parameter(0, "pool")?;
+        self.token.require_pool(&name)?;
+        let pool = self.snapshot().fleet.pools.get(&name);
+        pool.ok_or_else(|| ApiError::not_found("pool", name))
+    }
+
+    /// Returns the run that the first path parameter names.
+    pub fn run(&self) -> ApiResult<&Run> {
+        let id = RunId(self.parameter(0, "run")?);
+        let run = self.snapshot().runs.get(&id);
+        run.filter(|it| self.visible().run(it))
+            .ok_or_else(|| ApiError::not_found("run", id))
+    }
+
+    /// Has the captain execute a command that starts or controls a run, and returns that run.
+    pub fn submit(&self, command: CommandKind) -> ApiResult<Run> {
+        self.authorize().change(&Change::Enqueue(command.clone()))?;
+        let by = self.token.actor();
+        let id = match client::submit(self.store(), &by, command, || Ok::<_, ApiError>(()))? {
+            CommandResult::Run(id) => id,
+            CommandResult::Rejected(error) => return Err(ApiError::refused(error)),
+            _ => {
+                let message = "unexpected response from the captain";
+                return Err(Diagnostic::new(ErrorKind::Internal, message).into());
+            }
+        };
+        // The client's next request must see the run.
+        let view = self.service.views.current(self.store())?;
+        let run = view.snapshot().runs.get(&id).cloned();
+        run.ok_or_else(|| ApiError::not_found("run", id))
+    }
+}

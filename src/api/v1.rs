@@ -1,0 +1,199 @@
+//! The public endpoints. Their documents are those of the CLI's `-o json`.
+
+#![expect(
+    clippy::unnecessary_wraps,
+    clippy::needless_pass_by_value,
+    reason = "all handlers have the same signature"
+)]
+
+use axum::http::Method;
+use jiff::SignedDuration;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::{
+    error::{ApiError, ApiResult},
+    events,
+    plans::{self, ConfirmRequest},
+    route::Route,
+    service::Call,
+};
+use crate::{
+    access::{GrantListJson, KubeconfigJson, PoolAccess},
+    cli::json::{
+        AlertListJson, HistoryJson, PoolDetailJson, PoolListJson, RunDetailJson, RunListJson,
+        ServerDetailJson, ServerListJson, TokenJson,
+    },
+    model::{
+        Diagnostic, ErrorKind, ServerName,
+        access::{AccessRequest, AccessRole, parse_subject},
+    },
+    store::{command::CommandKind, record::key},
+};
+
+#[rustfmt::skip]
+pub fn routes() -> Vec<Route> {
+    let get = |path| (Method::GET, path);
+    let post = |path| (Method::POST, path);
+    vec![
+        Route::new(get("/v1/token"), ("getToken", "Show the caller's role, scope and quota"), token),
+        Route::new(get("/v1/servers"), ("listServers", "List servers"), servers).cached(),
+        Route::new(get("/v1/servers/{server}"), ("getServer", "Show a server"), server),
+        Route::new(get("/v1/pools"), ("listPools", "List pools and spare servers"), pools).cached(),
+        Route::new(get("/v1/pools/{pool}"), ("getPool", "Show a pool"), pool),
+        Route::new(get("/v1/alerts"), ("listAlerts", "List alerts, most severe first"), alerts).cached(),
+        Route::new(get("/v1/history"), ("getHistory", "Show the audit log"), history),
+        Route::post("/v1/plans", ("createPlan", "Preview an operation without changing anything"), plans::create),
+        Route::post("/v1/plans/{plan}/apply", ("applyPlan", "Start a run, unless the plan has become worse or exceeds the quota"), plans::apply).for_operators(),
+        Route::new(get("/v1/runs"), ("listRuns", "List runs, newest first"), runs).cached(),
+        Route::new(get("/v1/runs/{run}"), ("getRun", "Show a run and its steps"), run),
+        Route::new(get("/v1/runs/{run}/events"), ("listRunEvents", "List a run's events, or follow them with `Accept: text/event-stream`"), events::list).streaming_events(),
+        Route::new(post("/v1/runs/{run}/pause"), ("pauseRun", "Pause a run after its current steps"), pause).for_operators(),
+        Route::new(post("/v1/runs/{run}/resume"), ("resumeRun", "Resume a paused run"), resume).for_operators(),
+        Route::post("/v1/runs/{run}/cancel", ("cancelRun", "Cancel a run; resetting nodes that have joined needs the pool's name"), cancel).for_operators(),
+        Route::new(post("/v1/pools/{pool}/kubeconfig"), ("downloadKubeconfig", "Download the cluster-admin kubeconfig, which cannot be revoked"), kubeconfig).for_operators(),
+        Route::post("/v1/pools/{pool}/grants", ("createGrant", "Issue a limited, expiring kubeconfig"), issue).for_operators(),
+        Route::new(get("/v1/pools/{pool}/grants"), ("listGrants", "List the limited kubeconfigs"), grants).for_operators(),
+        Route::new(get("/v1/pools/{pool}/grants/{subject}"), ("findGrants", "Show one grant, or all grants of a user"), grants).for_operators(),
+        Route::new((Method::DELETE, "/v1/pools/{pool}/grants/{subject}"), ("revokeGrants", "Revoke one grant, or all grants of a user"), revoke).for_operators(),
+    ]
+}
+
+fn token(call: &Call) -> ApiResult<TokenJson> {
+    Ok(TokenJson::new(&call.token, &call.snapshot().fleet))
+}
+
+fn servers(call: &Call) -> ApiResult<ServerListJson> {
+    let (visible, rows) = (call.visible(), call.view.status.servers.iter());
+    let rows = rows.filter(|it| visible.server(it.name.as_str()));
+    let servers = rows.map(Into::into).collect();
+    Ok(ServerListJson { servers })
+}
+
+fn server(call: &Call) -> ApiResult<ServerDetailJson> {
+    let (name, status): (ServerName, _) = (call.parameter(0, "server")?, &call.view.status);
+    match status.server(&name) {
+        Some(row) if call.visible().server(name.as_str()) => Ok(ServerDetailJson::new(status, row)),
+        _ => Err(ApiError::not_found("server", name)),
+    }
+}
+
+fn pools(call: &Call) -> ApiResult<PoolListJson> {
+    let status = &call.view.status;
+    let rows = status.pools.iter();
+    let rows = rows.filter(|it| call.token.covers(it.name.as_str()));
+    Ok(PoolListJson::new(status, rows))
+}
+
+fn pool(call: &Call) -> ApiResult<PoolDetailJson> {
+    let (pool, status) = (call.pool()?, &call.view.status);
+    let row = status.pool(&pool.name);
+    let row = row.ok_or_else(|| ApiError::not_found("pool", &pool.name))?;
+    Ok(PoolDetailJson::new(status, pool, row, call.view.at))
+}
+
+fn alerts(call: &Call) -> ApiResult<AlertListJson> {
+    let (visible, alerts) = (call.visible(), call.view.status.alerts.iter());
+    Ok(AlertListJson {
+        alerts: Some(
+            alerts
+                .filter(|it| visible.alert(it))
+                .map(Into::into)
+                .collect(),
+        ),
+        error: None,
+    })
+}
+
+fn history(call: &Call) -> ApiResult<HistoryJson> {
+    let (visible, entries) = (call.visible(), call.view.status.history.iter());
+    Ok(HistoryJson::new(entries.filter(|it| visible.history(it))))
+}
+
+fn runs(call: &Call) -> ApiResult<RunListJson> {
+    let (visible, snapshot) = (call.visible(), call.snapshot());
+    let runs = snapshot.runs.values().rev().filter(|it| visible.run(it));
+    Ok(RunListJson::new(snapshot, runs))
+}
+
+fn run(call: &Call) -> ApiResult<RunDetailJson> {
+    Ok(call.run()?.into())
+}
+
+fn pause(call: &Call) -> ApiResult<RunDetailJson> {
+    Ok((&call.submit(CommandKind::Pause(call.run()?.id()))?).into())
+}
+
+fn resume(call: &Call) -> ApiResult<RunDetailJson> {
+    Ok((&call.submit(CommandKind::Resume(call.run()?.id()))?).into())
+}
+
+fn cancel(call: &Call, body: ConfirmRequest) -> ApiResult<RunDetailJson> {
+    let run = call.run()?;
+    if let Some(pool) = run.plan().request.pool()
+        && run.is_open()
+        && !run.nodes_lost_on_rollback().is_empty()
+    {
+        body.require(pool.as_str(), "new nodes are reset without a drain")?;
+    }
+    Ok((&call.submit(CommandKind::Cancel(run.id()))?).into())
+}
+
+/// Limited access to a pool's cluster.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct GrantRequest {
+    user: String,
+    role: AccessRole,
+    /// By default all; `edit` and `admin` exclude the system namespaces.
+    namespace: Option<String>,
+    /// From 600 (10 minutes) to 2592000 (30 days). The default is 8 hours.
+    ttl_seconds: Option<u32>,
+}
+
+fn kubeconfig(call: &Call) -> ApiResult<KubeconfigJson> {
+    access(call, |access| access.kubeconfig(None))
+}
+
+fn issue(call: &Call, body: GrantRequest) -> ApiResult<KubeconfigJson> {
+    let ttl = body
+        .ttl_seconds
+        .map(|it| SignedDuration::from_secs(it.into()));
+    let ttl = ttl.unwrap_or(AccessRequest::DEFAULT_TTL);
+    let request = AccessRequest::new(&body.user, body.role, body.namespace.as_deref(), ttl)?;
+    access(call, |access| access.kubeconfig(Some(&request)))
+}
+
+fn grants(call: &Call) -> ApiResult<GrantListJson> {
+    let subject = call.parameters.get(1).map(|_| subject(call)).transpose()?;
+    access(call, |access| access.list(&subject.unwrap_or_default()))
+}
+
+fn revoke(call: &Call) -> ApiResult<GrantListJson> {
+    let subject = subject(call)?;
+    access(call, |access| access.revoke(&subject))
+}
+
+fn subject(call: &Call) -> ApiResult<String> {
+    let text: String = call.parameter(1, "grant")?;
+    parse_subject(&text).map_err(|_| ApiError::not_found("grant", text.escape_debug()))
+}
+
+fn access<T>(
+    call: &Call,
+    action: impl FnOnce(&PoolAccess<'_>) -> Result<T, Diagnostic>,
+) -> ApiResult<T> {
+    let pool = call.pool()?;
+    // The simulated addresses might belong to real machines.
+    if call.snapshot().revisions.contains_key(key::DEMO) {
+        let message = "the demo's clusters are simulated and have no credentials";
+        return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).into());
+    }
+    let access = PoolAccess {
+        store: call.store(),
+        snapshot: call.snapshot(),
+        pool,
+        by: &call.token.actor(),
+    };
+    action(&access).map_err(ApiError::refused)
+}

@@ -1,0 +1,180 @@
+//! Decides what a token may read.
+//!
+//! A token with a pool scope sees its pools, their servers and runs, and the servers that are in no
+//! pool. Store keys that this module does not know are hidden from it.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    model::{
+        RunId, ServerName,
+        token::{Token, TokenRole},
+    },
+    run::Run,
+    status::{Alert, AlertTarget, HistoryEntry},
+    store::{
+        StoreError,
+        heartbeat::ControllerStatus,
+        json,
+        metadata::AlertId,
+        record::key,
+        replica::Entry,
+        snapshot::{Snapshot, decode},
+    },
+};
+
+pub struct Visibility<'a> {
+    token: &'a Token,
+    snapshot: &'a Snapshot,
+    /// Members of other pools, and servers that a hidden run is changing.
+    hidden: BTreeSet<&'a str>,
+}
+
+impl<'a> Visibility<'a> {
+    pub fn new(token: &'a Token, snapshot: &'a Snapshot) -> Self {
+        let mut this = Self {
+            token,
+            snapshot,
+            hidden: BTreeSet::new(),
+        };
+        if !this.is_global() {
+            let fleet = &snapshot.fleet;
+            let others = fleet
+                .pools
+                .values()
+                .filter(|it| !this.pool(it.name.as_str()));
+            let busy = fleet.busy.iter().filter(|(_, run)| !this.run_id(**run));
+            let servers = others.flat_map(|it| it.members.keys());
+            let servers = servers.chain(busy.map(|(name, _)| name));
+            this.hidden = servers.map(ServerName::as_str).collect();
+        }
+        this
+    }
+
+    /// Returns whether the token has no pool scope.
+    pub fn is_global(&self) -> bool {
+        self.token.pools.is_empty()
+    }
+
+    pub fn pool(&self, name: &str) -> bool {
+        self.token.covers(name)
+    }
+
+    pub fn server(&self, name: &str) -> bool {
+        !self.hidden.contains(name)
+    }
+
+    pub fn run(&self, run: &Run) -> bool {
+        let pool = run.plan().request.pool();
+        self.is_global() || pool.is_some_and(|it| self.pool(it.as_str()))
+    }
+
+    fn run_id(&self, id: RunId) -> bool {
+        self.snapshot.runs.get(&id).is_some_and(|it| self.run(it))
+    }
+
+    pub fn alert(&self, alert: &Alert) -> bool {
+        match &alert.target {
+            AlertTarget::Fleet => self.is_global(),
+            AlertTarget::Pool(name) => self.pool(name.as_str()),
+            AlertTarget::Server(name) => self.server(name.as_str()),
+            AlertTarget::Run(id) => self.run_id(*id),
+        }
+    }
+
+    /// Returns whether the alert concerns only pools in scope, so that the token may silence it.
+    ///
+    /// An ID does not say whether its subject is a pool, a server, a run or the fleet, and a tenant
+    /// chooses its pool names. Every possible reading must therefore be in scope.
+    pub fn owns_alert(&self, id: &AlertId) -> bool {
+        let (fleet, subject) = (&self.snapshot.fleet, id.subject());
+        let run = subject.strip_prefix("run-").and_then(|it| it.parse().ok());
+        let readings = [
+            (subject == "fleet").then_some(false),
+            run.map(|it| self.run_id(RunId(it))),
+            fleet
+                .pools
+                .contains_key(subject)
+                .then(|| self.pool(subject)),
+            fleet.servers.get_key_value(subject).map(|(name, _)| {
+                let pool = fleet.pool_of(name);
+                pool.is_some_and(|it| self.pool(it.name.as_str()))
+            }),
+        ];
+        self.is_global() || readings.into_iter().flatten().min() == Some(true)
+    }
+
+    pub fn history(&self, entry: &HistoryEntry) -> bool {
+        match entry.key.run() {
+            Some(id) => self.run_id(id),
+            None => self.is_global() || entry.by == self.token.actor(),
+        }
+    }
+
+    /// Returns whether the token may read a durable record or a cache entry. The two kinds have
+    /// the same key where they have the same subject.
+    pub fn key(&self, key: &str) -> bool {
+        let (kind, rest) = key.split_once('/').unwrap_or((key, ""));
+        let first = rest.split('/').next().unwrap_or_default();
+        let is_admin = self.token.role == TokenRole::Admin;
+        let is_own = |by: Option<&String>| by.is_some_and(|it| *it == self.token.actor());
+        let is_own_command = |key: &str| is_own(self.snapshot.commands.get(key).map(|it| &it.by));
+        match kind {
+            "token" => is_admin || rest == self.token.name.as_str(),
+            "command" => is_own_command(key),
+            "logs" => is_own_command(rest),
+            "notifications" => false,
+            _ if self.is_global() => true,
+            "inventory" | "captain" | "stop" | "settings" | "addons" | "demo" => true,
+            "pool" | "pool-usage" => self.pool(first),
+            "server" | "bmc" | "maintenance" | "quarantine" => self.server(first),
+            "run" | "line" => first.parse().is_ok_and(|id| self.run_id(RunId(id))),
+            "usage" => first == "fleet" || self.key(rest),
+            "audit" => is_own(self.snapshot.audit_log.get(rest).map(|it| &it.by)),
+            "acknowledged" => rest.parse().is_ok_and(|id| self.owns_alert(&id)),
+            _ => false,
+        }
+    }
+
+    /// Returns a visible entry without its hidden parts, or `None` if it has none.
+    pub fn redact(&self, entry: &Entry) -> Result<Option<Entry>, StoreError> {
+        let value = match entry.key.as_str() {
+            name if name.starts_with(key::TOKENS) => json(&Token {
+                sha256: String::new(),
+                ..decode(name, &entry.value)?
+            })?,
+            _ if self.is_global() => return Ok(None),
+            key::INVENTORY => {
+                let mut inventory = self.snapshot.inventory.clone();
+                inventory.servers.retain(|it, _| self.server(it.as_str()));
+                json(&inventory)?
+            }
+            name @ "captain" => {
+                let mut captain: ControllerStatus = decode(name, &entry.value)?;
+                captain.decisions.retain(|it| self.pool(it.pool.as_str()));
+                captain.backups.retain(|it, _| self.pool(it.as_str()));
+                json(&captain)?
+            }
+            "addons" => {
+                let mut catalog = (*self.snapshot.fleet.addons).clone();
+                let pools = self.snapshot.fleet.pools.values();
+                let pools: Vec<_> = pools.filter(|it| self.pool(it.name.as_str())).collect();
+                catalog.custom.retain(|name, _| {
+                    catalog.defaults.contains(name)
+                        || pools.iter().any(|it| it.addons.contains_key(name))
+                });
+                json(&catalog)?
+            }
+            _ => return Ok(None),
+        };
+        let mut redacted = Entry {
+            key: entry.key.clone(),
+            revision: entry.revision,
+            value: value.into(),
+        };
+        // Clients decode a record only when its revision changes, and what is hidden can change by
+        // itself.
+        redacted.revision = entry.revision.map(|_| redacted.digest());
+        Ok(Some(redacted))
+    }
+}

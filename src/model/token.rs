@@ -1,0 +1,263 @@
+//! Bearer tokens of the HTTP API: roles, pool scopes and quotas.
+
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Bytes, Capacity, Diagnostic, ErrorKind, Fleet, Pool, PoolName, ServerName, checksum,
+    name::{TokenName, is_label},
+};
+
+/// Lets secret scanners recognize a token.
+const SECRET_PREFIX: &str = "pooldeck_";
+
+/// A login name cannot contain a colon, so no other actor starts with this.
+const ACTOR_PREFIX: &str = "token:";
+
+/// What a token may do. Each role includes the previous one.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    clap::ValueEnum,
+    strum::Display,
+)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum TokenRole {
+    /// Read and preview
+    Viewer,
+    /// Create, change and destroy pools, and download their kubeconfigs
+    Operator,
+    /// Everything, including servers, power, sources and custom add-ons
+    Admin,
+}
+
+/// A pool name, or a prefix followed by `*`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct PoolPattern(String);
+
+impl PoolPattern {
+    pub fn matches(&self, pool: &str) -> bool {
+        match self.0.strip_suffix('*') {
+            Some(prefix) => pool.starts_with(prefix),
+            None => pool == self.0,
+        }
+    }
+}
+
+impl FromStr for PoolPattern {
+    type Err = Diagnostic;
+
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        let example = match text.strip_suffix('*') {
+            Some(prefix) => format!("{prefix}a"),
+            None => text.to_owned(),
+        };
+        if is_label(&example) {
+            return Ok(Self(text.to_owned()));
+        }
+        Err(Diagnostic::invalid_input(
+            format!("invalid pool pattern `{}`", text.escape_debug()),
+            "use a pool name, or a prefix and a star, such as 'shop-*'",
+        ))
+    }
+}
+
+impl TryFrom<String> for PoolPattern {
+    type Error = Diagnostic;
+
+    fn try_from(text: String) -> Result<Self, Diagnostic> {
+        text.parse()
+    }
+}
+
+impl From<PoolPattern> for String {
+    fn from(pattern: PoolPattern) -> Self {
+        pattern.0
+    }
+}
+
+impl fmt::Display for PoolPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+/// The stored part of a token. It does not contain the secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    pub name: TokenName,
+    pub role: TokenRole,
+    /// The pools that the token can see and change. Empty means the whole fleet.
+    pub pools: Vec<PoolPattern>,
+    /// Limit on the total hardware of those pools, including control planes. A zero component is
+    /// unlimited.
+    pub quota: Capacity,
+    pub expires: Timestamp,
+    /// Hex SHA-256 of the secret. The secret has 256 random bits, so a slow hash would add nothing.
+    pub sha256: String,
+}
+
+impl Token {
+    /// Builds the secret `pooldeck_NAME_HEX` from random bytes.
+    pub fn secret(name: &TokenName, random: [u8; 32]) -> String {
+        format!("{SECRET_PREFIX}{name}_{}", checksum::sha256(random))
+    }
+
+    /// Returns the value of [`Self::sha256`] for a secret.
+    pub fn digest(secret: &str) -> String {
+        checksum::sha256(secret)
+    }
+
+    /// Returns the name within a secret, without verifying the secret.
+    pub fn name_in(secret: &str) -> Option<TokenName> {
+        let (name, _) = secret.strip_prefix(SECRET_PREFIX)?.split_once('_')?;
+        name.parse().ok()
+    }
+
+    /// Returns how the audit log names the token: `token:shop`.
+    pub fn actor(&self) -> String {
+        format!("{ACTOR_PREFIX}{}", self.name)
+    }
+
+    /// Returns the token's name if `actor` comes from [`Self::actor`].
+    pub fn name_of_actor(actor: &str) -> Option<&str> {
+        actor.strip_prefix(ACTOR_PREFIX)
+    }
+
+    /// Rejects a scope or quota that the role would ignore.
+    pub fn validate(&self) -> Result<(), Diagnostic> {
+        let (message, hint) = match self.role {
+            TokenRole::Admin if !self.pools.is_empty() || self.has_quota() => (
+                "an admin token cannot have a pool scope or a quota",
+                "use `--role operator`",
+            ),
+            TokenRole::Viewer if self.has_quota() => (
+                "a viewer token cannot have a quota",
+                "use `--role operator`",
+            ),
+            TokenRole::Operator if self.has_quota() && self.pools.is_empty() => (
+                "a quota needs a pool scope",
+                "name the pools that count against it with `--pool`",
+            ),
+            _ => return Ok(()),
+        };
+        Err(Diagnostic::invalid_input(message, hint))
+    }
+
+    pub fn has_quota(&self) -> bool {
+        self.quota != Capacity::default()
+    }
+
+    /// Returns whether the pool is in scope. It need not exist.
+    pub fn covers(&self, pool: &str) -> bool {
+        self.pools.is_empty() || self.pools.iter().any(|it| it.matches(pool))
+    }
+
+    /// Formats the scope: `web, shop-*` or `all`.
+    pub fn scope(&self) -> String {
+        if self.pools.is_empty() {
+            return "all".to_owned();
+        }
+        let patterns: Vec<&str> = self.pools.iter().map(|it| it.0.as_str()).collect();
+        patterns.join(", ")
+    }
+
+    /// Formats the quota: `64 cores and 256 GiB` or `unlimited`.
+    pub fn limit(&self) -> String {
+        match self.quota.constraints() {
+            (Some(_), Some(memory)) => format!("{} and {memory}", self.quota.cpus()),
+            (Some(_), None) => self.quota.cpus(),
+            (None, Some(memory)) => memory.to_string(),
+            (None, None) => "unlimited".to_owned(),
+        }
+    }
+
+    /// Fails with `PermissionDenied` unless the token has at least `role`. `action` is an
+    /// imperative phrase such as `control power`.
+    pub fn require_role(&self, role: TokenRole, action: &str) -> Result<(), Diagnostic> {
+        if self.role >= role {
+            return Ok(());
+        }
+        let message = format!("token \"{}\" may not {action}", self.name);
+        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+            .with_cause(format!("this needs the {role} role, not {}", self.role))
+            .with_hint("ask an administrator"))
+    }
+
+    /// Fails with `PermissionDenied` unless the pool is in scope.
+    pub fn require_pool(&self, pool: &PoolName) -> Result<(), Diagnostic> {
+        if self.covers(pool.as_str()) {
+            return Ok(());
+        }
+        let message = format!(
+            "pool \"{pool}\" is outside the scope of token \"{}\"",
+            self.name
+        );
+        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+            .with_hint(format!("use a pool that matches {}", self.scope())))
+    }
+
+    /// Returns the total hardware of the pools in scope, including servers that are still joining
+    /// or leaving.
+    pub fn usage(&self, fleet: &Fleet) -> Capacity {
+        self.members(fleet.pools.values()).into_values().sum()
+    }
+
+    /// Returns how much more the quota allows. An unlimited component is very large.
+    pub fn room(&self, fleet: &Fleet) -> Capacity {
+        self.upper_limit().saturating_sub(self.usage(fleet))
+    }
+
+    /// Fails with `PermissionDenied` if the `planned` pool records add a server and thereby exceed
+    /// the quota. Pools that are already over it can still be changed in other ways.
+    pub fn check_quota<'a>(
+        &self,
+        fleet: &'a Fleet,
+        planned: impl IntoIterator<Item = &'a Pool>,
+    ) -> Result<(), Diagnostic> {
+        let before = self.members(fleet.pools.values());
+        let during = self.members(fleet.pools.values().chain(planned));
+        let total: Capacity = during.values().copied().sum();
+        if during.len() == before.len() || self.upper_limit().covers(total) {
+            return Ok(());
+        }
+        let message = format!("the plan exceeds the quota of token \"{}\"", self.name);
+        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+            .with_cause(format!(
+                "its pools would have {} and {}, including control planes; the quota is {}",
+                total.cpus(),
+                total.memory,
+                self.limit()
+            ))
+            .with_hint("request less, shrink another pool, or ask for a larger quota"))
+    }
+
+    fn upper_limit(&self) -> Capacity {
+        let (cores, memory) = self.quota.constraints();
+        Capacity::new(cores.unwrap_or(u32::MAX), memory.unwrap_or(Bytes(u64::MAX)))
+    }
+
+    fn members<'a>(
+        &self,
+        pools: impl Iterator<Item = &'a Pool>,
+    ) -> BTreeMap<&'a ServerName, Capacity> {
+        pools
+            .filter(|pool| self.covers(pool.name.as_str()))
+            .flat_map(|pool| &pool.members)
+            .map(|(name, member)| (name, member.capacity))
+            .collect()
+    }
+}

@@ -1,0 +1,367 @@
+//! The HTTP API, and the CLI as its client.
+
+use std::{sync::Arc, time::Duration};
+
+use assert_cmd::Command;
+use pooldeck::{
+    api::{ApiServer, ServerOptions},
+    model::token::Token,
+    store::{Store, change::Change, snapshot::Snapshot, sqlite::SqliteStore},
+};
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use super::support::{CliFleet, CliOutput, eventually};
+
+/// Two control planes, four workers and a disabled server.
+const SIZES: [(u32, u64); 7] = [(2, 4), (2, 4), (8, 32), (8, 32), (8, 32), (8, 32), (4, 8)];
+
+struct Api {
+    server: ApiServer,
+    store: Arc<dyn Store>,
+    fleet: CliFleet,
+    runtime: Runtime,
+    http: reqwest::Client,
+}
+
+impl Api {
+    fn new() -> Self {
+        let fleet = CliFleet::new(&SIZES).probed();
+        let store = SqliteStore::open(&fleet.dir.path().join("store.db")).unwrap();
+        let store: Arc<dyn Store> = Arc::new(store);
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let http = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+        let api = Self {
+            server: serve(Arc::clone(&store)),
+            store,
+            fleet,
+            runtime: Runtime::new().unwrap(),
+            http: http.build().unwrap(),
+        };
+        eventually("the API is ready", || {
+            (api.get("", "/readyz").0 == 200).then_some(())
+        });
+        api
+    }
+
+    fn token(&self, arguments: &str) -> String {
+        let created = self.fleet.run(&format!("token create {arguments}"));
+        assert_eq!(created.code, 0, "{created:?}");
+        created.stdout.trim().to_owned()
+    }
+
+    /// Creates the pool `other` from s01 and s03, without the API.
+    fn create_other_pool(&self) {
+        let create = "pool create other --control-plane-server s01 --server s03 --yes --wait";
+        assert_eq!(self.fleet.run(create).code, 0);
+    }
+
+    fn request(&self, method: Method, token: &str, path: &str) -> reqwest::RequestBuilder {
+        let url = format!("{}{path}", self.server.url());
+        let request = self.http.request(method, url).bearer_auth(token);
+        request.header("pooldeck-version", env!("CARGO_PKG_VERSION"))
+    }
+
+    fn send(&self, request: reqwest::RequestBuilder) -> (u16, String) {
+        self.runtime.block_on(async {
+            let response = request.send().await.unwrap();
+            (response.status().as_u16(), response.text().await.unwrap())
+        })
+    }
+
+    fn get(&self, token: &str, path: &str) -> (u16, String) {
+        self.send(self.request(Method::GET, token, path))
+    }
+
+    fn post(&self, token: &str, path: &str, body: &Value) -> (u16, Value) {
+        let (status, text) = self.send(self.request(Method::POST, token, path).json(body));
+        (status, serde_json::from_str(&text).unwrap())
+    }
+
+    fn plan_and_apply(&self, token: &str, request: &Value) -> (u16, Value) {
+        let (status, plan) = self.post(token, "/v1/plans", request);
+        assert_eq!(status, 200, "{plan}");
+        let path = format!("/v1/plans/{}/apply", plan["id"].as_str().unwrap());
+        self.post(token, &path, &json!({}))
+    }
+
+    fn follow(&self, token: &str, run: &Value, after: Option<&str>) -> String {
+        let mut request = self.request(Method::GET, token, &format!("/v1/runs/{run}/events"));
+        if let Some(id) = after {
+            request = request.header("last-event-id", id);
+        }
+        self.send(request.header("accept", "text/event-stream")).1
+    }
+
+    fn cli(&self, token: &str, line: &str) -> CliOutput {
+        self.cli_at(self.server.url(), token, line)
+    }
+
+    fn cli_at(&self, urls: &str, token: &str, line: &str) -> CliOutput {
+        let output = Command::cargo_bin("pooldeck")
+            .unwrap()
+            .args(["--api", urls])
+            .args(line.split_whitespace())
+            .env("POOLDECK_TOKEN", token)
+            .current_dir(self.fleet.dir.path())
+            .timeout(Duration::from_mins(2))
+            .output()
+            .unwrap();
+        CliOutput {
+            code: output.status.code().unwrap_or(-1),
+            stdout: String::from_utf8(output.stdout).unwrap(),
+            stderr: String::from_utf8(output.stderr).unwrap(),
+        }
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        Snapshot::read(&*self.store).unwrap()
+    }
+}
+
+fn serve(store: Arc<dyn Store>) -> ApiServer {
+    let address = ([127, 0, 0, 1], 0).into();
+    ApiServer::start(store, ServerOptions { address, tls: None }).unwrap()
+}
+
+#[test]
+fn team_creates_and_grows_a_pool_up_to_its_quota() {
+    let api = Api::new();
+    let shop = api.token("shop --role operator --pool shop-* --quota-cores 18");
+
+    let create = json!({"operation": "create", "pool": "shop-a", "cores": 8});
+    let (status, started) = api.plan_and_apply(&shop, &create);
+    assert_eq!(status, 200, "{started}");
+    assert_eq!(started["run"]["by"], "token:shop");
+    let events = api.follow(&shop, &started["run"]["id"], None);
+    assert!(events.contains("id: 0\n"), "{events}");
+    assert!(events.contains(r#""outcome":"succeeded""#), "{events}");
+    let resumed = api.follow(&shop, &started["run"]["id"], Some("0"));
+    assert!(!resumed.contains("id: 0\n") && resumed.contains("id: 1\n"));
+
+    let resize = |cores| json!({"operation": "resize", "pool": "shop-a", "cores": cores});
+    api.fleet.await_healthy("shop-a");
+    let (status, refused) = api.plan_and_apply(&shop, &resize(24));
+    assert_eq!(status, 403, "{refused}");
+    assert!(refused.to_string().contains("26 CPUs"), "{refused}");
+    assert_eq!(api.snapshot().runs.len(), 1);
+
+    let (status, grown) = api.plan_and_apply(&shop, &resize(16));
+    assert_eq!(status, 200, "{grown}");
+    api.follow(&shop, &grown["run"]["id"], None);
+    let token: Value = serde_json::from_str(&api.get(&shop, "/v1/token").1).unwrap();
+    assert_eq!(token["used"]["cores"], 18);
+    // The quota covers all pools in scope.
+    let second = json!({"operation": "create", "pool": "shop-b", "cores": 8});
+    assert_eq!(api.plan_and_apply(&shop, &second).0, 403);
+
+    let destroy = json!({"operation": "destroy", "pool": "shop-a"});
+    let (status, unconfirmed) = api.plan_and_apply(&shop, &destroy);
+    assert_eq!(status, 409, "{unconfirmed}");
+    let history = api.get(&shop, "/v1/history").1;
+    assert!(history.contains("exceeds the quota"), "{history}");
+
+    let metrics = api.get(&shop, "/metrics").1;
+    for sample in [
+        "pooldeck_captain_active{} 1",
+        r#"pooldeck_pool_nodes{pool="shop-a",role="worker"} 2"#,
+        r#"pooldeck_token_quota_cores{token="shop",kind="used"} 18"#,
+    ] {
+        assert!(metrics.contains(sample), "{sample}: {metrics}");
+    }
+}
+
+#[test]
+fn tokens_are_refused_outside_their_role_and_scope() {
+    let api = Api::new();
+    api.create_other_pool();
+    let viewer = api.token("eyes --role viewer");
+    let shop = api.token("shop --role operator --pool shop");
+    let ops = api.token("ops --role operator");
+    let before = api.snapshot().fleet;
+
+    let grow = json!({"operation": "resize", "pool": "other", "cores": 16});
+    assert_eq!(api.post(&shop, "/v1/plans", &grow).0, 403);
+    assert_eq!(api.plan_and_apply(&viewer, &grow).0, 403);
+    let (_, plan) = api.post(&ops, "/v1/plans", &grow);
+    let apply = format!("/v1/plans/{}/apply", plan["id"].as_str().unwrap());
+    assert_eq!(api.post(&shop, &apply, &json!({})).0, 404);
+    for token in [&viewer, &shop] {
+        assert_eq!(
+            api.post(token, "/v1/pools/other/kubeconfig", &json!({})).0,
+            403
+        );
+    }
+    // A client can send any change, whatever its own checks would allow.
+    for change in [
+        json!({"enqueue": {"cancel": 1}}),
+        json!({"enqueue": {"protect": {"pool": "other", "on": false, "typed": "other"}}}),
+        json!({"enqueue": {"update_metadata": {"unacknowledge": "s03/unreachable"}}}),
+        json!({"withdraw": "pool/other"}),
+        json!({"revoke_token": "ops"}),
+    ] {
+        let (status, error) = api.post(&shop, "/internal/changes", &change);
+        assert!(matches!(status, 403 | 404), "{change}: {error}");
+    }
+    for line in [
+        "server power s04 off --confirm s04",
+        "stop",
+        "fleet set --warm-spares 1",
+        "pool set-sources other --yes",
+        "pool reconfigure other --yes",
+        "pool set other --priority 9",
+        "addon set-defaults metrics-server",
+        "server prewarm s04 --yes",
+        "token create more --role admin",
+    ] {
+        let refused = api.cli(&ops, line);
+        assert_eq!(refused.code, 1, "{line}: {refused:?}");
+        assert!(
+            refused.stderr.contains("needs the admin role"),
+            "{line}: {refused:?}"
+        );
+    }
+    assert_eq!(api.snapshot().fleet, before);
+
+    assert_eq!(api.get(&shop, "/v1/pools/other").0, 403);
+    for path in ["/v1/servers/s03", "/v1/runs/1", "/v1/runs/1/events"] {
+        assert_eq!(
+            (api.get(&shop, path).0, api.get(&viewer, path).0),
+            (404, 200)
+        );
+    }
+    let replica = |token| {
+        api.post(token, "/internal/replica", &json!({}))
+            .1
+            .to_string()
+    };
+    let lines = |token| {
+        api.post(token, "/internal/cache", &json!("line/00000001/"))
+            .1
+    };
+    assert_eq!(lines(&shop), json!({}));
+    assert_ne!(lines(&viewer), json!({}));
+    assert!(replica(&viewer).contains("pool/other"));
+    assert!(!replica(&shop).contains("other") && !replica(&shop).contains("s03"));
+    assert!(!replica(&shop).contains(&Token::digest(&shop)));
+    for path in [
+        "/v1/pools",
+        "/v1/servers",
+        "/v1/runs",
+        "/v1/history",
+        "/metrics",
+    ] {
+        assert!(api.get(&viewer, path).1.contains("other"), "{path}");
+        assert!(!api.get(&shop, path).1.contains("other"), "{path}");
+    }
+}
+
+#[test]
+fn bad_requests_change_nothing() {
+    let api = Api::new();
+    let admin = api.token("root --role admin");
+    let revoked = api.token("gone --role admin");
+    assert_eq!(api.get(&revoked, "/v1/pools").0, 200);
+    assert_eq!(api.cli(&admin, "token revoke gone --yes").code, 0);
+    let expired = Token::secret(&"old".parse().unwrap(), [1; 32]);
+    let token = Token {
+        name: "old".parse().unwrap(),
+        expires: jiff::Timestamp::now(),
+        sha256: Token::digest(&expired),
+        ..api.snapshot().tokens["root"].clone()
+    };
+    let now = token.expires;
+    Change::CreateToken(token)
+        .commit(&*api.store, "test", now)
+        .unwrap();
+    let before = api.snapshot();
+    let stored = format!("{:?}", api.store.list("").unwrap());
+    assert!(!stored.contains(admin.rsplit('_').next().unwrap()));
+
+    for token in ["", "x", &revoked, &expired, &format!("{admin}0")] {
+        for path in ["/v1/pools", "/metrics"] {
+            assert_eq!(api.get(token, path).0, 401, "{token}");
+        }
+    }
+    let oversized = format!("{}{{}}", " ".repeat(70_000));
+    for (path, body, status) in [
+        ("/v1/plans", "{", 400),
+        ("/v1/plans", r#"{"operation":"create","pool":"A"}"#, 400),
+        (
+            "/v1/plans",
+            r#"{"operation":"create","pool":"a","core":8}"#,
+            400,
+        ),
+        (
+            "/v1/plans",
+            r#"{"operation":"create","pool":"a","memory":"8"}"#,
+            400,
+        ),
+        ("/v1/plans", &oversized, 413),
+        ("/v1/plans/abcd/apply", "", 404),
+        ("/v1/runs/-1/pause", "", 404),
+        ("/v1/pools", "", 405),
+        ("/internal/changes", r#"{"stop":1}"#, 400),
+    ] {
+        let request = api.request(Method::POST, &admin, path);
+        let (actual, text) = api.send(request.body(body.to_owned()));
+        assert_eq!(actual, status, "{path}: {text}");
+        assert!(text.starts_with(r#"{"errors":["#), "{text}");
+    }
+    let after = api.snapshot();
+    assert_eq!(
+        (after.commands, after.audit_log),
+        (before.commands, before.audit_log)
+    );
+
+    let exposed = ServerOptions {
+        address: ([0, 0, 0, 0], 0).into(),
+        tls: None,
+    };
+    assert!(ApiServer::start(Arc::clone(&api.store), exposed).is_err());
+}
+
+#[test]
+fn cli_works_through_the_api_and_skips_a_standby() {
+    let api = Api::new();
+    api.create_other_pool();
+    let shop = api.token("shop --role operator --pool shop");
+
+    // The client cannot see which CIDRs the other pool uses, so this needs the captain's plan.
+    let created = api.cli(&shop, "pool create shop --cores 8 --yes --wait");
+    assert_eq!(created.code, 0, "{created:?}");
+    let logs = api.cli(&shop, "run logs 2");
+    assert!(logs.stdout.contains("claimed for pool shop"), "{logs:?}");
+    assert_eq!(api.cli(&shop, "pool set shop --env DEV").code, 0);
+    let history = api.fleet.run("run history").stdout;
+    assert!(
+        history
+            .lines()
+            .any(|it| it.contains("token:shop") && it.contains("DEV"))
+    );
+
+    // It knows the token, but has neither the lease nor observations.
+    let dir = tempfile::tempdir().unwrap();
+    let idle = SqliteStore::open(&dir.path().join("standby.db")).unwrap();
+    let token = Change::CreateToken(api.snapshot().tokens["shop"].clone());
+    token.commit(&idle, "test", jiff::Timestamp::now()).unwrap();
+    let standby = serve(Arc::new(idle));
+    let alone = api.cli_at(standby.url(), &shop, "pool list");
+    assert!(
+        alone.stderr.contains("this captain is not active"),
+        "{alone:?}"
+    );
+    let both = format!("{},{}", standby.url(), api.server.url());
+    let listed = api.cli_at(&both, &shop, "pool list");
+    assert!(
+        listed.stdout.contains("DEV") && !listed.stdout.contains("other"),
+        "{listed:?}"
+    );
+
+    let trust = api.cli(&shop, "server trust s04");
+    assert!(
+        trust.stderr.contains("does not work through the API"),
+        "{trust:?}"
+    );
+}
