@@ -9,6 +9,7 @@ pub mod backup;
 pub mod captain;
 pub mod cli;
 pub mod client;
+pub mod declarative;
 pub mod download;
 mod http;
 pub mod inventory;

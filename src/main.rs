@@ -10,6 +10,7 @@ use std::{
 
 use pooldeck::{
     cli::{self, Cli, CliCommand, CliContext},
+    declarative::PoolFile,
     wall::feed::FeedMessage,
 };
 
@@ -30,7 +31,8 @@ fn main() -> ExitCode {
         Some(CliCommand::Wall(args)) => start::wall(ctx, args),
         Some(CliCommand::Demo(args)) => start::demo(ctx, args),
         Some(CliCommand::Captain(args)) => start::captain(ctx, args),
-        Some(CliCommand::Schema) => ctx.print_json(&cli::schema::<FeedMessage>()),
+        Some(CliCommand::Schema { pools: true }) => ctx.print_json(&PoolFile::schema()),
+        Some(CliCommand::Schema { pools: false }) => ctx.print_json(&cli::schema::<FeedMessage>()),
     };
     ExitCode::from(result.unwrap_or_else(|error| ctx.report(error)).code())
 }

@@ -126,9 +126,13 @@ pub enum CliCommand {
     /// service.
     #[command(after_help = example("captain --inventory /etc/pooldeck/inventory"))]
     Captain(CaptainArgs),
-    /// Print the JSON Schema of `-o json` output
-    #[command(after_help = example("schema"))]
-    Schema,
+    /// Print the JSON Schema of `-o json` output or of the pools file
+    #[command(after_help = example("schema --pools"))]
+    Schema {
+        /// Describe the file that `apply` reads
+        #[arg(long)]
+        pools: bool,
+    },
 }
 
 /// Commands that inspect or change a fleet.
@@ -154,6 +158,18 @@ pub enum FleetCommand {
     /// Create, inspect and change pools
     #[command(subcommand)]
     Pool(PoolCommand),
+    /// Create and change pools to match a file
+    ///
+    /// Previews all changes, then makes them one at a time and follows each run. Omitted fields and
+    /// pools are left alone. Exits with 0 only if every pool is then in sync.
+    #[command(args = [flags::plan_only(), flags::yes(), flags::verbose(), flags::output()])]
+    #[command(after_help = example("apply -f pools.yaml"))]
+    Apply(super::apply::ApplyArgs),
+    /// Show how pools differ from a file
+    ///
+    /// Changes nothing. Exits with 1 if a pool differs or has an open or failed run.
+    #[command(arg = flags::output(), after_help = example("diff -f pools.yaml"))]
+    Diff(super::diff::FileArgs),
     /// Give pools a load balancer, ingress, storage and monitoring
     #[command(subcommand)]
     Addon(super::addon::AddonCommand),
@@ -205,6 +221,14 @@ pub enum PoolCommand {
     Show {
         /// Pool name
         name: PoolName,
+    },
+    /// Print pools as a file for `pooldeck apply`
+    #[command(arg = flags::output().value_parser(["yaml", "json"]).default_value("yaml"))]
+    #[command(after_help = example("pool export web"))]
+    Export {
+        /// Pool names [default: all]
+        #[arg(value_name = "NAME")]
+        names: Vec<PoolName>,
     },
     /// Show CPU, memory and volume claims by namespace or label, images, pods per node and start-up times
     #[command(arg = flags::output().value_parser(["table", "json", "csv"]))]

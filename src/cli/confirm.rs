@@ -61,7 +61,7 @@ pub fn name(ctx: &mut CliContext<'_>, name: &str, reason: &str) -> CliResult<Str
     }
 }
 
-fn required() -> Diagnostic {
+pub fn required() -> Diagnostic {
     Diagnostic::new(
         ErrorKind::FailedPrecondition,
         "confirmation required; nothing was changed",

@@ -54,8 +54,8 @@ pub enum CliError {
     /// Invalid or missing arguments.
     #[error(transparent)]
     Usage(Diagnostic),
-    /// Every error found in the inventory.
-    #[error("the inventory is invalid")]
+    /// Every error found in the inventory or a pools file.
+    #[error("the file is invalid")]
     Inventory(Vec<Diagnostic>),
     #[error(transparent)]
     Io(#[from] io::Error),

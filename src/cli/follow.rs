@@ -226,7 +226,7 @@ pub const fn exit(outcome: &Outcome) -> CliExit {
 }
 
 /// Returns a flag that Ctrl-C sets.
-fn interrupt_flag() -> io::Result<Arc<AtomicBool>> {
+pub fn interrupt_flag() -> io::Result<Arc<AtomicBool>> {
     let interrupted = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&interrupted);
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -3,11 +3,13 @@
 mod access;
 mod addon;
 mod alert;
+mod apply;
 mod args;
 mod automation;
 mod backup;
 mod confirm;
 mod context;
+mod diff;
 mod doctor;
 mod events;
 mod flags;
@@ -51,6 +53,8 @@ pub use self::{
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
     match command {
         FleetCommand::Init { hosts, disabled } => init::init(ctx, hosts, !disabled),
+        FleetCommand::Apply(args) => apply::apply(ctx, args),
+        FleetCommand::Diff(args) => diff::diff(ctx, args),
         FleetCommand::Pool(command) => pool::dispatch(ctx, command),
         FleetCommand::Addon(command) => addon::dispatch(ctx, command),
         FleetCommand::Server(command) => server::dispatch(ctx, command),

@@ -12,12 +12,15 @@ use super::{
     style::OutputStyle,
 };
 use crate::{
-    client,
+    client::{self, OpenStore},
     model::{Diagnostic, ErrorKind, ServerName},
     plan::{Plan, Request},
     run::StepTimings,
     status::review::PlanReview,
-    store::{command::CommandKind, snapshot::Snapshot},
+    store::{
+        command::CommandKind,
+        snapshot::{Snapshot, SnapshotReader},
+    },
 };
 
 /// An older preflight report is refreshed for a preview.
@@ -30,25 +33,8 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     }
     let opened = session::open(ctx)?;
     let mut reader = session::current_state(ctx, &opened)?;
-    let mut snapshot = reader.snapshot();
-    if let Some(error) = snapshot.inventory.blocking_error() {
-        return Err(CliError::Usage(error));
-    }
-    let mut plan = client::preview(snapshot, request, ctx.now());
-    let stale = match request.inspects() {
-        Some(server) => vec![server.clone()],
-        None => stale_preflights(snapshot, plan.as_ref().ok(), ctx.now()),
-    };
-    if !stale.is_empty() && !ctx.global.read_only {
-        // A preview must work on a full disk, and the captain checks again on confirmation.
-        if let Err(error) = session::submit(ctx, &opened, CommandKind::Check(stale)) {
-            ctx.warn(format!("failed to run preflight: {error}"))?;
-        }
-        reader.refresh(&*opened.store)?;
-        snapshot = reader.snapshot();
-        plan = client::preview(snapshot, request, ctx.now());
-    }
-    let plan = plan?;
+    let plan = current_plan(ctx, &opened, &mut reader, request)??;
+    let snapshot = reader.snapshot();
     check_plan_id(ctx, &plan)?;
     let timings = StepTimings::from_runs(&snapshot.runs, None);
     let review = PlanReview::new(&plan, &timings);
@@ -87,9 +73,52 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     follow::detach(ctx, &opened, id, Some(document), "started")
 }
 
+/// Plans `request` with fresh preflight reports. The inner error is the planner's.
+pub fn current_plan(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    reader: &mut SnapshotReader,
+    request: &Request,
+) -> CliResult<Result<Plan, Diagnostic>> {
+    let snapshot = reader.snapshot();
+    if let Some(error) = snapshot.inventory.blocking_error() {
+        return Err(CliError::Usage(error));
+    }
+    let plan = client::preview(snapshot, request, ctx.now());
+    let stale = match request.inspects() {
+        Some(server) => vec![server.clone()],
+        None => stale_preflights(snapshot, plan.as_ref().ok(), ctx.now()),
+    };
+    if !check_servers(ctx, opened, stale)? {
+        return Ok(plan);
+    }
+    reader.refresh(&*opened.store)?;
+    Ok(client::preview(reader.snapshot(), request, ctx.now()))
+}
+
+/// Has the captain run preflight on `servers`. Returns whether it was asked to.
+pub fn check_servers(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    servers: Vec<ServerName>,
+) -> CliResult<bool> {
+    if servers.is_empty() || ctx.global.read_only {
+        return Ok(false);
+    }
+    // A preview must work on a full disk, and the captain checks again on confirmation.
+    if let Err(error) = session::submit(ctx, opened, CommandKind::Check(servers)) {
+        ctx.warn(format!("failed to run preflight: {error}"))?;
+    }
+    Ok(true)
+}
+
 /// Returns the servers to check again: those that join or, without a plan, those with errors that
 /// the operator may have just fixed.
-fn stale_preflights(snapshot: &Snapshot, plan: Option<&Plan>, now: Timestamp) -> Vec<ServerName> {
+pub fn stale_preflights(
+    snapshot: &Snapshot,
+    plan: Option<&Plan>,
+    now: Timestamp,
+) -> Vec<ServerName> {
     let stale = snapshot.observed.servers.iter().filter(|(name, status)| {
         let report = status.preflight.as_ref();
         let is_relevant = match plan {

@@ -38,6 +38,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
     match command {
         PoolCommand::List => list(ctx),
         PoolCommand::Show { name } => show(ctx, name),
+        PoolCommand::Export { names } => super::diff::export(ctx, names),
         PoolCommand::Usage(args) => pool_usage::usage(ctx, args),
         PoolCommand::Logs(args) => pool_logs::logs(ctx, args),
         PoolCommand::Create(args) => create(ctx, args),

@@ -21,6 +21,24 @@ pub fn lines(
     review: &PlanReview,
     style: OutputStyle,
 ) -> Vec<StyledLine> {
+    let mut lines = plan_lines(ctx, plan, review, style);
+    if !plan.is_empty() && (ctx.flags.plan_only || ctx.flags.verbose) {
+        let command = with_program(&ctx.global.program(), &plan.command_line());
+        lines.push(vec![
+            (Tone::Bold, "To apply: ".to_owned()),
+            (Tone::Plain, command),
+        ]);
+    }
+    lines
+}
+
+/// Like [`lines`], without the command that applies the plan.
+pub fn plan_lines(
+    ctx: &CliContext<'_>,
+    plan: &Plan,
+    review: &PlanReview,
+    style: OutputStyle,
+) -> Vec<StyledLine> {
     let mut lines = vec![vec![
         (Tone::Bold, plan.summary.title.clone()),
         (Tone::Dim, format!("  plan {}", plan.id.short())),
@@ -29,13 +47,6 @@ pub fn lines(
     for (next, review) in review.following(plan) {
         lines.push(vec![(Tone::Bold, next.summary.title.clone())]);
         lines.extend(body(ctx, next, review, style));
-    }
-    if !plan.is_empty() && (ctx.flags.plan_only || ctx.flags.verbose) {
-        let command = with_program(&ctx.global.program(), &plan.command_line());
-        lines.push(vec![
-            (Tone::Bold, "To apply: ".to_owned()),
-            (Tone::Plain, command),
-        ]);
     }
     lines
 }

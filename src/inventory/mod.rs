@@ -23,7 +23,7 @@ mod ssh_args;
 mod template;
 mod value;
 mod vars;
-mod yaml;
+pub(crate) mod yaml;
 
 use std::{
     collections::BTreeMap,

@@ -17,7 +17,7 @@ const BOOLEANS: [&str; 6] = ["yes", "no", "on", "off", "true", "false"];
 
 /// A [`FileLocation`] that is cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Position {
+pub(crate) struct Position {
     file: Arc<Path>,
     line: u32,
     column: u32,
@@ -25,7 +25,7 @@ pub(super) struct Position {
 
 impl Position {
     /// Refers to the whole file.
-    pub(super) fn file(file: &Arc<Path>) -> Self {
+    pub(crate) fn file(file: &Arc<Path>) -> Self {
         Self {
             file: Arc::clone(file),
             line: 0,
@@ -34,7 +34,7 @@ impl Position {
     }
 
     /// Refers to the start of a 1-based line.
-    pub(super) fn line(file: &Arc<Path>, line: u32) -> Self {
+    pub(crate) fn line(file: &Arc<Path>, line: u32) -> Self {
         Self {
             file: Arc::clone(file),
             line,
@@ -51,7 +51,7 @@ impl Position {
         }
     }
 
-    pub(super) fn location(&self) -> FileLocation {
+    pub(crate) fn location(&self) -> FileLocation {
         FileLocation {
             file: self.file.to_path_buf(),
             line: self.line,
@@ -61,13 +61,13 @@ impl Position {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct YamlNode {
-    pub(super) at: Position,
-    pub(super) value: YamlValue,
+pub(crate) struct YamlNode {
+    pub(crate) at: Position,
+    pub(crate) value: YamlValue,
 }
 
 impl YamlNode {
-    pub(super) fn string(at: &Position, text: impl Into<String>) -> Self {
+    pub(crate) fn string(at: &Position, text: impl Into<String>) -> Self {
         Self {
             at: at.clone(),
             value: YamlValue::Scalar {
@@ -78,7 +78,7 @@ impl YamlNode {
     }
 
     /// Creates an unquoted scalar, such as a number or boolean.
-    pub(super) fn plain(at: &Position, text: impl Into<String>) -> Self {
+    pub(crate) fn plain(at: &Position, text: impl Into<String>) -> Self {
         Self {
             at: at.clone(),
             value: YamlValue::Scalar {
@@ -88,11 +88,11 @@ impl YamlNode {
         }
     }
 
-    pub(super) fn null(at: &Position) -> Self {
+    pub(crate) fn null(at: &Position) -> Self {
         Self::plain(at, "")
     }
 
-    pub(super) fn map(at: &Position, entries: impl IntoIterator<Item = (YamlKey, Self)>) -> Self {
+    pub(crate) fn map(at: &Position, entries: impl IntoIterator<Item = (YamlKey, Self)>) -> Self {
         Self {
             at: at.clone(),
             value: YamlValue::Map(entries.into_iter().collect()),
@@ -100,7 +100,7 @@ impl YamlNode {
     }
 
     /// Makes this node the value of a mapping entry.
-    pub(super) fn named(self, key: impl Into<String>) -> (YamlKey, Self) {
+    pub(crate) fn named(self, key: impl Into<String>) -> (YamlKey, Self) {
         let key = YamlKey {
             at: self.at.clone(),
             text: key.into(),
@@ -110,25 +110,25 @@ impl YamlNode {
     }
 
     /// Returns the text of a scalar that is not null.
-    pub(super) fn as_str(&self) -> Option<&str> {
+    pub(crate) fn as_str(&self) -> Option<&str> {
         match &self.value {
             YamlValue::Scalar { text, .. } if !self.is_null() => Some(text),
             _ => None,
         }
     }
 
-    pub(super) fn is_null(&self) -> bool {
+    pub(crate) fn is_null(&self) -> bool {
         matches!(&self.value, YamlValue::Scalar { text, plain: true }
             if matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL"))
     }
 
     /// Returns whether this is null or the empty string.
-    pub(super) fn is_unset(&self) -> bool {
+    pub(crate) fn is_unset(&self) -> bool {
         self.is_null() || self.as_str() == Some("")
     }
 
     /// Returns whether Ansible may print this scalar differently from how it is written.
-    pub(super) fn is_respelled(&self) -> bool {
+    pub(crate) fn is_respelled(&self) -> bool {
         matches!(&self.value, YamlValue::Scalar { text, plain: true }
             if plain_type(text).is_some() && !text.parse::<i64>().is_ok_and(|n| n.to_string() == *text))
     }
@@ -136,7 +136,7 @@ impl YamlNode {
 
 /// A YAML value. Scalars stay untyped until a variable is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum YamlValue {
+pub(crate) enum YamlValue {
     Scalar {
         text: String,
         /// Unquoted, so it may denote a number, boolean or null.
@@ -151,7 +151,7 @@ pub(super) enum YamlValue {
 
 impl YamlValue {
     /// Represents a string that Ansible marks as `!unsafe`, which must never be evaluated.
-    pub(super) fn untemplated(text: &str) -> Self {
+    pub(crate) fn untemplated(text: &str) -> Self {
         if is_template(text) {
             return Self::Tagged("!unsafe".to_owned());
         }
@@ -162,15 +162,15 @@ impl YamlValue {
     }
 }
 
-pub(super) fn is_template(text: &str) -> bool {
+pub(crate) fn is_template(text: &str) -> bool {
     text.contains("{{") || text.contains("{%")
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct YamlKey {
-    pub(super) at: Position,
-    pub(super) text: String,
-    pub(super) plain: bool,
+pub(crate) struct YamlKey {
+    pub(crate) at: Position,
+    pub(crate) text: String,
+    pub(crate) plain: bool,
 }
 
 /// A sequence or mapping that is still being parsed.
@@ -191,7 +191,7 @@ struct OpenMap {
 }
 
 /// Parses a single document. Returns `None` if the file has no content.
-pub(super) fn parse(file: &Arc<Path>, text: &str) -> Result<Option<YamlNode>, InventoryError> {
+pub(crate) fn parse(file: &Arc<Path>, text: &str) -> Result<Option<YamlNode>, InventoryError> {
     let mut builder = TreeBuilder::default();
     for next in Parser::new_from_str(text) {
         let (event, span) = next.map_err(|error| {
@@ -392,14 +392,14 @@ fn resolve_merge_keys(entries: Vec<(YamlKey, YamlNode)>) -> Vec<(YamlKey, YamlNo
 /// A non-string type that YAML infers for an unquoted scalar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
-pub(super) enum ImplicitType {
+pub(crate) enum ImplicitType {
     Boolean,
     Null,
     Number,
 }
 
 /// Returns the type that YAML 1.1, which Ansible uses, gives this key, unless it is a string.
-pub(super) fn implicit_type(key: &YamlKey) -> Option<ImplicitType> {
+pub(crate) fn implicit_type(key: &YamlKey) -> Option<ImplicitType> {
     plain_type(&key.text).filter(|_| key.plain)
 }
 

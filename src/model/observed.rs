@@ -121,7 +121,7 @@ impl Observed {
         })
     }
 
-    fn reachable_cluster(&self, pool: &PoolName) -> Option<&ClusterStatus> {
+    pub fn reachable_cluster(&self, pool: &PoolName) -> Option<&ClusterStatus> {
         let cluster = self.pools.get(pool);
         cluster.filter(|it| it.error.is_none() && it.last_seen.is_some())
     }

@@ -133,7 +133,7 @@ fn attempt<'a>(query: &WorkerQuery<'_, 'a>, floor: Capacity) -> Option<WorkerSel
     })
 }
 
-fn near_match_floor(desired: Capacity) -> Capacity {
+pub(crate) fn near_match_floor(desired: Capacity) -> Capacity {
     let less = |n: u64| {
         let part = (u128::from(n) * u128::from(100 - SHORT_PERCENT)).div_ceil(100);
         u64::try_from(part).unwrap_or(u64::MAX)

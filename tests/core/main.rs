@@ -4,6 +4,7 @@
 
 mod backup_archive;
 mod collect_logs_script;
+mod declarative;
 mod drain_script;
 mod drill_scripts;
 mod fuzz_corpus;

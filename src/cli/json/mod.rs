@@ -7,6 +7,7 @@
 mod access;
 mod addon;
 mod automation;
+mod declarative;
 mod health;
 mod inventory;
 mod notify;
@@ -24,6 +25,7 @@ use serde::Serialize;
 pub use self::{
     access::{AccessPreviewJson, GrantListJson, KubeconfigJson},
     addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
+    declarative::{AppliedChangeJson, ApplyJson, DiffJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},
     notify::{NotifyTestJson, ReceiverJson},
@@ -52,6 +54,8 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
     let documents = [
         generator.subschema_for::<PoolListJson>(),
         generator.subschema_for::<PoolDetailJson>(),
+        generator.subschema_for::<DiffJson>(),
+        generator.subschema_for::<ApplyJson>(),
         generator.subschema_for::<PoolUsageJson>(),
         generator.subschema_for::<PoolLogsJson>(),
         generator.subschema_for::<BackupListJson>(),

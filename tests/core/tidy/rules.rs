@@ -33,6 +33,7 @@ const LAYERS: &[(&str, &str)] = &[
         "model inventory steps plan ops run store ssh backup k8s power automation notifications recovery",
     ),
     ("status", "model inventory steps plan ops run store"),
+    ("declarative", "model inventory plan ops run store status"),
     ("client", "model inventory steps plan ops run store status"),
     (
         "tui",
@@ -41,7 +42,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("wall", "model steps plan run store status client tui"),
     (
         "cli",
-        "model inventory steps plan ops run store status client ssh notifications recovery",
+        "model inventory steps plan ops run store status client declarative ssh notifications recovery",
     ),
     (
         "sim",
@@ -135,6 +136,7 @@ pub fn impure(files: &Files) -> Vec<String> {
     for (path, text) in files {
         let pure = [
             "src/automation/",
+            "src/declarative/",
             "src/model/",
             "src/inventory/",
             "src/scheduler/",

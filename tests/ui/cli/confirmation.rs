@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 61] = [
+const COMMANDS: [(&str, Requires); 64] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -41,6 +41,9 @@ const COMMANDS: [(&str, Requires); 61] = [
     ("addon disable web traefik", Requires::TestedElsewhere),
     ("addon add own.yaml", Requires::TestedElsewhere),
     ("addon remove own", Requires::TestedElsewhere),
+    ("apply -f pools.yaml", Requires::TestedElsewhere),
+    ("diff -f pools.yaml", Requires::Nothing),
+    ("pool export", Requires::Nothing),
     ("pool list", Requires::Nothing),
     ("pool show web", Requires::Nothing),
     ("pool kubeconfig web", Requires::TestedElsewhere),

@@ -6,6 +6,7 @@ mod backups;
 mod blocked_drain;
 mod confirmation;
 mod credentials;
+mod declarative;
 mod demo;
 mod demo_store;
 mod doctor;

@@ -1,0 +1,93 @@
+//! Describes existing pools as a pools file.
+
+use serde_yaml::Value;
+
+use super::{
+    changes::running_versions,
+    spec::{Memory, PoolFile, PoolSpec},
+};
+use crate::{
+    model::{Bytes, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Observed, Pool, Role},
+    plan::CONTROL_PLANES,
+};
+
+impl PoolFile {
+    /// Returns the file that every pool of `fleet` matches, unless its upgrade is unfinished.
+    pub fn export(fleet: &Fleet, observed: &Observed) -> Self {
+        let pools = fleet.pools.iter();
+        let pools = pools.map(|(name, pool)| (name.clone(), describe(pool, fleet, observed)));
+        Self {
+            pools: pools.collect(),
+        }
+    }
+
+    /// Returns the document without the omitted fields, for writing as YAML or JSON.
+    pub fn to_value(&self) -> Result<Value, Diagnostic> {
+        let mut value = serde_yaml::to_value(self).map_err(write_error)?;
+        remove_nulls(&mut value);
+        Ok(value)
+    }
+
+    /// Renders [`Self::to_value`] as YAML, without a final newline.
+    pub fn to_yaml(&self) -> Result<String, Diagnostic> {
+        let text = serde_yaml::to_string(&self.to_value()?).map_err(write_error)?;
+        // Ansible and other YAML 1.1 tools would read a bare `off` as false.
+        Ok(text.replace(": off\n", ": 'off'\n").trim_end().to_owned())
+    }
+}
+
+fn write_error(error: serde_yaml::Error) -> Diagnostic {
+    Diagnostic::new(ErrorKind::Internal, "failed to write the pools").with_cause(error)
+}
+
+fn remove_nulls(value: &mut Value) {
+    if let Value::Mapping(mapping) = value {
+        mapping.retain(|_, it| !it.is_null());
+        mapping.values_mut().for_each(remove_nulls);
+    }
+}
+
+fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
+    let (desired, actual) = (pool.desired, pool.capacity());
+    // A pool can be below its desired size, for example after `--accept-less`.
+    let size = Capacity::new(
+        desired.cores.min(actual.cores),
+        if actual.memory < desired.memory {
+            actual.memory.floor_mib()
+        } else {
+            desired.memory
+        },
+    );
+    let control_planes = u8::try_from(pool.with_role(Role::ControlPlane).count()).ok();
+    let addons = pool.addons.iter().map(|(name, addon)| {
+        let mut settings = addon.settings.clone();
+        if let Some(definition) = fleet.addons.get(name) {
+            // A newer definition may have dropped a setting.
+            settings.retain(|key, _| definition.settings.contains_key(key));
+        }
+        (name.clone(), settings)
+    });
+    let newest = running_versions(pool, observed).pop_last();
+    let mut spec = PoolSpec {
+        cores: Some(size.cores).filter(|it| *it > 0),
+        memory: Some(size.memory).filter(|it| *it > Bytes(0)).map(Memory),
+        version: newest.map(|it| it.to_string()),
+        control_planes: control_planes.filter(|it| CONTROL_PLANES.contains(it)),
+        cni: Some(pool.cni),
+        pod_cidr: Some(pool.pod_cidr.trunc()),
+        service_cidr: Some(pool.service_cidr.trunc()),
+        protected: Some(pool.protected),
+        addons: Some(addons.collect()),
+        automation: Some(pool.automation.into()),
+        backups: Some(pool.backups.as_ref().into()),
+        ..PoolSpec::default()
+    };
+    match &pool.endpoint {
+        Endpoint::Vip { address, router_id } => {
+            (spec.vip, spec.vrrp_id) = (Some(*address), Some(*router_id));
+        }
+        Endpoint::External(endpoint) => spec.endpoint = Some(endpoint.clone()),
+        Endpoint::Hosts | Endpoint::Direct(_) => (),
+    }
+    spec
+}

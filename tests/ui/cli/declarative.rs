@@ -1,0 +1,100 @@
+//! `apply`, `diff` and `pool export`.
+
+use std::fs;
+
+use pooldeck::{model::ScriptVerb, sim::ScriptFault};
+use serde_json::json;
+
+use super::{
+    json::assert_matches_schema,
+    support::{CliFleet, CliOutput},
+};
+
+/// Runs `line` on a file with the given pools.
+fn with_file(fleet: &CliFleet, line: &str, pools: &str) -> CliOutput {
+    let file = fleet.dir.path().join("pools.yaml");
+    fs::write(file, format!("pools:\n  {pools}\n")).unwrap();
+    fleet.run(&format!("{line} -f pools.yaml"))
+}
+
+#[track_caller]
+fn assert_output(output: &CliOutput, code: i32, text: &str) {
+    let has_text = output.stdout.contains(text) || output.stderr.contains(text);
+    assert!(output.code == code && has_text, "{output:?}");
+}
+
+fn runs(fleet: &CliFleet) -> usize {
+    fleet.json("run list")["runs"].as_array().unwrap().len()
+}
+
+#[test]
+fn apply_moves_capacity_between_pools_after_typed_confirmation() {
+    // The last server is disabled, so the pools use all others.
+    let fleet = CliFleet::new(&[(8, 32); 6]).probed();
+    let first = "web: {cores: 12, automation: {priority: 5}}\n  api: {cores: 8}";
+    assert_output(&with_file(&fleet, "diff", first), 1, "+ pool: 12 CPUs");
+    assert_output(&with_file(&fleet, "apply", first), 1, "add `--yes`");
+    let too_large = "api: {cores: 8}\n  web: {cores: 17}";
+    let output = with_file(&fleet, "apply --yes", too_large);
+    assert_output(&output, 1, "pools.yaml:3:3: web: ");
+    let output = with_file(&fleet, "apply --yes", "web: {core: 8}");
+    assert_output(&output, 2, "pools.yaml:2:9: unknown key");
+    assert_eq!(runs(&fleet), 0);
+
+    assert_output(&with_file(&fleet, "apply --yes", first), 0, "web: in sync");
+    assert_output(&with_file(&fleet, "apply", first), 0, "nothing to do");
+    assert_eq!(runs(&fleet), 2);
+
+    let second = "web: {cores: 8}\n  api: {cores: 16, protected: false}";
+    let output = with_file(&fleet, "apply --yes", second);
+    assert_output(&output, 1, "add `--confirm api,web`");
+    let output = with_file(&fleet, "apply --yes --confirm web", second);
+    assert_output(&output, 1, "add `--confirm api`");
+    assert_eq!(runs(&fleet), 2);
+    let output = with_file(&fleet, "apply --confirm web --confirm api -o json", second);
+    assert_eq!(output.code, 0, "{output:?}");
+    let document: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
+    assert_matches_schema(&document, "ApplyJson");
+    let changes = document["changes"].as_array().unwrap().iter();
+    let changes: Vec<_> = changes.map(|it| [&it["kind"], &it["run"]["id"]]).collect();
+    assert_eq!(
+        json!(changes),
+        json!([["shrink", 3], ["grow", 4], ["protection", null]])
+    );
+
+    assert_output(&with_file(&fleet, "apply", "api: {}"), 0, "nothing to do");
+    let exported = fleet.run("pool export").stdout;
+    assert!(exported.contains("priority: 5"), "{exported}");
+    fs::write(fleet.dir.path().join("all.yaml"), exported).unwrap();
+    let document = fleet.json("diff -f all.yaml --read-only");
+    assert_matches_schema(&document, "DiffJson");
+    assert_eq!(document["in_sync"], true, "{document}");
+    assert_eq!(document["pools"][1]["name"], "web");
+}
+
+#[test]
+fn open_and_failed_runs_are_not_in_sync() {
+    let fleet = CliFleet::new(&[(8, 32); 5]).probed();
+    let inject = |server: &str, fault| {
+        let (server, rack) = (server.parse().unwrap(), &fleet.rack);
+        rack.inject_fault(&server, "join", ScriptVerb::Apply, fault, 1);
+    };
+    let (small, large) = ("web: {cores: 8, control_planes: 1}", "web: {cores: 24}");
+    assert_output(&with_file(&fleet, "apply --yes", small), 0, "in sync");
+
+    inject("s04", ScriptFault::Fails(1));
+    let redundant = "web: {control_planes: 3, automation: {priority: 1}}";
+    let output = with_file(&fleet, "apply --confirm web", redundant);
+    assert_output(&output, 1, "stopped after 0 of 2 changes");
+    assert_output(&output, 1, "priority: 0 → 1");
+    assert_output(&with_file(&fleet, "apply", small), 1, "run 2 failed");
+    fleet.json("alert ack run-2/failed --until 1d --reason inspected");
+    assert_output(&with_file(&fleet, "diff", small), 0, "in sync");
+
+    // While they join, the workers are already in the pool's record.
+    inject("s03", ScriptFault::Hangs);
+    fleet.json("pool resize web --cores 24 --yes --no-wait");
+    assert_eq!(fleet.run("run pause 3").code, 0);
+    assert_output(&with_file(&fleet, "diff", large), 1, "run 3 is in progress");
+    assert_output(&with_file(&fleet, "apply", large), 1, "not verified");
+}
