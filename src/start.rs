@@ -44,9 +44,8 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult 
     options.inventory = session::inventory_path(ctx);
     options.settings.demo = opened.is_demo()?;
     if opened.store.remote().is_some() {
-        // Only an admin sees tokens other than its own.
-        let tokens = opened.snapshot()?.tokens;
-        options.settings.read_only |= tokens.values().all(|it| it.role == TokenRole::Viewer);
+        let role = opened.rights(&opened.snapshot()?).map(|it| it.role);
+        options.settings.read_only |= role == Some(TokenRole::Viewer);
     }
     if !options.settings.demo {
         options.kubeconfig = pool_command(ctx, "kubeconfig")?;

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 
 use super::{ApiClient, remote_store::RemoteStore};
 use crate::{
+    model::token::Token,
     status::FleetStatus,
     store::{
         Store, StoreError,
@@ -51,6 +52,13 @@ impl OpenStore {
 
     pub fn status(&self) -> Result<FleetStatus, StoreError> {
         Ok(FleetStatus::new(self.snapshot()?, Timestamp::now()))
+    }
+
+    /// Returns a token with the rights of this client, or `None` if it has direct access to the
+    /// store. Only an admin sees tokens other than its own.
+    pub fn rights<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Token> {
+        self.store.remote()?;
+        snapshot.tokens.values().max_by_key(|it| it.role)
     }
 
     /// Returns whether the store belongs to a simulated fleet.

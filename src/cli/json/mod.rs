@@ -7,6 +7,7 @@
 mod access;
 mod addon;
 mod automation;
+mod declarative;
 mod health;
 mod inventory;
 mod notify;
@@ -25,6 +26,7 @@ use serde::Serialize;
 pub use self::{
     access::AccessPreviewJson,
     addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
+    declarative::{AppliedChangeJson, ApplyJson, DiffJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},
     notify::{NotifyTestJson, ReceiverJson},
@@ -55,6 +57,8 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
     let documents = [
         generator.subschema_for::<PoolListJson>(),
         generator.subschema_for::<PoolDetailJson>(),
+        generator.subschema_for::<DiffJson>(),
+        generator.subschema_for::<ApplyJson>(),
         generator.subschema_for::<PoolUsageJson>(),
         generator.subschema_for::<PoolLogsJson>(),
         generator.subschema_for::<BackupListJson>(),
