@@ -217,7 +217,6 @@ pub enum PlanRequest {
 }
 
 impl PlanRequest {
-    #[expect(clippy::too_many_lines, reason = "one arm per operation")]
     fn into_request(self) -> Result<Request, Diagnostic> {
         let bytes = |memory: Option<String>| memory.map(|it| it.parse::<Bytes>()).transpose();
         Ok(match self {

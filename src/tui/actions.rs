@@ -200,6 +200,7 @@ impl Target {
         }
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
             actions.push(fleet_settings(status));
+            actions.extend(super::tokens::actions(status));
         }
         actions
     }

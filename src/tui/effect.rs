@@ -7,6 +7,7 @@ use crate::{
     model::{
         PoolName, RunId, ServerName,
         access::AccessRequest,
+        name::TokenName,
         usage::{HistoryRange, UsageScope},
     },
     plan::{Request, StepId},
@@ -40,6 +41,7 @@ pub enum Effect {
     IssueKubeconfig(PoolName, AccessRequest, PathBuf),
     /// Revokes the grants of this user, or the grant with this ID.
     RevokeAccess(PoolName, String),
+    RevokeToken(TokenName),
     Repaint,
     Suspend,
     Quit,
@@ -58,6 +60,7 @@ impl Effect {
                 | Self::LaunchTool(_)
                 | Self::IssueKubeconfig(..)
                 | Self::RevokeAccess(..)
+                | Self::RevokeToken(_)
         )
     }
 }

@@ -384,6 +384,12 @@ impl EventLoop {
                 });
                 drop(self.watcher.send(WatcherRequest::PollFast));
             }
+            Effect::RevokeToken(name) => {
+                let operator = self.options.operator.clone();
+                self.worker.write(Msg::Finished, move || {
+                    client::apply(&*store, &Change::RevokeToken(name), &operator, now)
+                });
+            }
             Effect::Withdraw(key) => self
                 .worker
                 .write(Msg::Withdrawn, move || client::withdraw(&*store, &key)),

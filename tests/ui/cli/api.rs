@@ -164,7 +164,7 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
 
     let metrics = api.get(&shop, "/metrics").1;
     for sample in [
-        "pooldeck_captain_active{} 1",
+        "pooldeck_captain_active 1",
         r#"pooldeck_pool_nodes{pool="shop-a",role="worker"} 2"#,
         r#"pooldeck_token_quota_cores{token="shop",kind="used"} 18"#,
     ] {
