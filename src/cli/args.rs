@@ -694,7 +694,7 @@ pub enum InventoryCommand {
         /// File in known_hosts format
         file: PathBuf,
     },
-    /// Export the fleet as an Ansible inventory with groups for each pool
+    /// Export the fleet as an Ansible inventory with groups for each pool, or as a salt-ssh roster
     #[command(arg = flags::output(), after_help = example("inventory export --list"))]
     Export {
         /// Inventory format
@@ -712,6 +712,7 @@ pub enum InventoryCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ExportFormat {
     Ansible,
+    SaltRoster,
 }
 
 #[derive(Debug, Subcommand)]

@@ -14,7 +14,7 @@ use super::{
     },
 };
 use crate::{
-    inventory::{self, Environment, enable, export},
+    inventory::{self, Environment, enable, export, salt},
     model::{Diagnostic, ErrorKind, Server, ServerName, ServerState, plural::count, server_state},
     status::{OnboardingRow, Readiness, onboarding_rows},
     store::snapshot::Snapshot,
@@ -26,11 +26,9 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &InventoryCommand) -> CliResu
         InventoryCommand::Enable { names } if names.is_empty() => list_candidates(ctx),
         InventoryCommand::Enable { names } => print_enable_yaml(ctx, names),
         InventoryCommand::ImportHostKeys { file } => host_keys::import(ctx, file),
-        InventoryCommand::Export {
-            format: ExportFormat::Ansible,
-            list,
-            host,
-        } => export_ansible(ctx, *list, host.as_ref()),
+        InventoryCommand::Export { format, list, host } => {
+            export_fleet(ctx, *format, *list, host.as_ref())
+        }
     }
 }
 
@@ -144,7 +142,18 @@ pub(super) fn mention_warnings(ctx: &mut CliContext<'_>, snapshot: &Snapshot) ->
     }
 }
 
-fn export_ansible(ctx: &mut CliContext<'_>, list: bool, host: Option<&ServerName>) -> CliResult {
+fn export_fleet(
+    ctx: &mut CliContext<'_>,
+    format: ExportFormat,
+    list: bool,
+    host: Option<&ServerName>,
+) -> CliResult {
+    if format == ExportFormat::SaltRoster && (list || host.is_some()) {
+        return Err(CliError::usage(
+            "`--list` and `--host` apply only to Ansible inventories",
+            "for a roster in JSON, use `-o json`",
+        ));
+    }
     let Snapshot {
         mut fleet,
         observed,
@@ -159,6 +168,12 @@ fn export_ansible(ctx: &mut CliContext<'_>, list: bool, host: Option<&ServerName
         if let Err(error) = server.access.option_arguments(None) {
             ctx.warn(error.context(format!("exporting {name} without its SSH options")))?;
         }
+    }
+    if format == ExportFormat::SaltRoster {
+        if ctx.flags.json {
+            return ctx.print_json(&salt::roster(&fleet));
+        }
+        return ctx.print_all([salt::yaml(&fleet)]);
     }
     if let Some(name) = host {
         // Ansible also asks about hosts from other inventories and expects an empty object.

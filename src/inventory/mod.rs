@@ -18,6 +18,7 @@ pub mod init;
 mod overrides;
 mod project;
 mod repos;
+pub mod salt;
 mod servers;
 mod ssh_args;
 mod template;

@@ -242,3 +242,20 @@ fn symlink_cycles_are_skipped_and_url_credentials_rejected() {
     );
     assert!(!format!("{errors:?}").contains("secret"), "{errors:?}");
 }
+
+#[test]
+fn salt_roster_keeps_host_key_checking_and_describes_membership() {
+    use crate::plan::fixtures::{fleet_of, server};
+
+    let servers = [server("s01"), server("s02"), server("s03").zone("{{ no }}")];
+    let fleet = fleet_of(servers).pool("web", "s01", &["s02"]).fleet;
+    let text = pooldeck::inventory::salt::yaml(&fleet);
+    assert!(text.starts_with("#!yaml\n"), "{text}");
+    let roster: serde_json::Value = serde_yaml::from_str(&text).unwrap();
+    let grain = |server: &str, key: &str| roster[server]["grains"]["pooldeck"][key].as_str();
+    assert_eq!(grain("s01", "role"), Some("control-plane"));
+    assert_eq!(grain("s02", "pool"), Some("web"));
+    assert_eq!(grain("s03", "pool"), None);
+    assert_eq!(grain("s03", "zone"), Some("{{ no }}"));
+    assert_eq!(roster["s01"]["ssh_options"][0], "StrictHostKeyChecking=yes");
+}
