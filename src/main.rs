@@ -31,6 +31,8 @@ fn main() -> ExitCode {
         Some(CliCommand::Wall(args)) => start::wall(ctx, args),
         Some(CliCommand::Demo(args)) => start::demo(ctx, args),
         Some(CliCommand::Captain(args)) => start::captain(ctx, args),
+        Some(CliCommand::Completions { shell }) => cli::completions(ctx, *shell),
+        Some(CliCommand::Man { directory }) => cli::man_pages(ctx, directory),
         Some(CliCommand::Schema { pools: true }) => ctx.print_json(&PoolFile::schema()),
         Some(CliCommand::Schema { pools: false }) => ctx.print_json(&cli::schema::<FeedMessage>()),
     };

@@ -133,6 +133,18 @@ pub enum CliCommand {
         #[arg(long)]
         pools: bool,
     },
+    /// Print the completion script for a shell
+    #[command(after_help = example("completions bash"))]
+    Completions {
+        /// Shell name
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    #[command(after_help = example("man ~/.local/share/man/man1"))]
+    Man {
+        /// Output directory
+        directory: PathBuf,
+    },
 }
 
 /// Commands that inspect or change a fleet.

@@ -34,6 +34,7 @@ mod reference;
 mod run;
 mod server;
 pub mod session;
+mod shell_support;
 mod slow_steps;
 mod stop;
 mod style;
@@ -47,6 +48,7 @@ pub use self::{
     json::schema,
     recover::recover,
     reference::reference,
+    shell_support::{completions, man_pages},
 };
 
 /// Runs a command that inspects or changes the fleet.

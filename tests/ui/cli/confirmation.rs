@@ -92,11 +92,13 @@ const COMMANDS: [(&str, Requires); 64] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 13] = [
+const OTHERS: [&str; 15] = [
     "notify test",
     "init",
     "captain",
     "schema",
+    "completions",
+    "man",
     "inventory check",
     "inventory enable",
     "inventory import-host-keys",

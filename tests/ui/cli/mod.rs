@@ -20,6 +20,7 @@ mod power;
 mod progress;
 mod recover;
 mod runs;
+mod shell_support;
 mod spares;
 mod support;
 
