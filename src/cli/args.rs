@@ -139,6 +139,18 @@ pub enum CliCommand {
         #[arg(long)]
         pools: bool,
     },
+    /// Print the completion script for a shell
+    #[command(after_help = example("completions bash"))]
+    Completions {
+        /// Shell name
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    #[command(after_help = example("man ~/.local/share/man/man1"))]
+    Man {
+        /// Output directory
+        directory: PathBuf,
+    },
 }
 
 /// Commands that inspect or change a fleet.
@@ -694,7 +706,7 @@ pub enum InventoryCommand {
         /// File in known_hosts format
         file: PathBuf,
     },
-    /// Export the fleet as an Ansible inventory with groups for each pool
+    /// Export the fleet as an Ansible inventory with groups for each pool, or as a salt-ssh roster
     #[command(arg = flags::output(), after_help = example("inventory export --list"))]
     Export {
         /// Inventory format
@@ -712,6 +724,7 @@ pub enum InventoryCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ExportFormat {
     Ansible,
+    SaltRoster,
 }
 
 #[derive(Debug, Subcommand)]
