@@ -61,6 +61,7 @@ fn server(n: u32) -> (pooldeck::model::ServerName, Server) {
             key_file: None,
             sudo: false,
             options: Vec::new(),
+            host_key: None,
         },
         enabled: true,
         zone: Some(format!("z{}", n % 8)),

@@ -18,6 +18,7 @@ pub mod notifications;
 pub mod ops;
 pub mod plan;
 pub mod power;
+pub mod proxmox;
 pub mod recovery;
 pub mod run;
 pub mod scheduler;

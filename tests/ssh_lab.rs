@@ -69,6 +69,7 @@ fn server(name: &str) -> Server {
             // s05 uses a non-root login.
             sudo: name == "s05",
             options: Vec::new(),
+            host_key: None,
         },
         enabled: true,
         zone: None,

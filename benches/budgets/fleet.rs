@@ -148,6 +148,7 @@ fn server(name: &ServerName) -> Server {
             key_file: None,
             sudo: true,
             options: Vec::new(),
+            host_key: None,
         },
         enabled: true,
         zone: Some(format!("r{}", &name.as_str()[5..])),

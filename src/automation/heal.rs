@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use super::{
     scan::{FAILURE_BACKOFF, HISTORY, Scan},
     timers::{Condition, Timers},
+    vms::NewVm,
 };
 use crate::{
     model::{
@@ -292,17 +293,7 @@ impl<'a> Failure<'_, 'a> {
                     control_planes::spare_hint(self.pool),
                 ));
             }
-            let missing = format::size(replace::missing_capacity(
-                &self.scan.context,
-                self.pool,
-                name,
-            ));
-            return Ok(Verdict::blocked(
-                format!("{name} {symptom}, and no available spare provides its {missing}"),
-                format!(
-                    "enable another server, or choose one with `pooldeck server replace {name} --with SERVER`"
-                ),
-            ));
+            return Ok(self.without_spares(symptom, is_auto));
         };
         let reason = explain(&format!("replace it with {}", format::list(&with, 3)));
         Ok(Verdict::run(
@@ -314,6 +305,34 @@ impl<'a> Failure<'_, 'a> {
                 ..self.replace()
             },
         ))
+    }
+
+    /// Creates VMs for the part of a worker's capacity that the spares lack, if that is allowed.
+    fn without_spares(&self, symptom: &str, is_auto: bool) -> Verdict {
+        let (scan, pool, name) = (self.scan, self.pool, self.name);
+        let missing = replace::missing_capacity(&scan.context, pool, name);
+        let shortage = format!(
+            "{name} {symptom}, and no available spare provides its {}",
+            format::size(missing)
+        );
+        let Some(vm) = NewVm::allowed(scan) else {
+            return Verdict::blocked(
+                shortage,
+                format!(
+                    "enable another server, or choose one with `pooldeck server replace {name} --with SERVER`"
+                ),
+            );
+        };
+        let spares = scan.spares(pool, Automation::AutoHeal);
+        let available = spares.iter().map(|it| it.capacity).sum();
+        let needed = vm.count_for(replace::sufficient(missing).saturating_sub(available));
+        vm.decide(
+            scan,
+            (pool, Automation::AutoHeal),
+            is_auto,
+            needed,
+            &shortage,
+        )
     }
 
     fn replace(&self) -> Replace {

@@ -8,6 +8,7 @@ mod heal;
 mod scale;
 mod scan;
 mod timers;
+mod vms;
 
 use std::cmp::Reverse;
 

@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{
     scan::{FAILURE_BACKOFF, Scan},
     timers::{Condition, Timers},
+    vms::NewVm,
 };
 use crate::{
     model::{
@@ -191,7 +192,8 @@ impl<'a> Scaler<'_, 'a> {
             return Err(Verdict::waiting(format!("{reason}; deciding"), Some(due)));
         }
         if servers.is_empty() {
-            return Ok(Some(self.explain_no_growth(&reason, &spares, room)));
+            let explain = || self.explain_no_growth(&reason, &spares, room);
+            return Ok(Some(self.create_vm(&spares, room).unwrap_or_else(explain)));
         }
         let reason = format!("{reason}: add {}", format::list(&servers, 3));
         Ok(Some(self.resize(
@@ -201,6 +203,24 @@ impl<'a> Scaler<'_, 'a> {
                 ..Resize::unchanged(pool.name.clone())
             },
         )))
+    }
+
+    /// Returns `None` unless VMs are allowed and one that fits into `room` would help.
+    fn create_vm(&self, spares: &[Spare<'_>], room: Capacity) -> Option<Verdict> {
+        let vm = NewVm::allowed(self.scan).filter(|vm| room.covers(vm.nominal))?;
+        let demand = self.demand(&[(&vm.name, vm.capacity)], 1, room);
+        let demand = demand.filter(|it| !it.servers.is_empty())?;
+        // The reserve for auto-heal is filled first.
+        let reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
+        let is_auto = self.pool.automation.autoscale == AutomationMode::Auto
+            && (self.scan.cancellation(self.pool, Automation::Autoscale)).is_none();
+        Some(vm.decide(
+            self.scan,
+            (self.pool, Automation::Autoscale),
+            is_auto,
+            reserve.saturating_sub(spares.len()) + 1,
+            &format!("{}, and no spare is available", demand.reason),
+        ))
     }
 
     fn explain_no_growth(&self, reason: &str, spares: &[Spare<'_>], room: Capacity) -> Verdict {

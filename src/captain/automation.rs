@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::controller::Controller;
 use crate::{
     k8s::ClusterApi,
-    model::{Automation, Diagnostic, ErrorKind, power::PowerAction},
+    model::{Automation, Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
     plan::{Confirmation, plan},
     ssh::Transport,
     store::{
@@ -105,6 +105,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 action: PowerAction::Off,
                 typed: Some(server.to_string()),
             },
+            AutomaticChange::CreateVm(request) => {
+                CommandKind::Vm(VmCommand::Create((**request).clone()))
+            }
             AutomaticChange::Run(request) => {
                 let plan = plan(
                     &snapshot.fleet,

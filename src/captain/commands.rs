@@ -12,7 +12,7 @@ use crate::{
     k8s::ClusterApi,
     model::{
         Automation, BackupSettings, Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName,
-        RunId, ServerName, power::PowerAction,
+        RunId, ServerName, power::PowerAction, vm::VmCommand,
     },
     plan::{Confirmation, Plan, Site, compare, lint, plan},
     run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
@@ -61,6 +61,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             && !self.backup_queries.has_taken(key)
             && !self.download_checks.has_taken(key)
             && !self.log_collections.has_taken(key)
+            && !self.vms.has_taken(key)
             && !self.power.has_taken(&self.state.snapshot, key)
         {
             let result = Diagnostic::new(
@@ -131,6 +132,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 self.power
                     .handle_command(&mut self.state, key, command, now)
             }
+            CommandKind::Vm(request) => self.handle_vm_command((key, command), request, now),
             CommandKind::ReadBackups(query) => {
                 self.backup_queries
                     .handle(&mut self.state, &self.transport, (key, command), query)
@@ -771,11 +773,20 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
     Some(match kind {
         CommandKind::Check(_)
         | CommandKind::ReadBackups(_)
+        | CommandKind::Vm(VmCommand::Refresh)
         | CommandKind::Power {
             action: PowerAction::Status,
             ..
         } => return None,
         CommandKind::Power { server, action, .. } => format!("power {action} {server}"),
+        CommandKind::Vm(VmCommand::Create(request)) => match &request.name {
+            Some(name) => format!("create VM {name}"),
+            None => "create a VM".to_owned(),
+        },
+        CommandKind::Vm(VmCommand::Reconnect(name)) => format!("read the host key of VM {name}"),
+        CommandKind::Vm(VmCommand::Delete { name, forget, .. }) => {
+            format!("{} VM {name}", if *forget { "forget" } else { "delete" })
+        }
         CommandKind::Confirm { plan, .. } => plan.summary.title.clone(),
         CommandKind::Pause(run) => format!("pause run {run}"),
         CommandKind::Resume(run) => format!("resume run {run}"),

@@ -39,6 +39,7 @@ use super::{
     serving_certificates::ServingCertificates,
     state::ControllerState,
     usage_recorder::{self, UsageRecorder},
+    vms::VmControl,
     workload_outcome,
 };
 use crate::{
@@ -74,6 +75,7 @@ pub struct Controller<T, C> {
     engine: Engine<T>,
     pub(super) prober: Prober<T>,
     pub(super) power: PowerControl,
+    pub(super) vms: VmControl,
     watches: ClusterWatches,
     fences: JoinSet<()>,
     /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
@@ -128,6 +130,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 Arc::clone(&options.clock),
             ),
             power: PowerControl::new(Arc::clone(&options.bmcs)),
+            vms: VmControl::default(),
             watches: ClusterWatches::new(),
             fences: JoinSet::new(),
             deferred_fences: BTreeSet::new(),
@@ -319,6 +322,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);
         self.power.poll_due(&self.state.snapshot, now);
+        self.drive_vms(now)?;
         self.automate(now)?;
         if self.halt_reason().is_none() {
             let site = self.site();
@@ -435,7 +439,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// The status that the controller publishes every second.
-    fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
+    pub(super) fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
         let partition = self
             .partition
             .as_ref()
@@ -455,6 +459,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             gateway: self.gateway,
             backup_error: self.backup.last_error(),
             backups: self.pool_backups.status.clone(),
+            proxmox: self.vms.status.clone(),
             notification_error: self.notifier.as_ref().and_then(Notifier::error),
             store_free: self.state.store.free_bytes().map(Bytes),
         }
@@ -475,7 +480,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// Renews the lease. A locked store is harmless: no other controller can take the lease either.
-    fn renew_lease(&self) -> Result<(), StoreError> {
+    pub(super) fn renew_lease(&self) -> Result<(), StoreError> {
         match self.state.store.renew(self.state.epoch) {
             Err(StoreError::Busy) => Ok(()),
             renewed => renewed,

@@ -143,6 +143,7 @@ pub fn reload(
     let listed = match &options.source {
         InventoryProvider::Fixed(servers) => InventoryRecord {
             servers: servers.clone(),
+            proxmox: old.proxmox.clone(),
             path: "simulated".to_owned(),
             loaded_at: Some(now),
             ..InventoryRecord::default()
@@ -151,6 +152,7 @@ pub fn reload(
             Ok(servers) if *servers == old.servers && old.errors.is_empty() => return Ok(()),
             Ok(servers) => InventoryRecord {
                 servers: servers.clone(),
+                proxmox: old.proxmox.clone(),
                 path: "simulated".to_owned(),
                 loaded_at: Some(now),
                 ..InventoryRecord::default()
@@ -164,6 +166,7 @@ pub fn reload(
             None => return Ok(()),
             Some(Ok(inventory)) => InventoryRecord {
                 servers: inventory.servers.clone(),
+                proxmox: inventory.proxmox.clone(),
                 warnings: inventory.warnings.len(),
                 path: directory.display().to_string(),
                 loaded_at: Some(now),

@@ -78,7 +78,7 @@ pub fn pause_stale_runs(
     Ok(())
 }
 
-/// Whether there is no active run, no pending command and no client within `idle_after`.
+/// Whether there is no active run, pending command or changing VM, and no client within `idle_after`.
 pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
     let busy = snapshot
@@ -89,7 +89,11 @@ pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) ->
         .commands
         .values()
         .any(|command| command.result.is_none());
-    if busy || has_commands {
+    // A deletion that keeps failing must not keep a temporary captain running forever.
+    let mut vms = snapshot.vms.values();
+    let has_vms = snapshot.proxmox().is_ok()
+        && vms.any(|vm| vm.is_being_created() || vm.is_changing() && vm.error.is_none());
+    if busy || has_commands || has_vms {
         return false;
     }
     if snapshot.fleet.settings.warm_spares > 0

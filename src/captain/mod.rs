@@ -32,6 +32,7 @@ pub mod state;
 mod step_task;
 mod transfer;
 mod usage_recorder;
+mod vms;
 mod workload_outcome;
 
 use std::{sync::Arc, time::Duration};

@@ -10,9 +10,10 @@ use crate::{
     download::{Downloader, NetworkDownloader},
     model::{MachineId, Server, ServerName},
     power::{BmcConnector, NetworkBmcs},
+    proxmox::{NetworkProxmox, ProxmoxConnector},
 };
 
-/// Where the inventory comes from.
+/// Where the inventory comes from. The simulated ones keep the Proxmox settings in the store.
 #[derive(Debug, Clone)]
 pub enum InventoryProvider {
     /// An inventory directory or file, watched for changes.
@@ -75,6 +76,7 @@ pub struct ControllerOptions {
     pub clock: Clock,
     pub gateway: GatewayProbe,
     pub bmcs: Arc<dyn BmcConnector>,
+    pub proxmox: Arc<dyn ProxmoxConnector>,
     pub downloader: Arc<dyn Downloader>,
 }
 
@@ -106,6 +108,7 @@ impl ControllerOptions {
             clock: Arc::new(Timestamp::now),
             gateway: Arc::new(gateway::probe_default_gateway),
             bmcs: Arc::new(NetworkBmcs),
+            proxmox: Arc::new(NetworkProxmox),
             downloader: Arc::new(NetworkDownloader),
         }
     }

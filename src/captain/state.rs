@@ -268,7 +268,7 @@ impl ControllerState {
         let status = self.snapshot.observed.servers.get(server);
         let machine = status.and_then(|status| status.facts.as_ref()?.machine.as_ref());
         let replaced = machine.is_some_and(|machine| *machine != cleanup.machine);
-        (self.snapshot.inventory.servers.contains_key(server) && !replaced).then_some(cleanup)
+        (self.snapshot.is_listed(server) && !replaced).then_some(cleanup)
     }
 
     pub(super) fn write_pool(&mut self, pool: &Pool) -> Result<(), StoreError> {

@@ -160,6 +160,9 @@ pub enum FleetCommand {
     /// Inspect and maintain servers
     #[command(subcommand)]
     Server(ServerCommand),
+    /// Create and delete virtual machines on Proxmox VE
+    #[command(subcommand)]
+    Vm(super::vm::VmSubcommand),
     /// Show and change fleet-wide settings
     #[command(subcommand)]
     Fleet(SettingsCommand),

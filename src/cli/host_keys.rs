@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fs, io::Write, path::Path, process::Command};
 
 use super::{CliContext, CliError, CliExit, CliResult, confirm, session};
 use crate::{
-    model::{Diagnostic, ErrorKind, ServerName, SshAccess, plural::count},
+    model::{Diagnostic, ErrorKind, ServerName, SshAccess, plural::count, vm::VmCommand},
     ssh::{
         host_keys, host_keys::HostKey, known_hosts, known_hosts::KeyImport, openssh::SshOptions,
     },
@@ -29,6 +29,16 @@ pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
         let server = servers
             .get(name)
             .ok_or_else(|| CliError::not_found("server", name))?;
+        if server.access.host_key.is_some() {
+            confirm::yes(
+                ctx,
+                &format!("trust the key that the guest agent of {name} reports"),
+            )?;
+            let command = CommandKind::Vm(VmCommand::Reconnect(name.clone()));
+            let accepted = session::submit(ctx, &opened, command)?;
+            ctx.note(accepted)?;
+            continue;
+        }
         let host_key = host_keys::scan(server, SshOptions::from_env().config.as_deref())
             .map_err(Diagnostic::from)?;
         let HostKey {

@@ -37,6 +37,7 @@ mod stop;
 mod style;
 mod table;
 mod usage;
+mod vm;
 
 pub use self::{
     args::{CaptainArgs, Cli, CliCommand, DemoArgs, FleetCommand, RecoverArgs, WallArgs},
@@ -54,6 +55,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Pool(command) => pool::dispatch(ctx, command),
         FleetCommand::Addon(command) => addon::dispatch(ctx, command),
         FleetCommand::Server(command) => server::dispatch(ctx, command),
+        FleetCommand::Vm(command) => vm::dispatch(ctx, command),
         FleetCommand::Fleet(command) => fleet::dispatch(ctx, command),
         FleetCommand::Run(command) => run::dispatch(ctx, command),
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),

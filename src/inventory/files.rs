@@ -32,8 +32,11 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    /// Returns every host with its unevaluated variables.
-    pub(super) fn load(project: &Project<'_>, extra: Option<(&Path, &str)>) -> (Hosts, Report) {
+    /// Returns every host with its unevaluated variables, and those of the `all` group.
+    pub(super) fn load(
+        project: &Project<'_>,
+        extra: Option<(&Path, &str)>,
+    ) -> (Hosts, Vars, Report) {
         let mut loader = Self::default();
         loader.report.files.extend(project.config.file.clone());
         loader.report.warnings.clone_from(&project.warnings);
@@ -60,8 +63,9 @@ impl Loader {
             let hosts = tree.hosts.keys().map(String::as_str);
             host_vars.push(vars(&dir.join("host_vars"), hosts, &mut report));
         }
-        let mut hosts =
-            VarResolver::new(&tree, &group_vars, &mut report.errors).resolve(&host_vars);
+        let resolver = VarResolver::new(&tree, &group_vars, &mut report.errors);
+        let all = resolver.merge(&["all"]);
+        let mut hosts = resolver.resolve(&host_vars);
 
         let mut plugin_dirs = dirs.iter().map(|dir| dir.join("vars_plugins"));
         let plugins = plugin_dirs
@@ -75,11 +79,11 @@ impl Loader {
             .or(custom.as_ref())
             .or(vault)
         else {
-            return (hosts, report);
+            return (hosts, all, report);
         };
         report.needs_ansible = true;
         let error = match ansible::list(project, extra.map(|it| it.1), &hosts, at) {
-            Ok(listed) => return (listed, report),
+            Ok(listed) => return (listed, all, report),
             Err(error) => error,
         };
         let unreadable =
@@ -95,7 +99,7 @@ impl Loader {
             let faults = Vars::faulty(vaults.chain(custom).collect());
             host.vars.overlay(&faults);
         }
-        (hosts, report)
+        (hosts, all, report)
     }
 
     fn add_source(&mut self, source: &Path, project: &Project<'_>) {

@@ -368,7 +368,11 @@ impl<'t> VarResolver<'t> {
             (self.depth.get(name).copied().unwrap_or(1), priority, *name)
         });
         order.insert(0, "all");
+        self.merge(&order)
+    }
 
+    /// Merges the variables of these groups, of which `all` must be the first.
+    pub(super) fn merge(&self, order: &[&str]) -> Vars {
         let mut vars = Vars::default();
         for group in order.iter().filter_map(|name| self.tree.groups.get(*name)) {
             vars.overlay(&group.vars);

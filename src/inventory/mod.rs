@@ -17,6 +17,7 @@ mod ini;
 pub mod init;
 mod overrides;
 mod project;
+mod proxmox;
 mod repos;
 mod servers;
 mod ssh_args;
@@ -37,12 +38,14 @@ pub use self::{
     project::{find, unused_files, watched_paths},
 };
 use self::{files::Loader, project::Project, value::Errors, yaml::Position};
-use crate::model::{Diagnostic, FileLocation, Server, ServerName};
+use crate::model::{Diagnostic, FileLocation, Server, ServerName, proxmox::ProxmoxSettings};
 
 /// A successfully loaded inventory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inventory {
     pub servers: BTreeMap<ServerName, Server>,
+    /// `pooldeck_proxmox`.
+    pub proxmox: Option<Arc<ProxmoxSettings>>,
     /// The file or directory it was loaded from.
     pub origin: PathBuf,
     /// Every file that was read, in order.
@@ -159,8 +162,9 @@ fn read_with(
     extra: Option<(&Path, &str)>,
 ) -> Result<Inventory, Vec<InventoryError>> {
     let project = Project::open(root, env).map_err(|error| vec![error])?;
-    let (hosts, mut report) = Loader::load(&project, extra);
+    let (hosts, all, mut report) = Loader::load(&project, extra);
     let servers = servers::resolve(&hosts, &project, &mut report);
+    let proxmox = proxmox::resolve(&all, hosts, &project, &mut report);
     for findings in [&mut report.errors, &mut report.warnings] {
         findings.sort();
         findings.dedup();
@@ -170,6 +174,7 @@ fn read_with(
     }
     Ok(Inventory {
         servers,
+        proxmox,
         origin: root.to_owned(),
         files: report.files,
         warnings: report.warnings,

@@ -144,6 +144,9 @@ impl<'a> Fields<'a> {
                 _ if name == "password" => {
                     "inventory values are stored; use `password_file` or `password_env`".to_owned()
                 }
+                _ if name.starts_with("token") && self.known.contains(&"token_file") => {
+                    "use `token_id`, and `token_file` or `token_env` for the secret".to_owned()
+                }
                 Some(suggestion) => format!("did you mean `{suggestion}`?"),
                 None => format!("valid keys are `{}`", self.known.join("`, `")),
             };
@@ -192,7 +195,7 @@ pub(super) fn reject<T>(
 }
 
 /// Returns whether `text` is not empty and has only letters, digits and `punctuation`.
-fn is_word(text: &str, punctuation: &str) -> bool {
+pub(super) fn is_word(text: &str, punctuation: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
     !text.is_empty() && text.chars().all(is_allowed)
 }
@@ -379,7 +382,7 @@ fn no_proxy(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<String> {
     hosts.collect()
 }
 
-fn variable_name(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
+pub(super) fn variable_name(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     let name = text(key, node, errors)?;
     if is_word(&name, "_") {
         return Some(name);

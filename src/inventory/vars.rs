@@ -13,7 +13,7 @@ use super::{
 };
 use crate::model::{ExpectedHardware, FileLocation, Server, ServerName, SshAccess};
 
-const POOLDECK_KEYS: [&str; 9] = [
+const POOLDECK_KEYS: [&str; 10] = [
     "pooldeck_use",
     "pooldeck_zone",
     "pooldeck_labels",
@@ -23,6 +23,7 @@ const POOLDECK_KEYS: [&str; 9] = [
     "pooldeck_allowed_services",
     "pooldeck_kubernetes",
     "pooldeck_bmc",
+    "pooldeck_proxmox",
 ];
 
 /// Unevaluated variables, as layers from lowest to highest precedence. Hosts share group layers.

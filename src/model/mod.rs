@@ -33,6 +33,7 @@ pub mod pool;
 pub mod pool_usage;
 pub mod power;
 pub mod preflight;
+pub mod proxmox;
 pub mod quantity;
 pub mod quarantine;
 pub mod release;
@@ -46,6 +47,7 @@ pub mod serving_request;
 pub mod settings;
 mod ssh_option;
 pub mod usage;
+pub mod vm;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

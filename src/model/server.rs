@@ -89,6 +89,10 @@ pub struct SshAccess {
     /// From `ansible_ssh_common_args` and its siblings, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<SshOption>,
+    /// The only host key to accept, as `TYPE BASE64`, instead of those in `known_hosts`. Set for
+    /// the VMs that pooldeck creates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_key: Option<String>,
 }
 
 impl SshAccess {

@@ -276,6 +276,12 @@ pub(crate) fn missing_capacity(
         .map_or(pool.members[worker].capacity, |it| it.missing)
 }
 
+/// Returns the least capacity that counts as a replacement for `desired`. Servers with the same DIMMs
+/// report slightly different totals.
+pub(crate) fn sufficient(desired: Capacity) -> Capacity {
+    Capacity::new(desired.cores.max(1), Bytes(desired.memory.0 / 100 * 95))
+}
+
 /// Selects spares with the worker's capacity, preferring those with its labels. Failing that, it
 /// settles for the pool's desired capacity. `None` if the spares provide neither.
 pub(crate) fn select(
@@ -286,8 +292,7 @@ pub(crate) fn select(
 ) -> Option<BTreeSet<ServerName>> {
     let server = context.fleet.servers.get(worker)?;
     let choose = |desired: Capacity, is_suitable: &dyn Fn(&Candidate<'_>) -> bool| {
-        // Servers with the same DIMMs report slightly different totals.
-        let desired = Capacity::new(desired.cores.max(1), Bytes(desired.memory.0 / 100 * 95));
+        let desired = sufficient(desired);
         let suitable: Vec<_> = spares
             .iter()
             .filter(|it| is_suitable(it))

@@ -75,6 +75,7 @@ fn server(n: usize) -> Server {
             key_file: None,
             sudo: false,
             options: Vec::new(),
+            host_key: None,
         },
         enabled: true,
         zone: None,

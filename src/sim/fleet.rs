@@ -130,6 +130,7 @@ fn inventory_entry(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
             key_file: None,
             sudo: false,
             options: Vec::new(),
+            host_key: None,
         },
         name,
         enabled: true,

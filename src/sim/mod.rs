@@ -15,6 +15,7 @@ mod pool_usage;
 pub mod populate;
 pub mod prng;
 mod probe;
+pub mod proxmox;
 pub mod simulator;
 mod steps;
 mod transport;

@@ -13,6 +13,7 @@ use super::{
     fault::{ApiFault, Disconnect, LinkFault, ScheduledFault, ScriptFault},
     host::{BootState, KubeadmState, SimHost},
     prng::Prng,
+    proxmox::SimProxmox,
     steps,
     steps::ScriptCall,
 };
@@ -223,6 +224,7 @@ impl Simulator {
 pub struct SimState {
     pub clock: Clock,
     pub machines: BTreeMap<ServerName, SimHost>,
+    pub proxmox: SimProxmox,
     /// Keyed by a counter, so that a recreated pool is a different cluster.
     pub clusters: BTreeMap<u64, SimCluster>,
     /// The etcd snapshots that were taken, each with the ID of its cluster.
@@ -270,6 +272,7 @@ impl SimState {
         Self {
             clock,
             machines: BTreeMap::new(),
+            proxmox: SimProxmox::default(),
             clusters: BTreeMap::new(),
             snapshots: Vec::new(),
             split_brains: Vec::new(),

@@ -32,6 +32,9 @@ impl Simulator {
             };
             let up = machine.is_up(now);
             let (latency, error) = machine.faults.link(up, !counts, usual, machine.sessions());
+            let pinned = server.access.host_key.as_ref();
+            let is_changed = pinned.is_some_and(|key| *key != super::proxmox::public_key(machine));
+            let error = error.or(is_changed.then_some(ConnectErrorKind::HostKeyChanged));
             (
                 disconnect,
                 latency,

@@ -21,8 +21,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{TransportError, error, spawn};
-use crate::model::{ConnectErrorKind, Server, SshAccess, SshOption};
+use super::{TransportError, error, pinned_keys, spawn};
+use crate::model::{ConnectErrorKind, Diagnostic, ErrorKind, Server, SshAccess, SshOption};
 
 /// Covers authentication too. `ConnectTimeout` only covers the TCP connection and banner.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -191,10 +191,22 @@ fn master_command(
 
 /// Fails with the reason if [`destination`] cannot apply the server's options.
 pub(super) fn check_options(server: &Server, config: Option<&Path>) -> Result<(), TransportError> {
-    let arguments = server.access.option_arguments(config);
-    arguments
+    option_arguments(&server.access, config)
         .map(drop)
         .map_err(|error| TransportError::new(ConnectErrorKind::InvalidResponse, error))
+}
+
+/// Returns the options that pin the host key, followed by those from the inventory.
+fn option_arguments(access: &SshAccess, config: Option<&Path>) -> Result<Vec<String>, Diagnostic> {
+    let pinned = access.host_key.as_deref().map(pinned_keys::options);
+    let pinned = pinned.transpose().map_err(|error| {
+        Diagnostic::new(ErrorKind::Io, "cannot pass the host key to ssh").with_cause(error)
+    })?;
+    let pinned = pinned.into_iter().flatten();
+    Ok(pinned
+        .flat_map(|option| ["-o".to_owned(), option])
+        .chain(access.option_arguments(config)?)
+        .collect())
 }
 
 /// Appends the options, configuration file, port, user, key and host to an ssh command line.
@@ -204,7 +216,7 @@ pub(super) fn destination<'a>(
     config: Option<&Path>,
 ) -> &'a mut std::process::Command {
     // ssh uses the first value of an option, so these cannot override the caller's.
-    match access.option_arguments(config) {
+    match option_arguments(access, config) {
         Ok(arguments) => command.args(arguments),
         // Without its bastion, the address may belong to another machine.
         Err(_) => command.args(["-o", "ProxyCommand=false"]),

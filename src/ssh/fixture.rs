@@ -14,6 +14,7 @@ pub(super) fn server(name: &str) -> Server {
             key_file: None,
             sudo: false,
             options: Vec::new(),
+            host_key: None,
         },
         enabled: true,
         zone: None,

@@ -10,6 +10,7 @@ mod fixture;
 pub mod host_keys;
 pub mod known_hosts;
 pub mod openssh;
+mod pinned_keys;
 pub mod port_forward;
 pub mod probe;
 pub mod relay;

@@ -24,6 +24,7 @@ mod runs;
 mod servers;
 pub mod time_zone;
 pub mod usage_csv;
+pub mod vms;
 pub mod workloads;
 
 use std::collections::BTreeMap;

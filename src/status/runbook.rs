@@ -217,6 +217,7 @@ mod tests {
                 key_file: None,
                 sudo: true,
                 options: Vec::new(),
+                host_key: None,
             },
             enabled: false,
             zone: None,

@@ -400,7 +400,7 @@ fn member_condition(
         (Some(node), _) if node.startup_taint => C::Untested,
         (_, Some(pressure)) => C::Pressure(pressure.kind),
         (Some(node), _) if node.cordoned => C::Cordoned,
-        _ if !snapshot.inventory.servers.contains_key(name) => C::NotListed,
+        _ if !snapshot.is_listed(name) => C::NotListed,
         _ => C::Ok,
     };
     let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());

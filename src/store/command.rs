@@ -13,7 +13,7 @@ use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, sn
 use crate::{
     model::{
         BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, RunId, ServerName, StoredBackup,
-        logs::LogRequest, power::PowerAction,
+        logs::LogRequest, power::PowerAction, vm::VmCommand,
     },
     ops::Restore,
     plan::Plan,
@@ -121,6 +121,8 @@ pub enum CommandKind {
         /// The server name as typed; required to cut the power of a server that may be running.
         typed: Option<String>,
     },
+    /// List, create or delete Proxmox VMs.
+    Vm(VmCommand),
     /// Set whether removing servers from a pool requires typed confirmation.
     Protect {
         pool: PoolName,

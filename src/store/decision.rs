@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::command::CommandKind;
 use crate::{
-    model::{Automation, PoolName, ServerName},
+    model::{
+        Automation, PoolName, ServerName,
+        vm::{VmCommand, VmRequest},
+    },
     plan::Request,
 };
 
@@ -50,6 +53,7 @@ pub enum DecisionState {
 pub enum AutomaticChange {
     Run(Box<Request>),
     PowerOff(ServerName),
+    CreateVm(Box<VmRequest>),
 }
 
 impl AutomaticChange {
@@ -58,6 +62,7 @@ impl AutomaticChange {
         match (self, command) {
             (Self::Run(request), CommandKind::Confirm { plan, .. }) => **request == plan.request,
             (Self::PowerOff(name), CommandKind::Power { server, .. }) => name == server,
+            (Self::CreateVm(wanted), CommandKind::Vm(VmCommand::Create(it))) => **wanted == *it,
             _ => false,
         }
     }
@@ -118,7 +123,7 @@ impl Verdict {
     pub fn request(&self) -> Option<&Request> {
         match self.action.as_ref()? {
             AutomaticChange::Run(request) => Some(request),
-            AutomaticChange::PowerOff(_) => None,
+            AutomaticChange::PowerOff(_) | AutomaticChange::CreateVm(_) => None,
         }
     }
 }

@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Revision, Store, StoreError, snapshot};
 use crate::{
-    model::{Bytes, ConnectError, MachineId, PoolName, ScheduleStatus, ServerName},
+    model::{
+        Bytes, ConnectError, MachineId, PoolName, ScheduleStatus, ServerName,
+        proxmox::ProxmoxStatus,
+    },
     plan::Site,
 };
 
@@ -46,6 +49,9 @@ pub struct ControllerStatus {
     /// The status of each pool's backup schedule.
     #[serde(default)]
     pub backups: BTreeMap<PoolName, ScheduleStatus>,
+    /// The nodes and templates of Proxmox, if it is configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxmox: Option<ProxmoxStatus>,
     /// Why notifications are failing, if they are.
     pub notification_error: Option<String>,
     /// Free space on the store's file system.

@@ -23,6 +23,7 @@ pub mod record;
 pub mod snapshot;
 pub mod sqlite;
 pub mod usage;
+mod vms;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 

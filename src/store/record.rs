@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
+    sync::Arc,
 };
 
 use jiff::Timestamp;
@@ -14,6 +15,7 @@ use crate::model::{
     MachineId, PendingCleanup, RunId, Server, ServerName,
     error::{Diagnostic, ErrorKind},
     hardware_id::HardwareId,
+    proxmox::ProxmoxSettings,
 };
 
 /// Keys of durable records.
@@ -39,6 +41,12 @@ pub mod key {
     /// Prefix of runs and their events.
     pub const RUNS: &str = "run/";
     pub const COMMANDS: &str = "command/";
+    /// Prefix of [`crate::model::vm::Vm`] records.
+    pub const VMS: &str = "vm/";
+
+    pub fn vm(name: &ServerName) -> String {
+        format!("{VMS}{name}")
+    }
 
     pub fn pool(name: &PoolName) -> String {
         format!("{POOLS}{name}")
@@ -116,6 +124,9 @@ pub struct InventoryRecord {
     pub warnings: usize,
     /// The controller's own host, if it is in the inventory. It is never enabled.
     pub captain_host: Option<ServerName>,
+    /// `pooldeck_proxmox`, from the last valid load.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxmox: Option<Arc<ProxmoxSettings>>,
 }
 
 impl InventoryRecord {

@@ -20,6 +20,7 @@ use crate::{
         Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName,
         automation::WARM_SPARES,
         power::{Bmc, PowerAction},
+        vm::Vm,
     },
     run::{Event, Run, RunRecord},
 };
@@ -37,6 +38,8 @@ pub struct Snapshot {
     pub commands: BTreeMap<String, Command>,
     pub inventory: InventoryRecord,
     pub records: BTreeMap<ServerName, ServerRecord>,
+    /// The VMs that pooldeck has created. Ready ones are also servers of `fleet`.
+    pub vms: BTreeMap<ServerName, Vm>,
     /// The controller's latest heartbeat.
     pub captain: Option<ControllerStatus>,
     /// The current or most recent lease.
@@ -101,7 +104,10 @@ impl Snapshot {
         }
         // Most commits only append run events, which do not affect the fleet.
         let affects_fleet = |name: &String| {
-            name == key::INVENTORY || name.starts_with(key::SERVERS) || name.starts_with(key::POOLS)
+            name == key::INVENTORY
+                || [key::SERVERS, key::POOLS, key::VMS]
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
         };
         if writes.keys().any(affects_fleet) {
             self.rebuild_fleet();
@@ -135,6 +141,12 @@ impl Snapshot {
             set(
                 &mut self.records,
                 parse_name(name, server)?,
+                decode_optional(name, value)?,
+            );
+        } else if let Some(vm) = name.strip_prefix(key::VMS) {
+            set(
+                &mut self.vms,
+                parse_name(name, vm)?,
                 decode_optional(name, value)?,
             );
         } else if let Some(pool) = name.strip_prefix(key::POOLS) {
@@ -231,11 +243,13 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Joins the inventory, pools and server records into [`Snapshot::fleet`]. A member that was
+    /// Joins the inventory, VMs, pools and server records into [`Snapshot::fleet`]. A member that was
     /// removed from the inventory keeps its last known entry.
     pub(super) fn rebuild_fleet(&mut self) {
+        let mut servers = self.inventory.servers.clone();
+        servers.extend(self.vm_servers().map(|it| (it.name.clone(), it)));
         let fleet = &mut self.fleet;
-        fleet.servers = self.inventory.servers.clone();
+        fleet.servers = servers;
         fleet.generations.clear();
         fleet.machines.clear();
         fleet.pending_cleanups.clear();
@@ -289,13 +303,14 @@ impl Snapshot {
             .is_some_and(|pool| pool.protected)
     }
 
-    /// Returns whether the server is enabled in the current inventory and is not the controller's
-    /// own host.
+    /// Returns whether the server is a ready VM or is enabled in the current inventory, and is not
+    /// the controller's own host.
     pub fn is_enabled(&self, server: &ServerName) -> bool {
         let enabled = |servers: &BTreeMap<ServerName, crate::model::Server>| {
             servers.get(server).is_some_and(|entry| entry.enabled)
         };
-        enabled(&self.inventory.servers) && enabled(&self.fleet.servers)
+        (enabled(&self.inventory.servers) || self.vms.contains_key(server))
+            && enabled(&self.fleet.servers)
     }
 
     /// Returns the server's BMC, or why `action` is not allowed. Reading it is always allowed.
@@ -386,6 +401,7 @@ impl Snapshot {
             commands: BTreeMap::new(),
             inventory: InventoryRecord::default(),
             records: BTreeMap::new(),
+            vms: BTreeMap::new(),
             captain: None,
             lease: None,
             stop: None,

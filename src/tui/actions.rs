@@ -201,6 +201,7 @@ impl Target {
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
             actions.push(fleet_settings(status));
         }
+        actions.extend(super::vms::actions(ctx, self));
         actions
     }
 }

@@ -22,6 +22,7 @@ mod planning;
 pub mod runtime;
 mod screens;
 pub mod theme;
+mod vms;
 pub mod widgets;
 
 pub use self::{

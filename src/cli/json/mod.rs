@@ -17,6 +17,7 @@ mod power;
 mod run;
 mod server;
 mod usage;
+mod vm;
 
 use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 use serde::Serialize;
@@ -34,6 +35,7 @@ pub use self::{
     run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     usage::UsageReportJson,
+    vm::{VmChangeJson, VmListJson},
 };
 use super::{pool_logs::PoolLogsJson, recover::RecoverOutput};
 use crate::{
@@ -65,6 +67,8 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<ServerCheckJson>(),
         generator.subschema_for::<ServerDetailJson>(),
         generator.subschema_for::<PowerJson>(),
+        generator.subschema_for::<VmListJson>(),
+        generator.subschema_for::<VmChangeJson>(),
         generator.subschema_for::<FleetSettings>(),
         generator.subschema_for::<UsageReportJson>(),
         generator.subschema_for::<PlanJson>(),

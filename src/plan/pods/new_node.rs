@@ -31,7 +31,9 @@ pub(super) fn new_node(
         .servers
         .get(name)
         .and_then(|it| it.facts.as_ref());
-    let arch = facts.map(|it| match it.arch.as_str() {
+    // A VM that does not exist yet can only join with the pool's architecture.
+    let of_pool = || pool.members.keys().find_map(|it| context.facts(it));
+    let arch = facts.or_else(of_pool).map(|it| match it.arch.as_str() {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,

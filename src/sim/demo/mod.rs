@@ -132,6 +132,7 @@ async fn run_captain(fleet: SimFleet, store: Arc<dyn Store>) -> Result<ExitReaso
         forwarded_agent: false,
         gateway: Arc::new(|| None),
         bmcs: sim.clone(),
+        proxmox: sim.clone(),
         downloader: sim.clone(),
         ..captain::ControllerOptions::for_this_host(
             InventoryProvider::Fixed(fleet.inventory),

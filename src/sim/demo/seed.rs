@@ -14,7 +14,7 @@ use crate::{
         api,
         fleet::SimFleet,
         load::{LoadCurve, share},
-        probe,
+        probe, proxmox,
         simulator::SimState,
     },
     ssh,
@@ -80,6 +80,7 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     })?;
     let inventory = InventoryRecord {
         servers: site.inventory.clone(),
+        proxmox: (site.inventory.values().next()).map(|it| proxmox::settings(it).into()),
         path: "simulated".to_owned(),
         loaded_at: Some(now),
         ..InventoryRecord::default()

@@ -12,10 +12,11 @@ use crate::{
         host::SimWorkloads,
         load::{LoadCurve, share},
         populate::{self, PoolTemplate},
+        proxmox,
         simulator::SimState,
         unmanaged,
     },
-    store::{Store, StoreError},
+    store::{Store, StoreError, snapshot::Snapshot},
 };
 
 /// Enough for two pools and a spare.
@@ -123,6 +124,12 @@ pub fn build(
         kinds: [0, 1, 3].into_iter().take(servers / 8).collect(),
         disabled: servers / 20,
     };
+    let stored = Snapshot::read(store)?;
+    fleet.sim.with(|world| {
+        for (name, vm) in &stored.vms {
+            proxmox::restore(world, vm, stored.fleet.machines.get(name));
+        }
+    });
     let pools =
         populate::populate_with_workloads(&mut fleet, store, &templates, &anomalies, deploy)?;
     fleet.sim.with(|world| {

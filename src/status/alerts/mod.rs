@@ -8,6 +8,7 @@ pub(super) mod fleet;
 mod pools;
 mod runs;
 mod servers;
+mod vms;
 
 use std::cmp::Reverse;
 
@@ -100,6 +101,8 @@ pub enum AlertKind {
     HardwareMismatch,
     NodeAddress,
     Bmc,
+    Proxmox,
+    Vm,
     ClaimMismatch,
     DuplicateHost,
     LeftoverConfig,
@@ -152,6 +155,8 @@ impl AlertKind {
             | Self::HardwareMismatch
             | Self::NodeAddress
             | Self::Bmc
+            | Self::Proxmox
+            | Self::Vm
             | Self::ClaimMismatch
             | Self::DuplicateHost
             | Self::LeftoverConfig
@@ -261,6 +266,7 @@ pub(super) fn detect(
 ) -> Vec<Alert> {
     let mut alerts = fleet::detect(snapshot, servers);
     alerts.extend(automation::detect(snapshot, now));
+    alerts.extend(vms::detect(snapshot));
     alerts.extend(
         pools
             .iter()

@@ -69,11 +69,11 @@ impl Screen for ServerPage {
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let Some(row) = ctx.status.server(&self.name) else {
-            return render_lines(
-                [format!(" {} is no longer in the inventory.", self.name).into()],
-                area,
-                buf,
+            let state = ctx.status.snapshot.vms.get(&self.name).map_or_else(
+                || "no longer in the inventory".to_owned(),
+                |vm| format!("a VM that is not in the fleet ({})", vm.phase),
             );
+            return render_lines([format!(" {} is {state}.", self.name).into()], area, buf);
         };
         let height = if area.height < 20 {
             4

@@ -4,6 +4,7 @@
 mod ansible;
 mod projects;
 mod properties;
+mod proxmox;
 
 use std::{
     fmt::Write as _,

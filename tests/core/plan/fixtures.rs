@@ -57,6 +57,7 @@ pub fn server(text: &str) -> TestServer {
                 key_file: None,
                 sudo: false,
                 options: Vec::new(),
+                host_key: None,
             },
             enabled: true,
             zone: None,

@@ -26,11 +26,12 @@ const LAYERS: &[(&str, &str)] = &[
     ("backup", "model ssh"),
     ("k8s", "model ssh"),
     ("power", "model"),
+    ("proxmox", "model ssh"),
     ("notifications", "model store status client"),
     ("recovery", "model inventory steps plan ops run store ssh"),
     (
         "captain",
-        "model inventory steps plan ops run store ssh backup k8s power automation notifications recovery",
+        "model inventory steps plan ops run store ssh backup k8s power proxmox automation notifications recovery",
     ),
     ("status", "model inventory steps plan ops run store"),
     ("client", "model inventory steps plan ops run store status"),
@@ -45,7 +46,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "sim",
-        "model inventory steps plan ops run store ssh backup k8s power captain",
+        "model inventory steps plan ops run store ssh backup k8s power proxmox captain",
     ),
 ];
 

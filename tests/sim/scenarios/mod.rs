@@ -38,4 +38,5 @@ mod store_full;
 mod two_stores;
 mod unreachable;
 mod usage;
+mod vms;
 mod workloads;

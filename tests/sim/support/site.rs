@@ -174,6 +174,7 @@ impl TestSite {
             retention: self.retention,
             clock: Arc::new(move || clock.now()),
             bmcs: Arc::new(self.sim.clone()),
+            proxmox: Arc::new(self.sim.clone()),
             downloader: Arc::new(self.sim.clone()),
             gateway: Arc::new(move || {
                 let address = "10.7.0.1".parse().ok()?;

@@ -103,6 +103,7 @@ impl TestSshd {
                 key_file: None,
                 sudo: false,
                 options: Vec::new(),
+                host_key: None,
             },
             enabled: true,
             zone: None,

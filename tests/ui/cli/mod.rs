@@ -21,6 +21,7 @@ mod recover;
 mod runs;
 mod spares;
 mod support;
+mod vms;
 
 use pooldeck::model::ServerName;
 

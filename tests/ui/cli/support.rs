@@ -81,6 +81,7 @@ impl CliFleet {
         let options = ControllerOptions {
             machine: None,
             bmcs: Arc::new(rack.clone()),
+            proxmox: Arc::new(rack.clone()),
             downloader: Arc::new(rack.clone()),
             retention,
             ..options
@@ -215,6 +216,7 @@ fn server(name: &ServerName, enabled: bool) -> Server {
             key_file: None,
             sudo: false,
             options: Vec::new(),
+            host_key: None,
         },
         enabled,
         zone: None,

@@ -3,8 +3,10 @@
 use jiff::Timestamp;
 use pooldeck::{
     model::{
-        Automation, AutomationMode, BackupSettings, BackupTarget, discovery::Discovery,
+        Automation, AutomationMode, BackupSettings, BackupTarget,
+        discovery::Discovery,
         power::PowerAction,
+        vm::{VmCommand, VmRequest},
     },
     plan::{Request, Resize},
     store::{
@@ -14,6 +16,7 @@ use pooldeck::{
     },
     tui::{Effect, Msg},
 };
+use serde_json::json;
 
 use super::{
     driver::Driver,
@@ -64,6 +67,51 @@ fn power_off_needs_the_server_name() {
             action: PowerAction::Off,
             typed: Some("s05".to_owned())
         }
+    );
+}
+
+#[test]
+fn vm_is_previewed_before_it_is_created_and_needs_its_name_to_be_deleted() {
+    let status = fixture::changed(|snapshot| {
+        let settings = pooldeck::sim::proxmox::settings(&snapshot.fleet.servers["s05"]);
+        snapshot.inventory.proxmox = Some(settings.into());
+        let catalog = json!({"Ok": {
+            "nodes": [{"name": "pve1", "online": true}],
+            "templates": [{"vmid": 9000, "name": "debian-13", "node": "pve1"}],
+        }});
+        let proxmox = json!({"at": fixture::now(), "failures": 0, "catalog": catalog});
+        snapshot.captain.as_mut().unwrap().proxmox = serde_json::from_value(proxmox).unwrap();
+        let vm = json!({
+            "spec": snapshot.plan_vm(&VmRequest::default()).unwrap(), "vmid": 100, "marker": "m",
+            "by": "ops1@jump1", "created_at": fixture::now(), "since": fixture::now(), "phase": "failed",
+            "error": {"kind": "timeout", "message": "no guest agent"},
+        });
+        snapshot
+            .vms
+            .insert(name("vm-01"), serde_json::from_value(vm).unwrap());
+    });
+    let mut ui = Driver::on(status.clone(), "jj");
+    ui.choose("Create a VM")
+        .press("Enter Enter 2 Enter Enter Enter")
+        .shows("Size: 2 CPUs, 64 GiB memory")
+        .wrote_nothing();
+    let CommandKind::Vm(VmCommand::Create(request)) = ui.wait(1000).press("Y").submitted() else {
+        panic!("not a VM");
+    };
+    assert_eq!(
+        (request.name, request.cores),
+        (Some(name("vm-02")), Some(2))
+    );
+
+    let mut ui = Driver::on(status, "4 /vm-01 Enter");
+    ui.choose("Delete VM vm-01").press("Enter").wrote_nothing();
+    assert_eq!(
+        ui.press("vm-01 Enter").submitted(),
+        CommandKind::Vm(VmCommand::Delete {
+            name: name("vm-01"),
+            forget: false,
+            typed: Some("vm-01".to_owned())
+        })
     );
 }
 

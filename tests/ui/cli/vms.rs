@@ -1,0 +1,47 @@
+//! `pooldeck vm`.
+
+use pooldeck::{
+    sim::proxmox,
+    store::{Commit, Store, json, record::key, snapshot::Snapshot, sqlite::SqliteStore},
+};
+
+use super::{SIZES, json::assert_matches_schema, support::CliFleet};
+
+#[test]
+fn vms_are_previewed_confirmed_and_followed() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    let refused = |line: &str, reason: &str| {
+        let output = fleet.run(line);
+        assert!(
+            output.code == 1 && output.stderr.contains(reason),
+            "{output:?}"
+        );
+    };
+    refused("vm list", "pooldeck_proxmox");
+    let store = SqliteStore::open(&fleet.dir.path().join("store.db")).unwrap();
+    let mut inventory = Snapshot::read(&store).unwrap().inventory;
+    inventory.proxmox = Some(proxmox::settings(&inventory.servers["s01"]).into());
+    let mut commit = Commit::default();
+    commit
+        .writes
+        .insert(key::INVENTORY.to_owned(), Some(json(&inventory).unwrap()));
+    store.commit(&commit).unwrap();
+
+    let preview = fleet.run("vm create --node pve2 --memory 300GiB --plan-only");
+    insta::assert_snapshot!(preview.stdout + &fleet.run("vm list").stdout);
+    refused("vm create", "--yes");
+    refused("vm create --memory 300GiB --yes", "no Proxmox node has");
+    assert!(fleet.rack.with(|it| it.proxmox.changes.is_empty()));
+
+    fleet.rack.with(|it| it.proxmox.storage_full = true);
+    refused("vm create --yes", "no space left");
+    assert_matches_schema(&fleet.json("vm list"), "VmListJson");
+    refused("vm delete vm-01", "--confirm vm-01");
+    refused("vm delete s01 --confirm s01", "has not created");
+    let deleted = fleet.json("vm delete vm-01 --confirm vm-01");
+    assert_matches_schema(&deleted, "VmChangeJson");
+    assert!(
+        deleted["applied"] == true && deleted["vm"].is_null(),
+        "{deleted}"
+    );
+}
