@@ -232,7 +232,7 @@ async fn captain_that_dies_awaiting_any_change_is_continued() {
                 it.guests
                     .values_mut()
                     .filter(|_| changes == 1)
-                    .for_each(|it| it.cloned_at = later)
+                    .for_each(|it| it.cloned_at = later);
             });
             site.captain();
         };
@@ -265,7 +265,7 @@ async fn lost_responses_and_concurrent_requests_create_each_vm_once() {
         it.vms
             .values()
             .all(is_ready)
-            .then(|| Vec::from_iter(it.vms.values().cloned()))
+            .then(|| it.vms.values().cloned().collect::<Vec<_>>())
     });
     let [a, b] = &vms.await[..] else { panic!() };
     assert!(a.vmid != b.vmid && a.address() != b.address() && a.spec.node != b.spec.node);
@@ -301,7 +301,7 @@ async fn vm_without_ssh_fails_and_can_be_deleted() {
     site.create_vm().await.unwrap();
     site.wait_until("it boots", |_| {
         site.sim.machine(&vm01(), |it| {
-            it.faults.connect_error = Some(ConnectErrorKind::Authentication)
+            it.faults.connect_error = Some(ConnectErrorKind::Authentication);
         })
     })
     .await;
@@ -359,7 +359,7 @@ async fn names_and_addresses_of_the_inventory_are_refused() {
 #[tokio::test(start_paused = true)]
 async fn heal_creates_as_many_vms_as_replace_the_worker_one_at_a_time() {
     let site = site(&[("web", 3)], |it| {
-        (it.size.cores, it.max_automatic_vms) = (8, 3)
+        (it.size.cores, it.max_automatic_vms) = (8, 3);
     });
     site.configure("web", |it| {
         (it.auto_heal, it.heal_after) = (AutomationMode::Auto, SignedDuration::from_secs(10));
@@ -376,7 +376,7 @@ async fn heal_creates_as_many_vms_as_replace_the_worker_one_at_a_time() {
     let workers = site.workers("web");
     assert_eq!(
         workers[2..],
-        Vec::from_iter(site.snapshot().vms.into_keys())
+        site.snapshot().vms.into_keys().collect::<Vec<_>>()
     );
 
     // One more VM would not be enough.
@@ -413,7 +413,7 @@ async fn autoscale_creates_vms_only_if_they_help_and_are_allowed() {
     )
     .await;
     site.configure("web", |it| {
-        (it.max.cores, it.autoscale) = (0, AutomationMode::Propose)
+        (it.max.cores, it.autoscale) = (0, AutomationMode::Propose);
     });
     site.expect_decision(Autoscale, Proposed, "create a VM")
         .await;
@@ -445,7 +445,7 @@ async fn automation_backs_off_after_a_failed_clone_and_stops_at_an_unusable_vm()
     let site = site(&[("web", 1)], |it| it.max_automatic_vms = 9);
     site.proxmox(|it| it.storage_full = true);
     site.configure("web", |it| {
-        (it.autoscale, it.min.cores) = (AutomationMode::Auto, 32)
+        (it.autoscale, it.min.cores) = (AutomationMode::Auto, 32);
     });
     site.captain();
     let failed = site.await_phase(VmPhase::Failed).await;
