@@ -92,7 +92,7 @@ impl Api {
         }
         let request = request.header(AUTHORIZATION, self.authorization.clone());
         let response = request.send().await.map_err(|error| Diagnostic {
-            message: format!("cannot reach Proxmox at {}", self.url.authority()),
+            message: format!("cannot reach Proxmox at {}", self.url),
             hint: Some("check `url` and `ca_file` in `pooldeck_proxmox`".to_owned()),
             ..http::error(error)
         })?;

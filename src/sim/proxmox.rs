@@ -153,7 +153,7 @@ fn rejection(message: &str) -> Diagnostic {
 fn unreachable() -> Diagnostic {
     Diagnostic::new(
         ErrorKind::Unavailable,
-        "cannot reach Proxmox at pve.invalid:8006",
+        "cannot reach Proxmox at https://pve.invalid:8006/",
     )
 }
 

@@ -50,7 +50,7 @@ class Vms(Scenario):
         return {vm["name"]: vm for vm in self.lab.json("vm", "list")["vms"]}
 
     def await_spare(self, name):
-        eventually(f"{name} is a spare", lambda: self.lab.json("server", "show", name)["state"] == "spare", 90)
+        eventually(f"{name} is a spare", lambda: self.lab.json("server", "show", name)["availability"] == "spare", 90)
 
     def delete(self, name, *flags, code=0):
         return self.lab.pooldeck("vm", "delete", name, "--confirm", name, *flags, code=code)

@@ -28,7 +28,9 @@ fn vms_are_previewed_confirmed_and_followed() {
     store.commit(&commit).unwrap();
 
     let preview = fleet.run("vm create --node pve2 --memory 300GiB --plan-only");
-    insta::assert_snapshot!(preview.stdout + &fleet.run("vm list").stdout);
+    let list = fleet.run("vm list").stdout;
+    // The first line has the store's path.
+    insta::assert_snapshot!(preview.stdout + list.split_once('\n').unwrap().1);
     refused("vm create", "--yes");
     refused("vm create --memory 300GiB --yes", "no Proxmox node has");
     assert!(fleet.rack.with(|it| it.proxmox.changes.is_empty()));
