@@ -30,7 +30,7 @@ TEMPLATE = {
     "ide2": "ceph:vm-9000-cloudinit,media=cdrom",
 }
 CLOUD_INIT = """
-hostname "$1" && echo "$1" >/etc/hostname
+hostname "$1" && echo "$1" >/etc/hostname && echo "127.0.1.1 $1" >>/etc/hosts
 useradd -m -s /bin/bash "$2"
 echo "$2 ALL=(ALL) NOPASSWD:ALL" >/etc/sudoers.d/90-cloud-init-users
 install -d -m 700 -o "$2" "/home/$2/.ssh"
