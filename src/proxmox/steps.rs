@@ -101,6 +101,10 @@ async fn occupant(api: &dyn ProxmoxApi, vm: &Vm) -> Result<Occupant, Diagnostic>
         if api.is_free(vmid).await? {
             return Ok(Occupant::Nothing);
         }
+        if vm.phase == VmPhase::Cloning {
+            let message = format!("waiting for VM {vmid} to become visible to the token");
+            return Err(Diagnostic::new(ErrorKind::InProgress, message));
+        }
         let message = format!("VMID {vmid} is in use, but the token cannot see that VM");
         return Err(Diagnostic::new(ErrorKind::InProgress, message)
             .with_hint(format!("grant it VM.Audit; {}", forget_hint(vm))));
