@@ -80,7 +80,7 @@ class Vms(Scenario):
         with open(self.lab.dir / "known_hosts", "a", encoding="utf-8") as known_hosts:
             print(before["address"], key, file=known_hosts)
         self.stop_captain()
-        eventually("the key is refused", lambda: "host key" in self.lab.pooldeck("alert", "list", code=None), 60)
+        eventually("the key is refused", lambda: self.lab.json("server", "show", "vm-01")["state"] == "key changed", 60)
         self.lab.pooldeck("server", "trust", "vm-01", "--yes")
         self.assertIn(self.vms()["vm-01"]["host_key"], key)
         self.await_spare("vm-01")
