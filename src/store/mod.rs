@@ -25,6 +25,7 @@ pub mod replica;
 pub mod snapshot;
 pub mod sqlite;
 pub mod usage;
+mod vms;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 

@@ -4,7 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
     process,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use jiff::Timestamp;
@@ -16,6 +19,7 @@ use crate::model::{
     MachineId, PendingCleanup, RunId, Server, ServerName,
     error::{Diagnostic, ErrorKind},
     hardware_id::HardwareId,
+    proxmox::ProxmoxSettings,
 };
 
 /// Keys of durable records.
@@ -46,6 +50,13 @@ pub mod key {
 
     pub fn token(name: &TokenName) -> String {
         format!("{TOKENS}{name}")
+    }
+
+    /// Prefix of [`crate::model::vm::Vm`] records.
+    pub const VMS: &str = "vm/";
+
+    pub fn vm(name: &ServerName) -> String {
+        format!("{VMS}{name}")
     }
 
     pub fn pool(name: &PoolName) -> String {
@@ -131,6 +142,9 @@ pub struct InventoryRecord {
     pub warnings: usize,
     /// The controller's own host, if it is in the inventory. It is never enabled.
     pub captain_host: Option<ServerName>,
+    /// `pooldeck_proxmox`, from the last valid load.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxmox: Option<Arc<ProxmoxSettings>>,
 }
 
 impl InventoryRecord {

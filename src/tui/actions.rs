@@ -202,6 +202,7 @@ impl Target {
             actions.push(fleet_settings(status));
             actions.extend(super::tokens::actions(status));
         }
+        actions.extend(super::vms::actions(ctx, self));
         actions
     }
 }

@@ -23,6 +23,7 @@ pub mod runtime;
 mod screens;
 pub mod theme;
 mod tokens;
+mod vms;
 pub mod widgets;
 
 pub use self::{

@@ -19,6 +19,7 @@ mod run;
 mod server;
 mod token;
 mod usage;
+mod vm;
 
 use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 use serde::Serialize;
@@ -38,6 +39,7 @@ pub use self::{
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     token::{NewTokenJson, TokenJson, TokenListJson},
     usage::UsageReportJson,
+    vm::{VmChangeJson, VmListJson},
 };
 use super::{pool_logs::PoolLogsJson, recover::RecoverOutput};
 use crate::{
@@ -72,6 +74,8 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<ServerCheckJson>(),
         generator.subschema_for::<ServerDetailJson>(),
         generator.subschema_for::<PowerJson>(),
+        generator.subschema_for::<VmListJson>(),
+        generator.subschema_for::<VmChangeJson>(),
         generator.subschema_for::<FleetSettings>(),
         generator.subschema_for::<UsageReportJson>(),
         generator.subschema_for::<PlanJson>(),

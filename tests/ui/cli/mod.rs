@@ -24,6 +24,7 @@ mod runs;
 mod shell_support;
 mod spares;
 mod support;
+mod vms;
 
 use pooldeck::model::ServerName;
 
