@@ -1,7 +1,15 @@
 //! Wires up the commands that need a terminal or a transport: dashboard, wall, demo, captain and
 //! recovery.
 
-use std::{env, ffi::OsString, fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    env,
+    ffi::OsString,
+    fmt::Display,
+    io::{self, Write},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use jiff::Timestamp;
 use pooldeck::{
@@ -184,7 +192,7 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         _ = rustix::process::setsid();
     }
     let inventory = session::inventory_path(ctx).ok_or_else(session::no_inventory)?;
-    let opened = session::open(ctx)?;
+    let opened = session::open_or_create(ctx)?;
     let view = PublishOptions {
         file: args.view.clone(),
         group: args.view_group.clone(),
@@ -194,6 +202,7 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     let options = ControllerOptions {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
         probe_interval: Duration::from_secs(args.probe_interval),
+        log: Arc::new(|line| drop(writeln!(io::stderr(), "{line}"))),
         ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
     };
     let runtime = Runtime::new()?;

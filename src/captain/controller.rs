@@ -37,6 +37,7 @@ use super::{
     prober::{ProbeResult, Prober, merge_probe},
     reconcile, retention,
     serving_certificates::ServingCertificates,
+    standby,
     state::ControllerState,
     usage_recorder::{self, UsageRecorder},
     workload_outcome,
@@ -226,6 +227,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         match input {
             ControllerInput::Record { run, events, ack } => {
                 // Pick up a concurrent `pooldeck stop`: no step may start after it returns.
+                self.state.store.sync()?;
                 self.state.refresh()?;
                 if self.accepts_events(run, &events, now) {
                     self.state.record(run, &events, now)?;
@@ -569,6 +571,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             }
         }
         if healthy {
+            standby::reserve_member_host(&mut self.state, server)?;
             if self.state.sync_hardware(server)? {
                 self.power.expire(server);
             }

@@ -5,7 +5,7 @@ use std::{future::poll_fn, task::Poll, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use super::{options::ControllerOptions, state::ControllerState};
@@ -24,11 +24,17 @@ pub async fn acquire_lease(
     store: &dyn Store,
     options: &ControllerOptions,
 ) -> Result<Option<(Epoch, Option<Duration>)>, StoreError> {
+    let mut last_held: Option<Instant> = None;
     loop {
-        let before = store.lease()?.map(|lease| lease.age);
+        // A standby has no heartbeat of the previous holder, but has seen when its lease ended.
+        let before = match (store.lease()?.map(|lease| lease.age), last_held) {
+            (Some(Duration::MAX), Some(at)) => Some(at.elapsed()),
+            (age, _) => age,
+        };
         if let Some(epoch) = store.campaign(&options.holder)? {
             return Ok(Some((epoch, before)));
         }
+        last_held = Some(Instant::now());
         let ttl = crate::store::LEASE_TTL;
         // A holder that has missed a renewal may be dead, so wait for its lease to expire.
         let alive = store.lease()?.is_some_and(|lease| lease.age < ttl / 2);

@@ -28,6 +28,7 @@ mod prober;
 mod reconcile;
 mod retention;
 mod serving_certificates;
+mod standby;
 pub mod state;
 mod step_task;
 mod transfer;
@@ -41,7 +42,7 @@ use crate::{
     k8s::ClusterApi,
     model::Epoch,
     ssh::Transport,
-    store::{Store, StoreError, record::key},
+    store::{Store, StoreError, migrate, record::key},
 };
 
 /// Why the controller exited.
@@ -57,10 +58,11 @@ pub enum ExitReason {
     Fenced(String),
 }
 
-/// Acquires the lease and runs the controller until it exits.
+/// Acquires the lease and runs the controller until it exits. On a replicated store, a controller
+/// that loses the lease becomes a standby instead.
 ///
 /// # Errors
-/// Any store error except `Full` and `Busy`, which are retried under a new epoch.
+/// Any store error except `Full`, `Busy` and `Unavailable`, which are retried under a new epoch.
 pub async fn captain<T: Transport, C: ClusterApi>(
     store: Arc<dyn Store>,
     transport: Arc<T>,
@@ -81,27 +83,65 @@ pub async fn captain<T: Transport, C: ClusterApi>(
     } else {
         lifecycle::ShutdownSignals::default()
     };
-    loop {
-        let acquired = tokio::select! {
-            acquired = lifecycle::acquire_lease(store.as_ref(), &options) => acquired,
-            () = signals.recv() => return Ok(ExitReason::Terminated),
-        };
-        let result = match acquired {
-            Ok(Some(lease)) => {
-                run_epoch(&store, &transport, &cluster, &options, lease, &mut signals).await
+    let is_replicated = store.replicated().is_some();
+    let mut last_reason = None;
+    let exit = loop {
+        let result = serve(&store, &transport, &cluster, &options, &mut signals).await;
+        let reason = match result {
+            Err(
+                error @ (StoreError::Full { .. } | StoreError::Busy | StoreError::Unavailable(_)),
+            ) => error.to_string(),
+            Err(error @ (StoreError::Fenced { .. } | StoreError::Conflict(_))) if is_replicated => {
+                error.to_string()
             }
-            Ok(None) => return Ok(ExitReason::AlreadyRunning),
-            Err(error) => Err(error),
+            Ok(ExitReason::Fenced(reason)) if is_replicated => reason,
+            exit => break exit,
         };
-        let Err(StoreError::Full { .. } | StoreError::Busy) = result else {
-            return result;
-        };
-        // Commits are atomic, so it is safe to start over once the store accepts writes.
+        if is_replicated && last_reason.replace(reason.clone()).as_ref() != Some(&reason) {
+            (options.log)(&format!("standby: {reason}"));
+        }
+        // Commits are atomic, and one whose outcome is unknown cannot be applied once another epoch
+        // has begun. It is therefore safe to start over when the store accepts writes.
         tokio::select! {
             () = tokio::time::sleep(controller::STORE_RETRY_INTERVAL) => (),
-            () = signals.recv() => return Ok(ExitReason::Terminated),
+            () = signals.recv() => break Ok(ExitReason::Terminated),
         }
+    };
+    if let Some(replicated) = store.replicated() {
+        replicated.announce(None);
     }
+    exit
+}
+
+/// Waits for the lease, then runs one epoch.
+async fn serve<T: Transport, C: ClusterApi>(
+    store: &Arc<dyn Store>,
+    transport: &Arc<T>,
+    cluster: &Arc<C>,
+    options: &ControllerOptions,
+    signals: &mut lifecycle::ShutdownSignals,
+) -> Result<ExitReason, StoreError> {
+    standby::announce(store.as_ref(), options, None, None);
+    standby::register(store.as_ref(), options)?;
+    let acquired = tokio::select! {
+        biased;
+        () = signals.recv() => return Ok(ExitReason::Terminated),
+        acquired = lifecycle::acquire_lease(store.as_ref(), options) => acquired?,
+        Err(error) = standby::check_periodically(store.as_ref(), transport, options) => return Err(error),
+    };
+    let Some(lease @ (epoch, _)) = acquired else {
+        return Ok(ExitReason::AlreadyRunning);
+    };
+    // This captain may have been waiting while a migration held the lease.
+    if let Err(error) = migrate::require_not_migrated(store.as_ref()) {
+        drop(store.resign(epoch));
+        return Err(error);
+    }
+    if store.replicated().is_some() {
+        (options.log)(&format!("active: acquired the lease with epoch {epoch}"));
+    }
+    standby::announce(store.as_ref(), options, Some(epoch), None);
+    run_epoch(store, transport, cluster, options, lease, signals).await
 }
 
 /// Runs the event loop for one epoch, then releases the lease.

@@ -76,6 +76,8 @@ pub struct ControllerOptions {
     pub gateway: GatewayProbe,
     pub bmcs: Arc<dyn BmcConnector>,
     pub downloader: Arc<dyn Downloader>,
+    /// Receives a line whenever the role changes on a replicated store, and a standby's warnings.
+    pub log: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 impl ControllerOptions {
@@ -107,6 +109,7 @@ impl ControllerOptions {
             gateway: Arc::new(gateway::probe_default_gateway),
             bmcs: Arc::new(NetworkBmcs),
             downloader: Arc::new(NetworkDownloader),
+            log: Arc::new(|_| ()),
         }
     }
 }

@@ -65,8 +65,14 @@ impl Cli {
         let RootArgs {
             command,
             display,
-            global,
+            mut global,
         } = RootArgs::from_arg_matches(&matches)?;
+        // The environment names the real fleet's store, which a demo must not fill.
+        if matches!(command, Some(CliCommand::Demo(_)))
+            && matches.value_source("store") == Some(clap::parser::ValueSource::EnvVariable)
+        {
+            global.store = None;
+        }
         if command.is_some() && display != DisplayFlags::default() {
             return Err(Self::command().error(
                 clap::error::ErrorKind::ArgumentConflict,
@@ -175,6 +181,9 @@ pub enum FleetCommand {
     /// Check the delivery of alerts to chat, email and ticket systems
     #[command(subcommand)]
     Notify(NotifyCommand),
+    /// Show the store and its captains, or migrate to another store
+    #[command(subcommand)]
+    Store(super::store::StoreCommand),
     /// Show current and past CPU, memory and disk usage
     #[command(arg = flags::output(), after_help = example("usage --pool web --range 24h"))]
     Usage(UsageArgs),

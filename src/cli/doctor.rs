@@ -6,29 +6,27 @@ use super::{
     CliContext, CliError, CliExit, CliResult,
     json::{DoctorJson, DoctorOverviewJson},
     session,
+    store::StoreStatusJson,
     table::{field, or_dash},
 };
 use crate::{
-    client::OpenStore,
+    client::{self, OpenStore},
     model::ServerName,
     status::{
-        FleetStatus,
+        Alert, FleetStatus,
         doctor::{self, LocalChecks},
         format::{amount, exact_age},
     },
-    store::{StoreError, disk, heartbeat::StateBackupStatus},
+    store::{StoreError, disk, heartbeat::StateBackupStatus, migrate},
 };
 
 /// Prints the findings and their fixes. Exits with 1 if there are any.
 pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
     let now = ctx.now();
-    let (findings, inspected) = match inspect(ctx) {
-        Ok((status, checks)) => (
-            doctor::findings(&status, &checks, now),
-            Some((status, checks)),
-        ),
+    let (findings, inspected, standbys) = match inspect(ctx, now) {
+        Ok(it) => (it.findings, Some((it.status, it.checks)), it.standbys),
         // An unreadable store is a finding, not a failure of this command.
-        Err(error) => (vec![doctor::unreadable(&error.into())], None),
+        Err(error) => (vec![doctor::unreadable(&error.into())], None, None),
     };
     let healthy = findings.is_empty();
     if ctx.flags.json {
@@ -42,6 +40,7 @@ pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
         if let Some((status, checks)) = &inspected {
             ctx.print_all(store_lines(status, checks, now))?;
             ctx.print_all(fleet_lines(status, now))?;
+            ctx.print_all(standbys.map(|hosts| field("Standbys", hosts)))?;
         }
         for finding in &findings {
             let severity = finding.severity().as_str();
@@ -62,9 +61,18 @@ pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
     })
 }
 
-fn inspect(ctx: &CliContext<'_>) -> Result<(FleetStatus, LocalChecks), StoreError> {
+struct Inspection {
+    status: FleetStatus,
+    checks: LocalChecks,
+    findings: Vec<Alert>,
+    /// `None` unless the store is replicated.
+    standbys: Option<String>,
+}
+
+fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<Inspection, StoreError> {
     let opened = OpenStore::read_only(ctx.global.store.as_deref())?;
     let store = &*opened.store;
+    migrate::require_not_migrated(store)?;
     let integrity_errors = store
         .check_integrity()
         .unwrap_or_else(|error| vec![error.to_string()]);
@@ -84,7 +92,24 @@ fn inspect(ctx: &CliContext<'_>) -> Result<(FleetStatus, LocalChecks), StoreErro
             inventory_errors(ctx, &status)
         },
     };
-    Ok((status, checks))
+    let mut findings = match client::require_observations(store) {
+        Ok(()) => doctor::findings(&status, &checks, now),
+        Err(error) => vec![doctor::not_observed(&error.into())],
+    };
+    let mut standbys = None;
+    if store.replicated().is_some() {
+        let failover = StoreStatusJson::read(store, &status.snapshot)?;
+        findings.extend(failover.findings(&status.snapshot));
+        standbys = Some(or_dash(
+            Some(failover.standbys().join(", ")).filter(|it| !it.is_empty()),
+        ));
+    }
+    Ok(Inspection {
+        status,
+        checks,
+        findings,
+        standbys,
+    })
 }
 
 /// Returns the current inventory errors, or none if the captain reads a different inventory.

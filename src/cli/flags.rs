@@ -20,8 +20,9 @@ pub struct GlobalFlags {
         help = "Inventory file, directory or ansible.cfg [default: $POOLDECK_INVENTORY, ./ansible.cfg, ./inventory, ~/.config/pooldeck/inventory]"
     )]
     pub inventory: Option<PathBuf>,
-    /// State store, such as sqlite:FILE
     #[arg(long, global = true, value_name = "URL")]
+    #[arg(env = "POOLDECK_STORE", hide_env_values = true)]
+    #[arg(help = "State store: sqlite:FILE or etcd://HOST,HOST,HOST/PREFIX")]
     pub store: Option<String>,
     /// Reject all changes and do not start a captain
     #[arg(long, global = true)]

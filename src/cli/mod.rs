@@ -34,6 +34,7 @@ mod server;
 pub mod session;
 mod slow_steps;
 mod stop;
+mod store;
 mod style;
 mod table;
 mod usage;
@@ -59,6 +60,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
         FleetCommand::Alert(command) => alert::dispatch(ctx, command),
         FleetCommand::Notify(command) => notify::dispatch(ctx, command),
+        FleetCommand::Store(command) => store::dispatch(ctx, command),
         FleetCommand::Usage(args) => usage::usage(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
         FleetCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),

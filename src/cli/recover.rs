@@ -39,6 +39,7 @@ pub fn recover(
         ));
     }
     let servers = session::inventory(ctx)?.servers;
+    session::open_or_create(ctx)?;
     let opened = session::open_for_ssh(ctx)?;
     let store = opened.store.as_ref();
     if client::has_captain(store)? {

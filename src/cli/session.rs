@@ -17,7 +17,8 @@ use crate::{
     store::{
         Commit, StoreError,
         command::{BackupQuery, CommandKind, CommandResult},
-        location::{DefaultLocations, StoreLocation},
+        etcd_url,
+        location::{DefaultLocations, OpenMode, StoreLocation},
         snapshot::SnapshotReader,
     },
 };
@@ -25,6 +26,9 @@ use crate::{
 /// Opens the store and, unless `--read-only` is set, postpones the captain's idle exit.
 pub fn open(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     let opened = open_store(ctx)?;
+    if let Err(error) = client::require_observations(&*opened.store) {
+        ctx.warn(error)?;
+    }
     if ctx.global.read_only {
         return Ok(opened);
     }
@@ -34,6 +38,33 @@ pub fn open(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
         Ok(()) | Err(StoreError::Full { .. } | StoreError::ReadOnly) => Ok(opened),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Opens the store for a captain or a recovery. No other command creates an etcd store.
+pub fn open_or_create(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
+    if !uses_etcd(ctx) {
+        return open(ctx);
+    }
+    let location =
+        StoreLocation::resolve(ctx.global.store.as_deref(), &DefaultLocations::detect()?)?;
+    if location
+        .open_as(OpenMode::Create)?
+        .is_some_and(|store| matches!(store.revision(), Ok(0)))
+    {
+        ctx.note(format!(
+            "created a new store at {}",
+            location.display_name()
+        ))?;
+    }
+    Ok(OpenStore::writable(location)?)
+}
+
+/// Such a store is served only by permanent captains.
+fn uses_etcd(ctx: &CliContext<'_>) -> bool {
+    ctx.global
+        .store
+        .as_ref()
+        .is_some_and(|url| url.starts_with(etcd_url::SCHEME))
 }
 
 /// Like [`open`], but fails under `--read-only`.
@@ -129,7 +160,7 @@ impl WaitNotice {
 pub fn open_for_dashboard(
     ctx: &mut CliContext<'_>,
 ) -> CliResult<Option<(OpenStore, Option<CaptainLauncher>)>> {
-    if inventory_path(ctx).is_none() {
+    if inventory_path(ctx).is_none() && !uses_etcd(ctx) {
         let url = ctx.global.store.as_deref();
         let location = StoreLocation::resolve_read_only(url, &DefaultLocations::detect()?)?;
         if !location.file().is_some_and(|file| file.exists()) {
@@ -137,6 +168,7 @@ pub fn open_for_dashboard(
         }
     }
     let opened = open_store(ctx)?;
+    client::require_observations(&*opened.store)?;
     let launcher = can_start_captain(ctx)
         .then(|| launcher(ctx, &opened))
         .transpose()?;
@@ -239,7 +271,7 @@ pub fn no_inventory() -> CliError {
 }
 
 fn can_start_captain(ctx: &CliContext<'_>) -> bool {
-    !ctx.global.read_only && inventory_path(ctx).is_some()
+    !ctx.global.read_only && !uses_etcd(ctx) && inventory_path(ctx).is_some()
 }
 
 fn launcher(ctx: &CliContext<'_>, opened: &OpenStore) -> CliResult<CaptainLauncher> {
@@ -254,6 +286,13 @@ pub(super) fn ensure_captain(
 ) -> CliResult<Option<Timestamp>> {
     if client::has_captain(&*opened.store)? {
         return Ok(None);
+    }
+    if uses_etcd(ctx) {
+        return Err(CliError::failed(
+            ErrorKind::Unavailable,
+            "no captain is active",
+            "a standby takes over within 15 s; if `pooldeck store status` lists none, start the captain's service",
+        ));
     }
     ctx.require_writable()?;
     let started = ctx.now();
@@ -337,6 +376,8 @@ pub(super) fn collect_logs(
     opened: &OpenStore,
     request: LogRequest,
 ) -> CliResult<String> {
+    // The archive arrives through the active captain's cache.
+    client::require_observations(&*opened.store)?;
     let mut notice = WaitNotice::new();
     match client::submit(&*opened.store, CommandKind::CollectLogs(request), || {
         notice.print(ctx, "the captain to collect the logs");

@@ -36,6 +36,28 @@ pub fn has_captain(store: &dyn Store) -> Result<bool, StoreError> {
     Ok(store.lease()?.is_some_and(|lease| lease.age <= LEASE_TTL))
 }
 
+/// Returns an error if the active captain is on another host, which has all the observations.
+pub fn require_observations(store: &dyn Store) -> Result<(), StoreError> {
+    let Some(replicated) = store.replicated() else {
+        return Ok(());
+    };
+    match store.lease()?.filter(|lease| lease.age <= LEASE_TTL) {
+        Some(lease) if !replicated.has_observations()? => Err(StoreError::InvalidLocation(
+            Diagnostic::new(
+                ErrorKind::Unavailable,
+                format!(
+                    "the state of servers and pools is unknown here; the active captain is {}",
+                    lease.holder
+                ),
+            )
+            .with_hint(
+                "pass that captain's address with `--api URL`, or run the command on its host",
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Records that `reader` was active `at` a time, or removes its record if that is `None`.
 ///
 /// A captain that was started automatically exits once it has no runs and no active readers.

@@ -35,6 +35,7 @@ pub fn await_observations(
     started: Option<Timestamp>,
     mut on_wait: impl FnMut(&str),
 ) -> Result<SnapshotReader, StoreError> {
+    super::require_observations(store)?;
     let requested_at = Timestamp::now();
     let since = Instant::now();
     let mut version = store.version()?;

@@ -13,7 +13,7 @@ mod open;
 use std::time::Duration;
 
 pub use self::{
-    autostart::{CaptainLauncher, has_captain, write_reader_heartbeat},
+    autostart::{CaptainLauncher, has_captain, require_observations, write_reader_heartbeat},
     command::{audit, enqueue, preview, submit},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},

@@ -105,6 +105,12 @@ pub fn unreadable(error: &Diagnostic) -> Alert {
     Alert::new(Fleet, AlertKind::StoreUnreadable, error.summary(), hint).critical()
 }
 
+/// Returns the finding for a host that lacks the observations that the other checks need.
+pub fn not_observed(error: &Diagnostic) -> Alert {
+    let hint = "run `pooldeck doctor` on the active captain's host to check servers and pools";
+    Alert::new(Fleet, AlertKind::Failover, error.summary(), hint)
+}
+
 /// Excludes routine outages and capacity warnings, which `pooldeck alert list` covers.
 fn is_finding(alert: &Alert) -> bool {
     use ConnectErrorKind::{HostKeyChanged, HostKeyUnknown, MachineIdMismatch};

@@ -9,6 +9,7 @@ pub mod backups;
 mod certificates;
 pub mod doctor;
 pub mod drill;
+pub mod failover;
 pub mod fleet_map;
 pub mod format;
 mod health;

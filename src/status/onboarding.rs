@@ -78,10 +78,10 @@ pub fn onboarding_rows(status: &FleetStatus, now: Timestamp) -> Vec<OnboardingRo
 pub fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> OnboardingRow {
     let snapshot = &status.snapshot;
     let observed = snapshot.observed.servers.get(&row.name);
-    let is_captain_host = snapshot.inventory.captain_host.as_ref() == Some(&row.name);
+    let host_role = snapshot.host_role(&row.name);
     let state = state_if_enabled(&snapshot.fleet, observed, &row.name, now);
     let readiness = match row.state {
-        ServerState::Disabled if is_captain_host => Readiness::Ineligible,
+        ServerState::Disabled if host_role.is_some() => Readiness::Ineligible,
         ServerState::Disabled => readiness_of(&state, observed),
         _ => Readiness::Enabled,
     };
@@ -92,7 +92,7 @@ pub fn onboarding_row(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> 
         Readiness::InUse | Readiness::Foreign | Readiness::Ineligible => Health::Unavailable,
     };
     let findings = match &state {
-        _ if is_captain_host => "the captain runs here".to_owned(),
+        _ if let Some(role) = host_role => format!("{role} runs here"),
         ServerState::Spare => "nothing".to_owned(),
         ServerState::Unknown(reason)
             if observed.is_some_and(|observed| observed.error.is_none()) =>

@@ -16,7 +16,7 @@ use crate::{
     plan::{Action, warm},
     run::{Direction, StepProgress, StepState},
     steps::NodeEffect,
-    store::snapshot::Snapshot,
+    store::{failover::HostRole, snapshot::Snapshot},
 };
 
 /// Time for a change to a Node to reach the store through the cluster watch.
@@ -38,6 +38,8 @@ pub enum ServerCondition {
     Disabled,
     /// Disabled, and runs the captain.
     CaptainHost,
+    /// Disabled, and runs a member of the etcd store.
+    StoreHost,
     Maintenance,
     InUse,
     Foreign,
@@ -95,6 +97,7 @@ impl ServerCondition {
             Self::Warm => (Health::Ok, "warm"),
             Self::Disabled => (Health::Disabled, "disabled"),
             Self::CaptainHost => (Health::Disabled, "captain host"),
+            Self::StoreHost => (Health::Disabled, "store host"),
             Self::Maintenance => (Health::Maintenance, "maintenance"),
             Self::InUse => (Health::Unavailable, "in use"),
             Self::Foreign => (Health::Unavailable, "foreign"),
@@ -192,10 +195,11 @@ impl ServerRow {
             .filter(|_| state == ServerState::Spare)
             .and_then(|facts| warm::pools(fleet, name, facts));
         let condition = match &state {
-            ServerState::Disabled if snapshot.inventory.captain_host.as_ref() == Some(name) => {
-                ServerCondition::CaptainHost
-            }
-            ServerState::Disabled => ServerCondition::Disabled,
+            ServerState::Disabled => match snapshot.host_role(name) {
+                Some(HostRole::Captain) => ServerCondition::CaptainHost,
+                Some(HostRole::Store) => ServerCondition::StoreHost,
+                None => ServerCondition::Disabled,
+            },
             ServerState::Maintenance(_) => ServerCondition::Maintenance,
             _ if partitioned => ServerCondition::Partitioned,
             ServerState::Busy(_) => match (activity, pool) {

@@ -52,7 +52,7 @@ impl From<StoreError> for Diagnostic {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Conflict(key) => Self::new(ErrorKind::Conflict, format!("`{key}` was changed by another process")).with_hint("retry the command"),
-            StoreError::Fenced { current, stale } => Self::new(ErrorKind::Conflict, format!("lost the lease to a newer captain (epoch {current}; this process had epoch {stale})")).with_hint("run only one captain per store"),
+            StoreError::Fenced { current, stale } => Self::new(ErrorKind::Conflict, format!("lost the lease to a newer captain (epoch {current}; this process had epoch {stale})")).with_hint("see which captain is active with `pooldeck store status`"),
             StoreError::Full { location, free_mb } => Self::new(ErrorKind::Store, format!("only {free_mb} MB are free at `{location}`")).with_hint(format!("free some space; new work needs at least {} MB", FREE_TO_START / 1_000_000)),
             StoreError::InvalidLocation(diagnostic) => diagnostic,
             StoreError::Busy => Self::new(ErrorKind::Store, "the store is locked by another process").with_hint("retry; if pooldeck was suspended with Ctrl-Z, resume it with `fg`"),

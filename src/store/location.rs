@@ -14,7 +14,9 @@ use rustix::fs::{Access, access};
 
 use super::{
     Store, StoreError,
+    etcd_url::{self, EtcdUrl},
     memory::MemoryStore,
+    migrate,
     sqlite::{FILE_NAME, SqliteStore, companion_path},
 };
 
@@ -58,6 +60,10 @@ impl DefaultLocations {
             root: rustix::process::geteuid().is_root(),
         })
     }
+
+    fn prefers_shared(&self) -> bool {
+        self.root || access(&self.shared, Access::WRITE_OK | Access::EXEC_OK).is_ok()
+    }
 }
 
 /// Where a store is kept.
@@ -70,20 +76,92 @@ pub enum StoreLocation {
     Shared(PathBuf),
     /// The user's state directory.
     Private(PathBuf),
+    Etcd(Box<EtcdLocation>),
+}
+
+/// An etcd store, and the directory of the files that each host keeps for itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdLocation {
+    pub url: EtcdUrl,
+    pub dir: PathBuf,
+    /// Whether `dir` is the system directory.
+    pub shared: bool,
+}
+
+impl EtcdLocation {
+    /// Without a configured directory, uses the one that a SQLite store would have.
+    fn new(url: EtcdUrl, defaults: &DefaultLocations) -> Self {
+        let shared = url.dir.is_none() && defaults.prefers_shared();
+        let default = if shared {
+            &defaults.shared
+        } else {
+            &defaults.private
+        };
+        let dir = url.dir.clone().unwrap_or_else(|| default.clone());
+        Self { url, dir, shared }
+    }
+
+    /// Returns `DIR/etcd-PREFIX.NAME`, so that stores can share a directory.
+    pub fn local_file(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("etcd-{}.{name}", self.url.prefix))
+    }
+
+    pub fn cache_file(&self) -> PathBuf {
+        self.local_file("cache.db")
+    }
+
+    #[cfg(feature = "etcd")]
+    fn open(&self, mode: OpenMode) -> Result<Option<Arc<dyn Store>>, StoreError> {
+        let created = match (mode, self.shared) {
+            (OpenMode::ReadOnly, _) => Ok(()),
+            (_, true) => create_shared_dir(&self.dir, group_id(GROUP)),
+            (_, false) => DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&self.dir),
+        };
+        created.map_err(|error| create_error(&self.dir, &error))?;
+        let store = super::etcd::EtcdStore::open(self, mode)?;
+        Ok(store.map(|store| Arc::new(store) as Arc<dyn Store>))
+    }
+
+    #[cfg(not(feature = "etcd"))]
+    fn open(&self, _: OpenMode) -> Result<Option<Arc<dyn Store>>, StoreError> {
+        Err(StoreError::location(
+            format!(
+                "cannot open {}: this pooldeck was built without etcd support",
+                self.url
+            ),
+            "install protoc, then run `cargo install --locked --path . --features etcd`",
+        ))
+    }
+}
+
+/// How [`StoreLocation::open_as`] opens a store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OpenMode {
+    ReadOnly,
+    /// For writing, if it exists.
+    Existing,
+    /// For writing, creating it if necessary.
+    Create,
 }
 
 impl StoreLocation {
-    /// Parses `--store` (`memory:`, `sqlite:FILE` or `sqlite:DIR`), or picks a default. A path is a
-    /// directory if it exists as one or ends in `/`.
+    /// Parses `--store` (`memory:`, `sqlite:FILE`, `sqlite:DIR` or an [`EtcdUrl`]), or picks a
+    /// default. A path is a directory if it exists as one or ends in `/`.
     pub fn resolve(spec: Option<&str>, defaults: &DefaultLocations) -> Result<Self, StoreError> {
         let Some(spec) = spec else {
-            let writable = access(&defaults.shared, Access::WRITE_OK | Access::EXEC_OK).is_ok();
-            return Ok(if defaults.root || writable {
+            return Ok(if defaults.prefers_shared() {
                 Self::Shared(defaults.shared.clone())
             } else {
                 Self::Private(defaults.private.clone())
             });
         };
+        if let Some(rest) = spec.strip_prefix(etcd_url::SCHEME) {
+            let url = EtcdUrl::parse(rest, |name| std::env::var_os(name).map(PathBuf::from))?;
+            return Ok(Self::Etcd(Box::new(EtcdLocation::new(url, defaults))));
+        }
         match spec.split_once(':') {
             Some(("memory", "")) => Ok(Self::Memory),
             Some(("sqlite", path)) if !path.is_empty() => Ok(Self::Explicit(
@@ -99,7 +177,7 @@ impl StoreLocation {
                     "invalid store location `{}`",
                     scheme.map_or_else(|| spec.to_owned(), |(scheme, _)| format!("{scheme}:…"))
                 ),
-                "use `--store sqlite:FILE`, `--store sqlite:DIR` or `--store memory:`",
+                "use `--store sqlite:FILE`, `--store sqlite:DIR`, `--store etcd://HOST,HOST,HOST/PREFIX` or `--store memory:`",
             )),
         }
     }
@@ -116,18 +194,51 @@ impl StoreLocation {
         }
     }
 
-    /// Returns the database path, or `None` for an in-memory store.
+    /// Returns the database path, or `None` if the store is not in SQLite.
     pub fn file(&self) -> Option<PathBuf> {
         match self {
-            Self::Memory => None,
+            Self::Memory | Self::Etcd(_) => None,
             Self::Explicit(file) => Some(file.clone()),
             Self::Shared(dir) | Self::Private(dir) => Some(dir.join(FILE_NAME)),
         }
     }
 
-    /// Opens the store, creating it if necessary.
+    /// Opens the store for writing. A SQLite store is created if necessary. An etcd store is not,
+    /// because a mistyped prefix would look like a lost fleet.
+    ///
+    /// # Errors
+    /// Also fails if the fleet was migrated to another store.
     pub fn open(&self) -> Result<Arc<dyn Store>, StoreError> {
+        let store = self.open_writable()?;
+        migrate::require_not_migrated(&*store)?;
+        Ok(store)
+    }
+
+    /// Returns `None` if the store does not exist and `mode` does not create it. Unlike
+    /// [`Self::open`], it accepts the source of a migration.
+    pub fn open_as(&self, mode: OpenMode) -> Result<Option<Arc<dyn Store>>, StoreError> {
+        let is_missing = self.file().is_some_and(|file| !file.exists());
+        match (self, mode) {
+            (Self::Etcd(etcd), _) => etcd.open(mode),
+            (_, OpenMode::ReadOnly | OpenMode::Existing) if is_missing => Ok(None),
+            (_, OpenMode::ReadOnly) => self.open_read_only().map(Some),
+            _ => self.open_writable().map(Some),
+        }
+    }
+
+    /// Returns the error for a store that does not exist.
+    pub fn not_found(&self) -> StoreError {
+        StoreError::location(
+            format!("there is no store at {}", self.display_name()),
+            "check `--store`; a captain creates a new store when it starts",
+        )
+    }
+
+    fn open_writable(&self) -> Result<Arc<dyn Store>, StoreError> {
         Ok(match self {
+            Self::Etcd(etcd) => etcd
+                .open(OpenMode::Existing)?
+                .ok_or_else(|| self.not_found())?,
             Self::Memory => Arc::new(MemoryStore::new()?),
             Self::Explicit(file) => Arc::new(SqliteStore::open(file)?),
             Self::Shared(dir) => {
@@ -152,6 +263,9 @@ impl StoreLocation {
         Ok(match self {
             Self::Memory => Arc::new(MemoryStore::new()?),
             Self::Explicit(file) => Arc::new(SqliteStore::open_read_only(file)?),
+            Self::Etcd(etcd) => etcd
+                .open(OpenMode::ReadOnly)?
+                .ok_or_else(|| self.not_found())?,
             Self::Shared(dir) | Self::Private(dir) => Arc::new(
                 SqliteStore::open_read_only(&dir.join(FILE_NAME))?
                     .with_display_name(self.display_name()),
@@ -163,6 +277,7 @@ impl StoreLocation {
     pub fn view_path(&self) -> Option<PathBuf> {
         match self {
             Self::Memory => None,
+            Self::Etcd(etcd) => Some(etcd.local_file(VIEW_SUFFIX)),
             Self::Explicit(file) => Some(companion_path(file, VIEW_SUFFIX)),
             Self::Shared(dir) | Self::Private(dir) => {
                 Some(dir.join(FILE_NAME).with_extension(VIEW_SUFFIX))
@@ -170,8 +285,10 @@ impl StoreLocation {
         }
     }
 
-    fn display_name(&self) -> String {
+    /// Returns the location for messages.
+    pub fn display_name(&self) -> String {
         match self {
+            Self::Etcd(etcd) => etcd.url.to_string(),
             Self::Memory => "memory".to_owned(),
             Self::Explicit(path) | Self::Shared(path) => path.display().to_string(),
             Self::Private(path) => format!("private store {}", path.display()),

@@ -184,7 +184,10 @@ impl Store for MemoryStore {
     }
 }
 
-fn with_prefix<V: Clone>(map: &BTreeMap<String, V>, prefix: &str) -> BTreeMap<String, V> {
+pub(super) fn with_prefix<V: Clone>(
+    map: &BTreeMap<String, V>,
+    prefix: &str,
+) -> BTreeMap<String, V> {
     map.range(prefix.to_owned()..)
         .take_while(|(key, _)| key.starts_with(prefix))
         .map(|(key, value)| (key.clone(), value.clone()))

@@ -11,6 +11,10 @@ pub mod command;
 pub mod decision;
 pub mod disk;
 mod error;
+#[cfg(feature = "etcd")]
+pub mod etcd;
+pub mod etcd_url;
+pub mod failover;
 pub mod heartbeat;
 pub mod host;
 mod lease;
@@ -18,6 +22,7 @@ pub mod location;
 pub mod log_archive;
 pub mod memory;
 pub mod metadata;
+pub mod migrate;
 pub mod pool_usage;
 pub mod record;
 pub mod snapshot;
@@ -34,8 +39,11 @@ use crate::model::{Epoch, FleetId};
 /// The number of the commit that last wrote a key; 0 if the key does not exist.
 pub type Revision = u64;
 
+/// Increment it when tables, keys or JSON records change incompatibly.
+const FORMAT_VERSION: u32 = 8;
+
 /// A value and its revision.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioned {
     pub revision: Revision,
     /// JSON text.
@@ -71,7 +79,7 @@ pub struct Lease {
     /// Display name, such as `ops1 on jump1, pid 812`.
     pub holder: String,
     /// Time since the last renewal. [`Duration::MAX`] if the lease was released or predates a
-    /// reboot.
+    /// reboot. With etcd, it is the time since the lease was last seen, or `MAX` once it has expired.
     pub age: Duration,
 }
 
@@ -97,6 +105,15 @@ pub trait Store: Send + Sync {
     /// Returns where the notification settings belong, or `None` if the backend has no directory.
     fn notifications_file(&self) -> Option<PathBuf> {
         None
+    }
+    /// Returns the failover operations, if captains on several hosts can share this store.
+    fn replicated(&self) -> Option<&dyn failover::Replicated> {
+        None
+    }
+    /// Makes later reads include every write that has finished anywhere. Without it, a replicated
+    /// store shows those of other processes about 100 ms late.
+    fn sync(&self) -> Result<(), StoreError> {
+        Ok(())
     }
     /// Reads one durable record.
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError>;
@@ -137,8 +154,7 @@ pub trait Store: Send + Sync {
     fn check_integrity(&self) -> Result<Vec<String>, StoreError> {
         Ok(Vec::new())
     }
-    /// Returns a consistent copy of the durable database file, or `None` if the backend has no
-    /// file.
+    /// Returns a consistent copy of the records as a SQLite file, or `None` if they are not durable.
     fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(None)
     }

@@ -30,6 +30,10 @@ pub mod key {
     pub const ADDONS: &str = "addons";
     /// Key of [`super::RecoveryRecord`].
     pub const RECOVERED: &str = "recovered";
+    /// Key of [`crate::store::failover::FailoverRecord`].
+    pub const FAILOVER: &str = "failover";
+    /// Marks the source of `pooldeck store migrate`.
+    pub const MIGRATED: &str = "migrated";
     /// The demo's parameters. A real controller refuses a store that has this key.
     pub const DEMO: &str = "demo";
     /// The firing alerts and undelivered messages of each receiver.

@@ -11,6 +11,7 @@ use super::{
     Lease, Revision, Store, StoreError,
     audit::{AUDIT_PREFIX, AuditEntry},
     command::Command,
+    failover::{FailoverRecord, HostRole},
     heartbeat::ControllerStatus,
     metadata::{ACKNOWLEDGED, Acknowledged, AlertId, MAINTENANCE, QUARANTINE},
     record::{EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord, cache_key, key},
@@ -45,6 +46,8 @@ pub struct Snapshot {
     pub stop: Option<EmergencyStop>,
     /// Set if the store was rebuilt by `pooldeck recover`.
     pub recovered: Option<RecoveryRecord>,
+    /// The hosts of all captains and of the store itself.
+    pub failover: FailoverRecord,
     pub acknowledged: BTreeMap<AlertId, Acknowledged>,
     pub audit_log: BTreeMap<String, AuditEntry>,
     /// The store's location, for display.
@@ -101,7 +104,10 @@ impl Snapshot {
         }
         // Most commits only append run events, which do not affect the fleet.
         let affects_fleet = |name: &String| {
-            name == key::INVENTORY || name.starts_with(key::SERVERS) || name.starts_with(key::POOLS)
+            name == key::INVENTORY
+                || name == key::FAILOVER
+                || name.starts_with(key::SERVERS)
+                || name.starts_with(key::POOLS)
         };
         if writes.keys().any(affects_fleet) {
             self.rebuild_fleet();
@@ -129,6 +135,8 @@ impl Snapshot {
             self.fleet.settings = decode_optional(name, value)?.unwrap_or_default();
         } else if name == key::ADDONS {
             self.fleet.addons = decode_optional(name, value)?.unwrap_or_default();
+        } else if name == key::FAILOVER {
+            self.failover = decode_optional(name, value)?.unwrap_or_default();
         } else if name == key::RECOVERED {
             self.recovered = decode_optional(name, value)?;
         } else if let Some(server) = name.strip_prefix(key::SERVERS) {
@@ -241,10 +249,14 @@ impl Snapshot {
         fleet.pending_cleanups.clear();
         fleet.busy.clear();
         fleet.released_at.clear();
-        if let Some(host) = &self.inventory.captain_host
-            && let Some(server) = self.fleet.servers.get_mut(host)
-        {
-            server.enabled = false;
+        let listed = self.inventory.servers.keys();
+        let reserved: Vec<_> = listed
+            .filter(|name| self.host_role(name).is_some())
+            .collect();
+        for name in reserved {
+            if let Some(server) = self.fleet.servers.get_mut(name) {
+                server.enabled = false;
+            }
         }
         for (name, record) in &self.records {
             if let Some(machine) = &record.machine {
@@ -280,6 +292,24 @@ impl Snapshot {
             }
         }
         self.fleet.find_duplicates();
+    }
+
+    /// Returns which part of pooldeck runs on the server, if any. Such a server is never enabled.
+    pub fn host_role(&self, name: &ServerName) -> Option<HostRole> {
+        let runs_captain = self.failover.captains.iter().any(|host| {
+            host.machine.is_some()
+                && self
+                    .records
+                    .get(name)
+                    .is_some_and(|it| it.machine == host.machine)
+        });
+        if runs_captain || self.inventory.captain_host.as_ref() == Some(name) {
+            return Some(HostRole::Captain);
+        }
+        self.failover
+            .member_hosts
+            .contains(name)
+            .then_some(HostRole::Store)
     }
 
     /// Returns whether the run's pool is currently protected.
@@ -318,8 +348,8 @@ impl Snapshot {
         };
         if action == PowerAction::Status {
             Ok(bmc)
-        } else if self.inventory.captain_host.as_ref() == Some(name) {
-            refuse("it runs the captain", "use the BMC's own interface")
+        } else if let Some(role) = self.host_role(name) {
+            refuse(&format!("it runs {role}"), "use the BMC's own interface")
         } else if !self.is_enabled(name) {
             refuse("it is not enabled", "set `pooldeck_use: true` for it")
         } else if let Some(primary) = self.fleet.duplicates.get(name) {
@@ -390,6 +420,7 @@ impl Snapshot {
             lease: None,
             stop: None,
             recovered: None,
+            failover: FailoverRecord::default(),
             acknowledged: BTreeMap::new(),
             audit_log: BTreeMap::new(),
             location: store.location(),

@@ -289,7 +289,7 @@ pub fn view_paths(file: Option<PathBuf>, store: Option<&str>) -> Result<Vec<Path
         StoreError::location("an in-memory store has no view", "pass `--view FILE`")
     })?;
     let shared = Path::new(SHARED_DIR).join(FILE_NAME);
-    let shared = store.is_none().then_some(shared);
+    let shared = (store.is_none() || matches!(location, StoreLocation::Etcd(_))).then_some(shared);
     Ok(shared.into_iter().chain([next_to_store]).collect())
 }
 

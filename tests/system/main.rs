@@ -1,8 +1,10 @@
-//! Tests that need OpenSSH, tmux, Alertmanager, aiosmtpd or root.
-//! Run with `cargo test --test system`.
+//! Tests that need OpenSSH, tmux, Alertmanager, aiosmtpd, etcd or root.
+//! Run with `cargo test --test system --features etcd`.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
+#[cfg(feature = "etcd")]
+mod etcd;
 mod k8s_watch;
 mod notifications;
 #[path = "../support/pty.rs"]

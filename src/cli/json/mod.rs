@@ -35,7 +35,11 @@ pub use self::{
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     usage::UsageReportJson,
 };
-use super::{pool_logs::PoolLogsJson, recover::RecoverOutput};
+use super::{
+    pool_logs::PoolLogsJson,
+    recover::RecoverOutput,
+    store::{MigrationJson, StoreStatusJson},
+};
 use crate::{
     model::{Capacity, Diagnostic, FleetSettings},
     run::manual::ManualProcedure,
@@ -80,6 +84,8 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<DoctorJson>(),
         generator.subschema_for::<ManualProcedure>(),
         generator.subschema_for::<RecoverOutput>(),
+        generator.subschema_for::<StoreStatusJson>(),
+        generator.subschema_for::<MigrationJson>(),
         generator.subschema_for::<MessageJson>(),
         generator.subschema_for::<ErrorsJson>(),
         generator.subschema_for::<WallFeed>(),

@@ -22,7 +22,8 @@ use crate::{
     captain::{ExitReason, InventoryProvider, captain},
     store::{
         Commit, Store, StoreError,
-        location::{DefaultLocations, StoreLocation},
+        location::{DefaultLocations, OpenMode, StoreLocation},
+        migrate,
         record::{cache_key, key},
         sqlite::FILE_NAME,
     },
@@ -68,7 +69,11 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
         Some(dir) => store_url(&dir.path().join(FILE_NAME)),
         None => store.unwrap_or_default().to_owned(),
     };
-    let store = StoreLocation::resolve(Some(&location), &DefaultLocations::detect()?)?.open()?;
+    let resolved = StoreLocation::resolve(Some(&location), &DefaultLocations::detect()?)?;
+    let store = resolved
+        .open_as(OpenMode::Create)?
+        .ok_or_else(|| resolved.not_found())?;
+    migrate::require_not_migrated(store.as_ref())?;
     let options = init_store(store.as_ref(), options)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

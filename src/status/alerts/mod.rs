@@ -58,6 +58,7 @@ pub enum AlertKind {
     LargeWal,
     NoCaptain,
     CaptainClock,
+    Failover,
     Stopped,
     Partition,
     Notifications,
@@ -117,6 +118,7 @@ impl AlertKind {
             | Self::LargeWal => Area::Store,
             Self::NoCaptain
             | Self::CaptainClock
+            | Self::Failover
             | Self::Stopped
             | Self::Partition
             | Self::Notifications => Area::Captain,

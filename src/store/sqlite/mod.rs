@@ -7,6 +7,8 @@ mod cache;
 mod durable;
 mod file;
 mod schema;
+#[cfg(feature = "etcd")]
+mod standalone;
 
 use std::{
     collections::BTreeMap,
@@ -19,6 +21,8 @@ use std::{
 use rusqlite::ErrorCode;
 
 use self::file::{Database, SyncMode};
+#[cfg(feature = "etcd")]
+pub(super) use self::standalone::{CacheFile, export_state};
 use super::{
     Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, disk, host, host::Clock,
 };

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, path::Path};
 
 use rusqlite::{Connection, TransactionBehavior};
 
-use crate::store::{StoreError, error::RECOVER_HINT};
+use crate::store::{FORMAT_VERSION, StoreError, error::RECOVER_HINT};
 
 /// The format of one database file.
 pub(super) struct Schema {
@@ -19,7 +19,7 @@ pub(super) struct Schema {
 /// never repeats a revision.
 pub(super) const DURABLE: Schema = Schema {
     application_id: u32::from_be_bytes(*b"pool"),
-    version: 8,
+    version: FORMAT_VERSION,
     tables: "
         CREATE TABLE store (one INTEGER PRIMARY KEY CHECK (one = 1), fleet TEXT NOT NULL,
             revision INTEGER NOT NULL DEFAULT 0) STRICT;

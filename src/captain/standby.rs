@@ -1,0 +1,255 @@
+//! A captain's part in failover: it registers its host, reports its role, and while it is a standby
+//! checks that it could take over.
+
+use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use ipnet::IpNet;
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+use super::{
+    options::{ControllerOptions, InventoryProvider},
+    state::ControllerState,
+};
+use crate::{
+    inventory::{self, Environment},
+    model::{Epoch, Server, ServerName, plural::count},
+    plan::format::list,
+    ssh::Transport,
+    store::{
+        Commit, Store, StoreError,
+        failover::{CaptainHost, CaptainProcess, FailoverRecord, StandbyCheck},
+        json,
+        record::{InventoryRecord, key},
+        snapshot::decode,
+    },
+};
+
+/// Long enough that fail2ban, with its default settings, does not ban a standby with a wrong key.
+const CHECK_INTERVAL: Duration = Duration::from_mins(5);
+const MAX_CONCURRENT_PROBES: usize = 16;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+
+type Servers = BTreeMap<ServerName, Server>;
+
+/// Records this host and the addresses of the store's members, which keeps them out of pools. Does
+/// nothing for a local store.
+pub fn register(store: &dyn Store, options: &ControllerOptions) -> Result<(), StoreError> {
+    let Some(replicated) = store.replicated() else {
+        return Ok(());
+    };
+    let addresses = replicated.member_addresses()?;
+    FailoverRecord::update(store, |record| {
+        record.captains.insert(own_host(options));
+        record.member_addresses.clone_from(&addresses);
+    })
+}
+
+/// Publishes this captain's role: active under `epoch`, or else standby.
+pub fn announce(
+    store: &dyn Store,
+    options: &ControllerOptions,
+    epoch: Option<Epoch>,
+    check: Option<StandbyCheck>,
+) {
+    if let Some(replicated) = store.replicated() {
+        replicated.announce(Some(CaptainProcess {
+            host: own_host(options),
+            pid: std::process::id(),
+            epoch,
+            check,
+        }));
+    }
+}
+
+fn own_host(options: &ControllerOptions) -> CaptainHost {
+    CaptainHost {
+        name: options.host.clone(),
+        machine: options.machine.clone(),
+    }
+}
+
+/// Records that `server` runs a member of the store, if its last probe found a member's address.
+pub fn reserve_member_host(
+    state: &mut ControllerState,
+    server: &ServerName,
+) -> Result<(), StoreError> {
+    let snapshot = &state.snapshot;
+    let record = &snapshot.failover;
+    if record.member_addresses.is_empty() || record.member_hosts.contains(server) {
+        return Ok(());
+    }
+    let facts = snapshot
+        .observed
+        .servers
+        .get(server)
+        .and_then(|it| it.facts.as_ref());
+    let assigned = facts.into_iter().flat_map(|facts| &facts.addresses);
+    let assigned = assigned.filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr()));
+    let mut addresses = assigned.chain(facts.and_then(|facts| facts.ssh_address));
+    if !addresses.any(|address: IpAddr| record.member_addresses.contains(&address)) {
+        return Ok(());
+    }
+    let mut record = record.clone();
+    record.member_hosts.insert(server.clone());
+    let mut commit = Commit::default();
+    commit.put(snapshot, key::FAILOVER.to_owned(), Some(json(&record)?));
+    state.commit(commit)
+}
+
+/// Checks this host now and at intervals, and logs and publishes the result.
+///
+/// # Errors
+/// Returns only if the store fails.
+pub async fn check_periodically(
+    store: &dyn Store,
+    transport: &Arc<impl Transport>,
+    options: &ControllerOptions,
+) -> Result<Infallible, StoreError> {
+    if store.replicated().is_none() {
+        return std::future::pending().await;
+    }
+    if let Some(lease) = store.lease()? {
+        (options.log)(&format!("standby: {} holds the lease", lease.holder));
+    }
+    let mut previous = None;
+    loop {
+        let check = check(store, transport.as_ref(), options).await?;
+        let mut lines: Vec<_> = check
+            .problems
+            .iter()
+            .map(|it| format!("warning: {it}"))
+            .collect();
+        if !check.unreachable.is_empty() {
+            lines.push(format!(
+                "warning: cannot reach {}",
+                list(&check.unreachable, 5)
+            ));
+        }
+        if lines.is_empty() {
+            lines.push("standby: ready to take over".to_owned());
+        }
+        if previous.as_ref() != Some(&lines) {
+            for line in &lines {
+                (options.log)(line);
+            }
+        }
+        previous = Some(lines);
+        announce(store, options, None, Some(check));
+        sleep(CHECK_INTERVAL).await;
+        register(store, options)?;
+    }
+}
+
+async fn check(
+    store: &dyn Store,
+    transport: &impl Transport,
+    options: &ControllerOptions,
+) -> Result<StandbyCheck, StoreError> {
+    let mut check = StandbyCheck {
+        at: (options.clock)(),
+        problems: Vec::new(),
+        unreachable: Vec::new(),
+    };
+    match read_inventory(&options.source).await {
+        Ok(servers) => {
+            // Probe first: an active captain that has only just started needs time to store its inventory.
+            probe_all(transport, &servers, &mut check).await;
+            if let Some(stored) = store.get(key::INVENTORY)? {
+                let active: InventoryRecord = decode(key::INVENTORY, &stored.value)?;
+                check.problems.extend(compare(&servers, &active.servers));
+            }
+        }
+        Err(errors) => check
+            .problems
+            .push(format!("the inventory is invalid: {}", list(errors, 1))),
+    }
+    let has_receivers = store
+        .get(key::NOTIFICATIONS)?
+        .is_some_and(|it| it.value != "{}");
+    if let Some(file) = store
+        .notifications_file()
+        .filter(|it| has_receivers && !it.exists())
+    {
+        let file = file.display();
+        check.problems.push(format!(
+            "`{file}` is missing, so no notifications would be sent"
+        ));
+    }
+    Ok(check)
+}
+
+async fn read_inventory(source: &InventoryProvider) -> Result<Servers, Vec<String>> {
+    let path = match source {
+        InventoryProvider::Path(path) => path.clone(),
+        InventoryProvider::Fixed(servers) => return Ok(servers.clone()),
+        InventoryProvider::Dynamic(servers) => return servers.borrow().clone(),
+    };
+    match spawn_blocking(move || inventory::read_in(&path, &Environment::current())).await {
+        Ok(Ok(inventory)) => Ok(inventory.servers),
+        Ok(Err(errors)) => Err(errors.iter().map(ToString::to_string).collect()),
+        Err(error) => Err(vec![error.to_string()]),
+    }
+}
+
+/// Logs in to every enabled server. Reports one problem per kind of failure.
+async fn probe_all(transport: &impl Transport, servers: &Servers, check: &mut StandbyCheck) {
+    let mut probes = Vec::new();
+    for server in servers.values().filter(|server| server.enabled) {
+        transport.update_access(server);
+        probes.push(async move {
+            (
+                server,
+                timeout(PROBE_TIMEOUT, transport.probe(server)).await,
+            )
+        });
+    }
+    let mut results = stream::iter(probes).buffered(MAX_CONCURRENT_PROBES);
+    let mut failures: BTreeMap<_, (String, Vec<&ServerName>)> = BTreeMap::new();
+    while let Some((server, result)) = results.next().await {
+        match result {
+            Ok(Ok(_)) => (),
+            Ok(Err(error)) if !error.kind.may_be_partition() => {
+                let entry = failures.entry(error.kind.label());
+                entry
+                    .or_insert_with(|| (error.summary(), Vec::new()))
+                    .1
+                    .push(&server.name);
+                // The next check must see whether the operator has fixed `known_hosts`.
+                transport.clear_host_key_error(&server.name);
+            }
+            _ => check.unreachable.push(server.name.to_string()),
+        }
+    }
+    for (summary, names) in failures.into_values() {
+        check
+            .problems
+            .push(format!("SSH fails for {}: {summary}", list(names, 3)));
+    }
+}
+
+/// Describes how the standby's inventory differs from the one in use. Paths may differ by host.
+fn compare(own: &Servers, active: &Servers) -> Option<String> {
+    let differs = |name: &&ServerName| match (own.get(*name), active.get(*name)) {
+        (Some(own), Some(active)) => {
+            let mut own = own.clone();
+            own.location.clone_from(&active.location);
+            own.access.key_file.clone_from(&active.access.key_file);
+            own.access.options.clone_from(&active.access.options);
+            own != *active
+        }
+        _ => true,
+    };
+    let added = own.keys().filter(|name| !active.contains_key(*name));
+    let names: Vec<_> = active.keys().chain(added).filter(differs).collect();
+    (!names.is_empty()).then(|| {
+        let servers = count(names.len(), "server");
+        format!(
+            "the inventory differs from the active captain's in {servers}: {}",
+            list(names, 3)
+        )
+    })
+}

@@ -1,0 +1,335 @@
+//! `pooldeck store`: shows the store and its captains, and moves a fleet to another store.
+
+use std::{fs, path::PathBuf};
+
+use clap::Subcommand;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    CliContext, CliError, CliResult,
+    args::example,
+    confirm, flags, session,
+    table::{Align::Left, field, or_dash, table},
+};
+use crate::{
+    client::{self, OpenStore},
+    model::{Diagnostic, ErrorKind, plural::count},
+    status::{
+        Alert,
+        failover::{self, CaptainRole, CaptainRow},
+        format::{amount, exact_age},
+    },
+    store::{
+        Commit, LEASE_TTL, Store, StoreError,
+        actor::actor,
+        failover::EndpointStatus,
+        json,
+        location::{DefaultLocations, OpenMode, StoreLocation},
+        migrate,
+        record::key,
+        snapshot::Snapshot,
+    },
+};
+
+#[derive(Debug, Subcommand)]
+pub enum StoreCommand {
+    /// Show the active captain, the standbys and the health of etcd
+    #[command(arg = flags::output(), after_help = example("store status"))]
+    Status,
+    /// Move the fleet to another store, and retire this one
+    ///
+    /// Stop the captain first. The target must be empty.
+    #[command(args = [flags::plan_only(), flags::yes(), flags::output()])]
+    #[command(after_help = example("store migrate --to etcd://etcd1,etcd2,etcd3/pooldeck"))]
+    Migrate {
+        #[arg(long, value_name = "URL", help = "New store, as for --store")]
+        to: String,
+    },
+    /// Forget a host that no longer runs a captain or etcd, so that it can join a pool
+    #[command(args = [flags::yes(), flags::output()], after_help = example("store forget jump2"))]
+    Forget {
+        /// Host name of a captain, or server name of an etcd member
+        host: String,
+    },
+}
+
+pub fn dispatch(ctx: &mut CliContext<'_>, command: &StoreCommand) -> CliResult {
+    match command {
+        StoreCommand::Status => status(ctx),
+        StoreCommand::Migrate { to } => migrate(ctx, to),
+        StoreCommand::Forget { host } => forget(ctx, host),
+    }
+}
+
+/// Output of `pooldeck store status`.
+#[derive(Serialize, JsonSchema)]
+pub struct StoreStatusJson {
+    store: String,
+    fleet: String,
+    revision: u64,
+    /// The latest epoch, or `null` if no captain has ever run.
+    epoch: Option<u64>,
+    /// `null` if no captain is active.
+    lease_holder: Option<String>,
+    /// Empty for SQLite.
+    captains: Vec<CaptainRow>,
+    /// Empty for SQLite.
+    endpoints: Vec<EndpointStatus>,
+    /// Servers that are never selected, because they run a captain or etcd.
+    reserved_servers: Vec<String>,
+}
+
+impl StoreStatusJson {
+    pub(super) fn read(store: &dyn Store, snapshot: &Snapshot) -> Result<Self, StoreError> {
+        let (captains, endpoints) = match store.replicated() {
+            Some(it) => (
+                failover::captains(snapshot, &it.captains()?),
+                it.endpoints(),
+            ),
+            None => Default::default(),
+        };
+        let lease = snapshot.lease.as_ref();
+        let servers = snapshot.fleet.servers.keys();
+        let reserved = servers.filter(|name| snapshot.host_role(name).is_some());
+        Ok(Self {
+            store: snapshot.location.clone(),
+            fleet: snapshot.fleet.id.to_string(),
+            revision: snapshot.revision,
+            epoch: lease.map(|lease| lease.epoch.0),
+            lease_holder: lease
+                .filter(|it| it.age <= LEASE_TTL)
+                .map(|it| it.holder.clone()),
+            captains,
+            endpoints,
+            reserved_servers: reserved.map(ToString::to_string).collect(),
+        })
+    }
+
+    pub(super) fn findings(&self, snapshot: &Snapshot) -> Vec<Alert> {
+        failover::findings(snapshot, &self.captains, &self.endpoints)
+    }
+
+    /// Returns the hosts of the standby captains.
+    pub(super) fn standbys(&self) -> Vec<&str> {
+        let standbys = self
+            .captains
+            .iter()
+            .filter(|it| it.role == CaptainRole::Standby);
+        standbys.map(|it| it.host.as_str()).collect()
+    }
+}
+
+fn status(ctx: &mut CliContext<'_>) -> CliResult {
+    let opened = OpenStore::read_only(ctx.global.store.as_deref())?;
+    let snapshot = opened.snapshot()?;
+    let status = StoreStatusJson::read(&*opened.store, &snapshot)?;
+    if ctx.flags.json {
+        return ctx.print_json(&status);
+    }
+    let active = status.lease_holder.as_ref().zip(status.epoch);
+    let reserved = Some(status.reserved_servers.join(", ")).filter(|it| !it.is_empty());
+    let mut lines = vec![
+        field("Store", &status.store),
+        field(
+            "Fleet",
+            format!("{}, revision {}", status.fleet, status.revision),
+        ),
+        field(
+            "Captain",
+            or_dash(active.map(|(holder, epoch)| format!("{holder}, epoch {epoch}"))),
+        ),
+        field("Reserved", or_dash(reserved)),
+    ];
+    if opened.store.replicated().is_some() {
+        let now = ctx.now();
+        let captain = |row: &CaptainRow| {
+            let check = row.check.as_ref().map(|check| {
+                let result = match (check.problems.len(), check.unreachable.len()) {
+                    (0, 0) => "ready".to_owned(),
+                    (0, servers) => format!("{} unreachable", count(servers, "server")),
+                    (problems, _) => count(problems, "problem"),
+                };
+                format!("{result}, {} ago", exact_age(check.at, now))
+            });
+            [
+                row.host.clone(),
+                row.role.to_string(),
+                or_dash(row.pid),
+                or_dash(check),
+            ]
+        };
+        let endpoint = |it: &EndpointStatus| {
+            let health = match (&it.error, it.leader) {
+                (Some(_), _) => "unhealthy",
+                (None, Some(true)) => "healthy, leader",
+                (None, _) => "healthy",
+            };
+            let size = it
+                .size_bytes
+                .map(|bytes| format!("{} MiB", amount(bytes, 1 << 20)));
+            [it.endpoint.clone(), health.to_owned(), or_dash(size)]
+        };
+        let captains: Vec<_> = status.captains.iter().map(captain).collect();
+        let endpoints: Vec<_> = status.endpoints.iter().map(endpoint).collect();
+        lines.push(String::new());
+        lines.extend(table(
+            ["HOST", "ROLE", "PID", "CHECK"].map(|it| (it, Left)),
+            &captains,
+        ));
+        lines.push(String::new());
+        lines.extend(table(
+            ["ENDPOINT", "HEALTH", "SIZE"].map(|it| (it, Left)),
+            &endpoints,
+        ));
+    }
+    let exit = ctx.print_all(lines)?;
+    for finding in status.findings(&snapshot) {
+        ctx.warn(&finding.message)?;
+        ctx.hint(&finding.hint)?;
+    }
+    Ok(exit)
+}
+
+/// Output of `pooldeck store migrate`.
+#[derive(Serialize, JsonSchema)]
+pub struct MigrationJson {
+    from: String,
+    to: String,
+    fleet: String,
+    pools: usize,
+    runs: usize,
+    open_runs: usize,
+    records: usize,
+    /// The next captain's epoch is higher than this. `null` with `--plan-only`.
+    epoch: Option<u64>,
+    /// False with `--plan-only`.
+    migrated: bool,
+}
+
+fn migrate(ctx: &mut CliContext<'_>, to: &str) -> CliResult {
+    ctx.require_writable()?;
+    let defaults = DefaultLocations::detect()?;
+    let from = StoreLocation::resolve(ctx.global.store.as_deref(), &defaults)?;
+    let to = StoreLocation::resolve(Some(to), &defaults)?;
+    if to == StoreLocation::Memory {
+        let hint = "pass `--to etcd://HOST,HOST,HOST/PREFIX` or `--to sqlite:FILE`";
+        return Err(CliError::usage(
+            "an in-memory store would lose the fleet",
+            hint,
+        ));
+    }
+    let source = from
+        .open_as(OpenMode::Existing)?
+        .ok_or_else(|| from.not_found())?;
+    migrate::check(&*source, to.open_as(OpenMode::ReadOnly)?.as_deref())?;
+    let snapshot = Snapshot::read(&*source)?;
+    let mut output = MigrationJson {
+        from: source.location(),
+        to: to.display_name(),
+        fleet: snapshot.fleet.id.to_string(),
+        pools: snapshot.fleet.pools.len(),
+        runs: snapshot.runs.len(),
+        open_runs: snapshot.runs.values().filter(|run| run.is_open()).count(),
+        records: migrate::records(&*source)?.len(),
+        epoch: None,
+        migrated: false,
+    };
+    let (pools, runs) = (count(output.pools, "pool"), count(output.runs, "run"));
+    let mut lines = vec![
+        format!("Migrate fleet {}", snapshot.fleet.id.short()),
+        field("From", &output.from),
+        field("To", &output.to),
+        field(
+            "Contents",
+            format!("{pools}, {runs} ({} open)", output.open_runs),
+        ),
+        "No server is changed. The old store can no longer be used afterwards.".to_owned(),
+    ];
+    if !ctx.flags.plan_only {
+        if !ctx.flags.json || ctx.interactive {
+            lines.iter().try_for_each(|line| ctx.note(line))?;
+        }
+        confirm::yes(ctx, "migrate the store")?;
+        let target = to
+            .open_as(OpenMode::Create)?
+            .ok_or_else(|| to.not_found())?;
+        let epoch = migrate::migrate(&*source, &*target, &format!("a migration by {}", actor()))?;
+        (output.epoch, output.migrated) = (Some(epoch.0), true);
+        lines = vec![format!(
+            "Copied and verified {}.",
+            count(output.records, "record")
+        )];
+        if let Err(error) = migrate::copy_cache(&*source, &*target) {
+            ctx.warn(format!(
+                "the usage history and step logs were not copied: {error}"
+            ))?;
+        }
+        match copy_notification_settings(&*source, &*target) {
+            Ok(None) => (),
+            Ok(Some(file)) => lines.push(format!(
+                "Notification settings are now in {}.",
+                file.display()
+            )),
+            Err(error) => ctx.warn(error)?,
+        }
+        lines.push(format!("Start each captain with the store {}.", output.to));
+    }
+    if ctx.flags.json {
+        return ctx.print_json(&output);
+    }
+    ctx.print_all(lines)
+}
+
+/// Returns the new file, unless there was nothing to copy or the target has its own.
+fn copy_notification_settings(
+    source: &dyn Store,
+    target: &dyn Store,
+) -> Result<Option<PathBuf>, Diagnostic> {
+    let files = source.notifications_file().zip(target.notifications_file());
+    let Some((from, to)) = files.filter(|(from, to)| from.exists() && !to.exists()) else {
+        return Ok(None);
+    };
+    fs::copy(&from, &to).map_err(|error| {
+        Diagnostic::new(
+            ErrorKind::Io,
+            format!("failed to copy `{}`", from.display()),
+        )
+        .with_cause(error)
+        .with_hint(format!("copy it to `{}`", to.display()))
+    })?;
+    Ok(Some(to))
+}
+
+fn forget(ctx: &mut CliContext<'_>, host: &str) -> CliResult {
+    let opened = session::open_writable(ctx)?;
+    let snapshot = opened.snapshot()?;
+    let mut record = snapshot.failover.clone();
+    record.captains.retain(|it| it.name != host);
+    record.member_hosts.retain(|it| it.as_str() != host);
+    if record == snapshot.failover {
+        return Err(CliError::failed(
+            ErrorKind::NotFound,
+            format!("no captain or etcd member is recorded on \"{host}\""),
+            "list them with `pooldeck store status`",
+        ));
+    }
+    if let Some(replicated) = opened.store.replicated() {
+        if replicated.captains()?.iter().any(|it| it.host.name == host) {
+            let message = format!("a captain is running on {host}");
+            return Err(CliError::failed(
+                ErrorKind::Conflict,
+                message,
+                "stop it first",
+            ));
+        }
+        // If it is still a member, its next probe reserves it again.
+        record.member_addresses = replicated.member_addresses()?;
+    }
+    confirm::yes(ctx, &format!("forget {host}, which allows pools to use it"))?;
+    let mut commit = Commit::default();
+    commit.put(&snapshot, key::FAILOVER.to_owned(), Some(json(&record)?));
+    client::audit(&mut commit, &format!("store forget {host}"))?;
+    opened.store.commit(&commit)?;
+    ctx.done(format!("forgot {host}"))
+}

@@ -1,0 +1,54 @@
+//! Lists a running captain under a key that expires with its own etcd lease.
+
+use std::time::{Duration, Instant};
+
+use etcd_client::{Txn, TxnOp};
+
+use super::{
+    layout::{CAPTAINS, encode},
+    replica::{Replica, put_with_lease},
+};
+use crate::store::{StoreError, failover::CaptainProcess};
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct Presence {
+    pub wanted: Option<CaptainProcess>,
+    /// What etcd has, its lease, and when that was last extended.
+    published: Option<(CaptainProcess, i64, Instant)>,
+}
+
+impl Presence {
+    pub fn is_due(&self) -> bool {
+        match &self.published {
+            Some((captain, _, at)) => {
+                Some(captain) != self.wanted.as_ref() || at.elapsed() >= REFRESH_INTERVAL
+            }
+            None => self.wanted.is_some(),
+        }
+    }
+
+    /// Makes etcd match `wanted`, and extends the lease.
+    pub fn publish(&mut self, replica: &Replica) -> Result<(), StoreError> {
+        let key = |lease: i64| replica.keys.of(&format!("{CAPTAINS}{lease:016x}"));
+        let write = |operation| replica.connection.write(&Txn::new().and_then([operation]));
+        let Some(wanted) = &self.wanted else {
+            if let Some((_, lease, _)) = self.published.take() {
+                write(TxnOp::delete(key(lease), None))?;
+            }
+            return Ok(());
+        };
+        let (lease, is_current) = match &self.published {
+            Some((captain, lease, _)) if replica.extend_lease(*lease)? => {
+                (*lease, captain == wanted)
+            }
+            _ => (replica.grant_lease()?, false),
+        };
+        if !is_current {
+            write(put_with_lease(key(lease), encode(wanted)?, lease))?;
+        }
+        self.published = Some((wanted.clone(), lease, Instant::now()));
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! The CLI and a simulated fleet on an etcd store.
+
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use super::cluster::{Cluster, eventually};
+
+fn command(store: &str, line: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pooldeck"));
+    command
+        .env("POOLDECK_STORE", store)
+        .args(line.split(' '))
+        .stdin(Stdio::null());
+    command
+}
+
+fn json(store: &str, line: &str) -> Option<Value> {
+    let output = command(store, line).args(["-o", "json"]).output().unwrap();
+    output
+        .status
+        .success()
+        .then(|| serde_json::from_slice(&output.stdout).unwrap())
+}
+
+fn error(store: &str, line: &str) -> String {
+    let output = command(store, line).output().unwrap();
+    assert!(!output.status.success(), "`{line}` succeeded");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+/// A demo whose captain is active.
+struct Demo(Child);
+
+impl Demo {
+    fn start(store: &str) -> Self {
+        let mut command = command(store, "demo --headless --store");
+        let demo = Self(command.arg(store).stderr(Stdio::null()).spawn().unwrap());
+        eventually("the captain is active", || {
+            json(store, "store status").filter(|it| it["lease_holder"] == "demo")
+        });
+        demo
+    }
+}
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        kill_process(Pid::from_child(&self.0), Signal::TERM).ok();
+        drop(self.0.wait());
+    }
+}
+
+#[test]
+fn fleet_moves_to_etcd_and_back() {
+    let etcd = Cluster::start(1);
+    let sqlite = |name: &str| format!("sqlite:{}", etcd.dir.path().join(name).display());
+    let (old, new, elsewhere) = (sqlite("old.db"), etcd.url("active"), etcd.url("elsewhere"));
+    let migrate = format!("store migrate --to {new}");
+    let demo = Demo::start(&old);
+    assert!(error(&old, &format!("{migrate} --yes")).contains("a captain is using"));
+    drop(demo);
+    let before = json(&old, "store status").unwrap();
+    assert_eq!(
+        json(&old, &format!("{migrate} --plan-only")).unwrap()["migrated"],
+        false
+    );
+    assert!(error(&old, &migrate).contains("confirmation required"));
+    assert_eq!(etcd.count("/"), 0);
+    assert_eq!(
+        json(&old, &format!("{migrate} --yes")).unwrap()["migrated"],
+        true
+    );
+    assert!(error(&old, "pool list").contains("was migrated to etcd://"));
+    assert!(error(&new, "pool destroy web --plan-only").contains("no captain is active"));
+
+    let demo = Demo::start(&new);
+    let is_active = |status: &Value| status["captains"][0]["role"] == "active";
+    let after = eventually("it is listed", || {
+        json(&elsewhere, "store status").filter(is_active)
+    });
+    assert_eq!(after["fleet"], before["fleet"]);
+    assert!(after["epoch"].as_u64() > before["epoch"].as_u64());
+    assert_eq!(after["endpoints"][0]["leader"], true);
+    assert!(json(&new, "fleet set --reserve-spares 1").is_some());
+    assert!(error(&elsewhere, "pool destroy web --plan-only").contains("--api URL"));
+    assert!(error(&elsewhere, "store forget demo --yes").contains("a captain is running"));
+    drop(demo);
+
+    assert_eq!(
+        json(&new, "store status").unwrap()["captains"][0]["role"],
+        "down"
+    );
+    assert!(json(&new, "store forget demo --yes").is_some());
+    assert!(
+        json(
+            &new,
+            &format!("store migrate --yes --to {}", sqlite("back.db"))
+        )
+        .is_some()
+    );
+    assert_eq!(
+        json(&sqlite("back.db"), "--read-only fleet show").unwrap()["reserve_spares"],
+        1
+    );
+}
