@@ -35,7 +35,7 @@ mod transfer;
 mod usage_recorder;
 mod workload_outcome;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 pub use self::options::{Clock, ControllerOptions, InventoryProvider, Retention};
 use crate::{
@@ -86,7 +86,14 @@ pub async fn captain<T: Transport, C: ClusterApi>(
     let is_replicated = store.replicated().is_some();
     let mut last_reason = None;
     let exit = loop {
-        let result = serve(&store, &transport, &cluster, &options, &mut signals).await;
+        let result = match await_lease(&store, &transport, &options, &mut signals).await {
+            Ok(ControlFlow::Continue(lease)) => {
+                last_reason = None;
+                run_epoch(&store, &transport, &cluster, &options, lease, &mut signals).await
+            }
+            Ok(ControlFlow::Break(exit)) => Ok(exit),
+            Err(error) => Err(error),
+        };
         let reason = match result {
             Err(
                 error @ (StoreError::Full { .. } | StoreError::Busy | StoreError::Unavailable(_)),
@@ -113,24 +120,23 @@ pub async fn captain<T: Transport, C: ClusterApi>(
     exit
 }
 
-/// Waits for the lease, then runs one epoch.
-async fn serve<T: Transport, C: ClusterApi>(
+/// Acts as a standby until it has the lease. Returns the new epoch and the previous lease's age.
+async fn await_lease<T: Transport>(
     store: &Arc<dyn Store>,
     transport: &Arc<T>,
-    cluster: &Arc<C>,
     options: &ControllerOptions,
     signals: &mut lifecycle::ShutdownSignals,
-) -> Result<ExitReason, StoreError> {
+) -> Result<ControlFlow<ExitReason, (Epoch, Option<Duration>)>, StoreError> {
     standby::announce(store.as_ref(), options, None, None);
     standby::register(store.as_ref(), options)?;
     let acquired = tokio::select! {
         biased;
-        () = signals.recv() => return Ok(ExitReason::Terminated),
+        () = signals.recv() => return Ok(ControlFlow::Break(ExitReason::Terminated)),
         acquired = lifecycle::acquire_lease(store.as_ref(), options) => acquired?,
         Err(error) = standby::check_periodically(store.as_ref(), transport, options) => return Err(error),
     };
     let Some(lease @ (epoch, _)) = acquired else {
-        return Ok(ExitReason::AlreadyRunning);
+        return Ok(ControlFlow::Break(ExitReason::AlreadyRunning));
     };
     // This captain may have been waiting while a migration held the lease.
     if let Err(error) = migrate::require_not_migrated(store.as_ref()) {
@@ -141,7 +147,7 @@ async fn serve<T: Transport, C: ClusterApi>(
         (options.log)(&format!("active: acquired the lease with epoch {epoch}"));
     }
     standby::announce(store.as_ref(), options, Some(epoch), None);
-    run_epoch(store, transport, cluster, options, lease, signals).await
+    Ok(ControlFlow::Continue(lease))
 }
 
 /// Runs the event loop for one epoch, then releases the lease.
