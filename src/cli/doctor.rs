@@ -38,7 +38,10 @@ pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
         })?;
     } else {
         if let Some((status, checks)) = &inspected {
-            ctx.print_all(store_lines(status, checks, now))?;
+            let [store, disk, backup] = store_lines(status, checks, now);
+            // A replicated store is not on this host's disk.
+            let disk = standbys.is_none().then_some(disk);
+            ctx.print_all([Some(store), disk, Some(backup)].into_iter().flatten())?;
             ctx.print_all(fleet_lines(status, now))?;
             ctx.print_all(standbys.map(|hosts| field("Standbys", hosts)))?;
         }

@@ -9,6 +9,8 @@ use clap::{Arg, ArgMatches, Args, arg, parser::ValueSource};
 
 use crate::plan::command::{PROGRAM, quoted};
 
+const STORE_VARIABLE: &str = "POOLDECK_STORE";
+
 /// Flags that select the fleet. They may appear before or after the subcommand.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
@@ -21,7 +23,7 @@ pub struct GlobalFlags {
     )]
     pub inventory: Option<PathBuf>,
     #[arg(long, global = true, value_name = "URL")]
-    #[arg(env = "POOLDECK_STORE", hide_env_values = true)]
+    #[arg(env = STORE_VARIABLE, hide_env_values = true)]
     #[arg(help = "State store: sqlite:FILE or etcd://HOST,HOST,HOST/PREFIX")]
     pub store: Option<String>,
     /// Reject all changes and do not start a captain
@@ -33,7 +35,8 @@ impl GlobalFlags {
     /// Returns the arguments that make another `pooldeck` process use the same fleet.
     pub fn fleet_args(&self) -> Vec<OsString> {
         let mut args = Vec::new();
-        if let Some(store) = &self.store {
+        let inherited = std::env::var(STORE_VARIABLE).ok();
+        if let Some(store) = self.store.as_ref().filter(|_| self.store != inherited) {
             args.extend(["--store".into(), store.into()]);
         }
         if let Some(inventory) = &self.inventory {

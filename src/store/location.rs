@@ -377,6 +377,15 @@ mod tests {
         assert!(!error.contains("canary"), "{error}");
     }
 
+    #[cfg(not(feature = "etcd"))]
+    #[test]
+    fn etcd_store_names_the_missing_feature() {
+        let defaults = defaults_in(Path::new("/nonexistent"), false);
+        let location = StoreLocation::resolve(Some("etcd://localhost/x"), &defaults).unwrap();
+        let error = location.open().err().unwrap().to_string();
+        assert!(error.contains("--features etcd"), "{error}");
+    }
+
     #[test]
     fn defaults_to_shared_store_only_when_writable() {
         let dir = tempfile::tempdir().unwrap();

@@ -34,9 +34,9 @@ class StaleUnitDetector(threading.Thread):
         fenced = dict.fromkeys(SERVERS, 0)
         while not self.stopped.wait(0.05):
             for server, root in self.roots.items():
-                with suppress(OSError, ValueError):
+                with suppress(OSError):
                     # Read before the units, so that any unit that is new in the next round started after it.
-                    epoch = int((root / "var/lib/pooldeck/epoch").read_text())
+                    epoch = int((root / "var/lib/pooldeck/epoch").read_text().split()[1])
                     for unit in root.glob("run/pooldeck/pooldeck-*"):
                         self.inspect((server, unit.name), unit, fenced[server])
                     fenced[server] = epoch
@@ -59,6 +59,7 @@ class Failover(Scenario):
     def setUpClass(cls):
         super().setUpClass()
         lab = cls.lab
+        lab.named = SERVERS  # claims are read only from these, because the others lose power
         lab.diagnostics = lambda: "\n".join(f"{host}:\n{cls.journal(host)[-4000:]}" for host in CAPTAINS)
         cls.etcd = Etcd(lab, cls.named_servers)
         cls.etcd.start()
@@ -189,7 +190,7 @@ class Failover(Scenario):
         active, standby = CAPTAINS
         self.configure(standby, self.etcd.url)
         key = self.lab.dir / "key"
-        self.lab.sh(standby, f"mv {key} {key}.good && ssh-keygen -q -N '' -t ed25519 -f {key}")
+        self.lab.sh(standby, f"mv {key} {key}.good && ssh-keygen -q -N '' -t ed25519 -f {key} && rm {key}.pub")
         self.lab.sh(standby, "mkdir /etc/pooldeck/host_vars && echo 'pooldeck_use: false' >/etc/pooldeck/host_vars/s03.yaml")
         self.lab.sh(standby, "systemctl enable -q --now pooldeck")
         check = lambda: self.captains(active).get(standby, {}).get("check")

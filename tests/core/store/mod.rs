@@ -2,6 +2,7 @@
 
 #[macro_use]
 mod contract;
+mod failover;
 mod files;
 mod migrate;
 mod processes;
