@@ -125,9 +125,9 @@ impl<'a> Visibility<'a> {
             "logs" => is_own_command(rest),
             "notifications" => false,
             _ if self.is_global() => true,
-            "inventory" | "captain" | "stop" | "settings" | "addons" | "demo" => true,
+            "inventory" | "captain" | "stop" | "settings" | "addons" | "failover" | "demo" => true,
             "pool" | "pool-usage" => self.pool(first),
-            "server" | "bmc" | "maintenance" | "quarantine" => self.server(first),
+            "server" | "vm" | "bmc" | "maintenance" | "quarantine" => self.server(first),
             "run" | "line" => first.parse().is_ok_and(|id| self.run_id(RunId(id))),
             "usage" => first == "fleet" || self.key(rest),
             "audit" => is_own(self.snapshot.audit_log.get(rest).map(|it| &it.by)),
@@ -152,6 +152,7 @@ impl<'a> Visibility<'a> {
             name @ "captain" => {
                 let mut captain: ControllerStatus = decode(name, &entry.value)?;
                 captain.decisions.retain(|it| self.pool(it.pool.as_str()));
+                captain.proxmox = None;
                 captain.backups.retain(|it, _| self.pool(it.as_str()));
                 json(&captain)?
             }

@@ -37,6 +37,7 @@ use super::{
     prober::{ProbeResult, Prober, merge_probe},
     reconcile, retention,
     serving_certificates::ServingCertificates,
+    standby,
     state::ControllerState,
     usage_recorder::{self, UsageRecorder},
     vms::VmControl,
@@ -229,6 +230,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         match input {
             ControllerInput::Record { run, events, ack } => {
                 // Pick up a concurrent `pooldeck stop`: no step may start after it returns.
+                self.state.store.sync()?;
                 self.state.refresh()?;
                 if self.accepts_events(run, &events, now) {
                     self.state.record(run, &events, now)?;
@@ -574,6 +576,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             }
         }
         if healthy {
+            standby::reserve_member_host(&mut self.state, server)?;
             if self.state.sync_hardware(server)? {
                 self.power.expire(server);
             }

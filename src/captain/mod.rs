@@ -28,6 +28,7 @@ mod prober;
 mod reconcile;
 mod retention;
 mod serving_certificates;
+mod standby;
 pub mod state;
 mod step_task;
 mod transfer;
@@ -35,14 +36,14 @@ mod usage_recorder;
 mod vms;
 mod workload_outcome;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 pub use self::options::{Clock, ControllerOptions, InventoryProvider, Retention};
 use crate::{
     k8s::ClusterApi,
     model::Epoch,
     ssh::Transport,
-    store::{Store, StoreError, record::key},
+    store::{Store, StoreError, migrate, record::key},
 };
 
 /// Why the controller exited.
@@ -58,10 +59,11 @@ pub enum ExitReason {
     Fenced(String),
 }
 
-/// Acquires the lease and runs the controller until it exits.
+/// Acquires the lease and runs the controller until it exits. On a replicated store, a controller
+/// that loses the lease becomes a standby instead.
 ///
 /// # Errors
-/// Any store error except `Full` and `Busy`, which are retried under a new epoch.
+/// Any store error except `Full`, `Busy` and `Unavailable`, which are retried under a new epoch.
 pub async fn captain<T: Transport, C: ClusterApi>(
     store: Arc<dyn Store>,
     transport: Arc<T>,
@@ -82,27 +84,71 @@ pub async fn captain<T: Transport, C: ClusterApi>(
     } else {
         lifecycle::ShutdownSignals::default()
     };
-    loop {
-        let acquired = tokio::select! {
-            acquired = lifecycle::acquire_lease(store.as_ref(), &options) => acquired,
-            () = signals.recv() => return Ok(ExitReason::Terminated),
-        };
-        let result = match acquired {
-            Ok(Some(lease)) => {
+    let is_replicated = store.replicated().is_some();
+    let mut last_reason = None;
+    let exit = loop {
+        let result = match await_lease(&store, &transport, &options, &mut signals).await {
+            Ok(ControlFlow::Continue(lease)) => {
+                last_reason = None;
                 run_epoch(&store, &transport, &cluster, &options, lease, &mut signals).await
             }
-            Ok(None) => return Ok(ExitReason::AlreadyRunning),
+            Ok(ControlFlow::Break(exit)) => Ok(exit),
             Err(error) => Err(error),
         };
-        let Err(StoreError::Full { .. } | StoreError::Busy) = result else {
-            return result;
+        let reason = match result {
+            Err(
+                error @ (StoreError::Full { .. } | StoreError::Busy | StoreError::Unavailable(_)),
+            ) => error.to_string(),
+            Err(error @ (StoreError::Fenced { .. } | StoreError::Conflict(_))) if is_replicated => {
+                error.to_string()
+            }
+            Ok(ExitReason::Fenced(reason)) if is_replicated => reason,
+            exit => break exit,
         };
-        // Commits are atomic, so it is safe to start over once the store accepts writes.
+        if is_replicated && last_reason.replace(reason.clone()).as_ref() != Some(&reason) {
+            (options.log)(&format!("standby: {reason}"));
+        }
+        // Commits are atomic, and one whose outcome is unknown cannot be applied once another epoch
+        // has begun. It is therefore safe to start over when the store accepts writes.
         tokio::select! {
             () = tokio::time::sleep(controller::STORE_RETRY_INTERVAL) => (),
-            () = signals.recv() => return Ok(ExitReason::Terminated),
+            () = signals.recv() => break Ok(ExitReason::Terminated),
         }
+    };
+    if let Some(replicated) = store.replicated() {
+        replicated.announce(None);
     }
+    exit
+}
+
+/// Acts as a standby until it has the lease. Returns the new epoch and the previous lease's age.
+async fn await_lease<T: Transport>(
+    store: &Arc<dyn Store>,
+    transport: &Arc<T>,
+    options: &ControllerOptions,
+    signals: &mut lifecycle::ShutdownSignals,
+) -> Result<ControlFlow<ExitReason, (Epoch, Option<Duration>)>, StoreError> {
+    standby::announce(store.as_ref(), options, None, None);
+    standby::register(store.as_ref(), options)?;
+    let acquired = tokio::select! {
+        biased;
+        () = signals.recv() => return Ok(ControlFlow::Break(ExitReason::Terminated)),
+        acquired = lifecycle::acquire_lease(store.as_ref(), options) => acquired?,
+        Err(error) = standby::check_periodically(store.as_ref(), transport, options) => return Err(error),
+    };
+    let Some(lease @ (epoch, _)) = acquired else {
+        return Ok(ControlFlow::Break(ExitReason::AlreadyRunning));
+    };
+    // This captain may have been waiting while a migration held the lease.
+    if let Err(error) = migrate::require_not_migrated(store.as_ref()) {
+        drop(store.resign(epoch));
+        return Err(error);
+    }
+    if store.replicated().is_some() {
+        (options.log)(&format!("active: acquired the lease with epoch {epoch}"));
+    }
+    standby::announce(store.as_ref(), options, Some(epoch), None);
+    Ok(ControlFlow::Continue(lease))
 }
 
 /// Runs the event loop for one epoch, then releases the lease.

@@ -78,6 +78,8 @@ pub struct ControllerOptions {
     pub bmcs: Arc<dyn BmcConnector>,
     pub proxmox: Arc<dyn ProxmoxConnector>,
     pub downloader: Arc<dyn Downloader>,
+    /// Receives a line whenever the role changes on a replicated store, and a standby's warnings.
+    pub log: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 impl ControllerOptions {
@@ -110,6 +112,7 @@ impl ControllerOptions {
             bmcs: Arc::new(NetworkBmcs),
             proxmox: Arc::new(NetworkProxmox),
             downloader: Arc::new(NetworkDownloader),
+            log: Arc::new(|_| ()),
         }
     }
 }

@@ -36,6 +36,7 @@ pub mod session;
 mod shell_support;
 mod slow_steps;
 mod stop;
+mod store;
 mod style;
 mod table;
 mod token;
@@ -70,6 +71,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Alert(command) => alert::dispatch(ctx, command),
         FleetCommand::Notify(command) => notify::dispatch(ctx, command),
         FleetCommand::Token(command) => token::dispatch(ctx, command),
+        FleetCommand::Store(command) => store::dispatch(ctx, command),
         FleetCommand::Usage(args) => usage::usage(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
         FleetCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),

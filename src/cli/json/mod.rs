@@ -41,7 +41,11 @@ pub use self::{
     usage::UsageReportJson,
     vm::{VmChangeJson, VmListJson},
 };
-use super::{pool_logs::PoolLogsJson, recover::RecoverOutput};
+use super::{
+    pool_logs::PoolLogsJson,
+    recover::RecoverOutput,
+    store::{MigrationJson, StoreStatusJson},
+};
 use crate::{
     access::{GrantListJson, KubeconfigJson},
     model::{Capacity, Diagnostic, FleetSettings},
@@ -93,6 +97,8 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<DoctorJson>(),
         generator.subschema_for::<ManualProcedure>(),
         generator.subschema_for::<RecoverOutput>(),
+        generator.subschema_for::<StoreStatusJson>(),
+        generator.subschema_for::<MigrationJson>(),
         generator.subschema_for::<MessageJson>(),
         generator.subschema_for::<ErrorsJson>(),
         generator.subschema_for::<WallFeed>(),
