@@ -13,7 +13,7 @@ use super::{
     table::{Align::Left, field, or_dash, table},
 };
 use crate::{
-    client::{self, OpenStore},
+    client::OpenStore,
     model::{Diagnostic, ErrorKind, plural::count},
     status::{
         Alert,
@@ -23,11 +23,12 @@ use crate::{
     store::{
         Commit, LEASE_TTL, Store, StoreError,
         actor::actor,
+        audit::AuditEntry,
         failover::EndpointStatus,
         json,
         location::{DefaultLocations, OpenMode, StoreLocation},
         migrate,
-        record::key,
+        record::{key, unique_name},
         snapshot::Snapshot,
     },
 };
@@ -55,6 +56,7 @@ pub enum StoreCommand {
 }
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &StoreCommand) -> CliResult {
+    session::require_local(ctx)?;
     match command {
         StoreCommand::Status => status(ctx),
         StoreCommand::Migrate { to } => migrate(ctx, to),
@@ -329,7 +331,8 @@ fn forget(ctx: &mut CliContext<'_>, host: &str) -> CliResult {
     confirm::yes(ctx, &format!("forget {host}, which allows pools to use it"))?;
     let mut commit = Commit::default();
     commit.put(&snapshot, key::FAILOVER.to_owned(), Some(json(&record)?));
-    client::audit(&mut commit, &format!("store forget {host}"))?;
+    let (action, now) = (format!("store forget {host}"), ctx.now());
+    AuditEntry::new(&actor(), now, action, None).add_to(&mut commit, &unique_name(now))?;
     opened.store.commit(&commit)?;
     ctx.done(format!("forgot {host}"))
 }

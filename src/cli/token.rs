@@ -129,7 +129,7 @@ fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
         field("Token", &token.name),
         field("Role", token.role),
         field("Scope", token.scope()),
-        field("Existing pools", existing),
+        field("Matches", existing),
         field("Quota", token.limit()),
         field("Expires", local_time(token.expires)),
     ];

@@ -31,7 +31,7 @@ fn page() -> TextPage {
             text.field("Quota", &token.limit());
             text.field("In use", &format!("{} and {}", used.cpus(), used.memory));
             text.field("Expires", &token.expires.strftime("%F %R UTC").to_string());
-            sections.push(text.section(token.name.as_str()));
+            sections.push(text.section(token.name.to_string()));
         }
         sections
     })

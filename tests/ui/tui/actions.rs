@@ -184,6 +184,30 @@ fn access_is_previewed_before_it_changes() {
 }
 
 #[test]
+fn tokens_are_shown_and_revoked_after_a_preview() {
+    let token = json!({
+        "name": "shop", "role": "operator", "pools": ["web*"], "quota": {"cores": 999, "memory": 0},
+        "expires": "2027-01-01T00:00:00Z", "sha256": "",
+    });
+    let mut status = fixture::world();
+    let tokens = &mut status.snapshot.tokens;
+    tokens.insert(
+        "shop".parse().unwrap(),
+        serde_json::from_value(token).unwrap(),
+    );
+    Driver::on(status.clone(), "jj")
+        .choose("Show API tokens and quotas")
+        .shows("999 CPUs");
+
+    let mut ui = Driver::on(status, "jj");
+    ui.choose("Revoke an API token")
+        .press("shop Enter")
+        .wrote_nothing()
+        .press("Y");
+    assert_eq!(ui.writes(), [Effect::RevokeToken("shop".parse().unwrap())]);
+}
+
+#[test]
 fn destroy_needs_the_pool_name() {
     let mut ui = Driver::at("j");
     ui.choose("Destroy lab").press("Y Enter").wrote_nothing();
