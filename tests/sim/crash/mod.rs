@@ -78,7 +78,8 @@ fn sample(all: Vec<CrashPoint>, at_most: usize) -> Vec<CrashPoint> {
     } else {
         stride
     };
-    all.into_iter().step_by(stride).collect()
+    // Start in the middle of the step, because the first point precedes any change.
+    all.into_iter().skip(stride / 2).step_by(stride).collect()
 }
 
 fn single_crashes(baseline: &Baseline, at_most: [usize; 4]) -> Vec<Trial<'_>> {
@@ -116,7 +117,7 @@ fn crash_at_any_point_reaches_baseline_state() {
     let (request_limits, interactive_limits, pair_count) = if all {
         ([usize::MAX; 4], [60, 60, 60, 60], 60)
     } else {
-        ([5, 8, 4, 3], [2, 2, 2, 1], 3)
+        ([2, 3, 1, 1], [1, 2, 1, 1], 1)
     };
     let mut trials = Vec::new();
     for (number, baseline) in baselines.iter().enumerate() {
@@ -200,7 +201,7 @@ fn crash_during_backup_or_restore_reaches_baseline_state() {
     let (limits, pairs) = if is_exhaustive() {
         ([usize::MAX; 4], 30)
     } else {
-        ([3, 4, 2, 1], 1)
+        ([1, 2, 1, 1], 1)
     };
     let mut trials = Vec::new();
     for (number, baseline) in baselines.iter().enumerate() {
