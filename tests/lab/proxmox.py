@@ -107,7 +107,7 @@ class Vms(Scenario):
         self.delete("s01", code=1)
         self.assertEqual((set(self.pve.guests), set(self.vms())), ({100, 102, 9000}, {"vm-02"}))
 
-    def test_6_autoscale_creates_a_vm_for_a_pool_of_vms(self):
+    def test_6_autoscale_adds_a_new_vm_to_a_pool(self):
         self.configure(max_automatic_vms=1)
         self.lab.pooldeck("fleet", "set", "--reserve-spares", 0)
         self.lab.pooldeck("pool", "create", "web", "--control-plane-server", "vm-02", "--server", "s01", "--yes", "--wait")
