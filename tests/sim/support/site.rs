@@ -159,6 +159,7 @@ impl TestSite {
     pub fn options(&self) -> ControllerOptions {
         let (clock, off) = (self.sim.clock, Arc::clone(&self.gateway_off));
         ControllerOptions {
+            log: Arc::new(|_| ()),
             source: InventoryProvider::Fixed(self.fleet.inventory.clone()),
             holder: "ops1 on jump1".to_owned(),
             host: "jump1".to_owned(),
