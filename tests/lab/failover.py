@@ -66,6 +66,9 @@ class Failover(Scenario):
         for host in CAPTAINS:
             put_file(lab, host, BINARY, "/usr/local/bin/pooldeck")
             put_file(lab, host, LAB_SOURCE / "../../assets/systemd/pooldeck.service", "/etc/systemd/system/pooldeck.service")
+            # The package creates the unit's user; the `packages` scenario covers that.
+            drop_in = "/etc/systemd/system/pooldeck.service.d"
+            lab.sh(host, f"mkdir -p {drop_in} && printf '[Service]\\nUser=root\\n' >{drop_in}/user.conf")
             put_file(lab, host, lab.inventory / "hosts.yaml", "/etc/pooldeck/hosts.yaml")
             for file in ("key", "ssh_config", "known_hosts"):
                 put_file(lab, host, lab.dir / file, lab.dir / file)
