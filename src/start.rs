@@ -95,8 +95,6 @@ fn pool_command(ctx: &CliContext<'_>, subcommand: &str) -> io::Result<Vec<OsStri
 /// Runs a simulated fleet with its captain and, unless it is headless, a dashboard.
 pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     ctx.require_writable()?;
-    // The demo is always local, even if POOLDECK_API is set.
-    ctx.global.api = None;
     let options = DemoOptions {
         servers: args.servers as usize,
         seed: args.seed,

@@ -3,7 +3,8 @@
 use std::{ffi::OsString, net::SocketAddr, num::ParseIntError, path::PathBuf};
 
 use clap::{
-    ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum, value_parser,
+    ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+    parser::ValueSource, value_parser,
 };
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
@@ -67,11 +68,14 @@ impl Cli {
             display,
             mut global,
         } = RootArgs::from_arg_matches(&matches)?;
-        // The environment names the real fleet's store, which a demo must not fill.
-        if matches!(command, Some(CliCommand::Demo(_)))
-            && matches.value_source("store") == Some(clap::parser::ValueSource::EnvVariable)
-        {
+        let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+        // The environment names the real fleet, which a demo must not fill and a flag overrides.
+        let is_demo = matches!(command, Some(CliCommand::Demo(_)));
+        if !is_flag("store") && (is_demo || is_flag("api")) {
             global.store = None;
+        }
+        if is_demo || !is_flag("api") && (is_flag("store") || is_flag("inventory")) {
+            global.api = None;
         }
         if command.is_some() && display != DisplayFlags::default() {
             return Err(Self::command().error(

@@ -28,7 +28,7 @@ const MAX_TTL: SignedDuration = SignedDuration::from_hours(24 * 3650);
 pub enum TokenCommand {
     /// Create a token and print its secret, which cannot be shown again
     #[command(args = [flags::plan_only(), flags::output()])]
-    #[command(after_help = example("token create shop --role operator --pool 'shop-*' --quota-cores 64"))]
+    #[command(after_help = example("token create shop --role operator --pool shop --quota-cores 64"))]
     Create(CreateTokenArgs),
     /// List tokens with their scope, quota and expiry
     #[command(arg = flags::output(), after_help = example("token list"))]

@@ -104,6 +104,8 @@ impl Api {
             .args(["--api", urls])
             .args(line.split_whitespace())
             .env("POOLDECK_TOKEN", token)
+            // As on a standby's host. `--api` takes precedence.
+            .env("POOLDECK_STORE", "etcd://unused/pooldeck")
             .current_dir(self.fleet.dir.path())
             .timeout(Duration::from_mins(2))
             .output()

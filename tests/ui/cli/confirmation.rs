@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 64] = [
+const COMMANDS: [(&str, Requires); 73] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -30,6 +30,15 @@ const COMMANDS: [(&str, Requires); 64] = [
     ("server power s02 off", Requires::TestedElsewhere),
     ("server repair s02", Requires::TestedElsewhere),
     ("server replace s02 --with s04", Requires::Name),
+    ("vm list", Requires::TestedElsewhere),
+    ("vm create", Requires::TestedElsewhere),
+    ("vm delete", Requires::TestedElsewhere),
+    ("token create ci --role viewer", Requires::Nothing),
+    ("token list", Requires::Nothing),
+    ("token revoke ci", Requires::Yes),
+    ("store status", Requires::Nothing),
+    ("store migrate", Requires::TestedElsewhere),
+    ("store forget", Requires::TestedElsewhere),
     ("fleet show", Requires::Nothing),
     ("fleet set --reserve-spares 2", Requires::Nothing),
     ("addon list", Requires::Nothing),
