@@ -168,7 +168,8 @@ async fn run_epoch<T: Transport, C: ClusterApi>(
         cluster,
         options.clone(),
     )?;
-    let exit = controller.run(lease_age, signals).await;
+    // Boxed, because the controller is large and every caller's future would contain it.
+    let exit = Box::pin(controller.run(lease_age, signals)).await;
     // If this fails, the lease expires on its own.
     drop(store.resign(epoch));
     exit
