@@ -200,7 +200,7 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     // Fails only if a subscriber is already installed.
     drop(
         tracing_subscriber::fmt()
-            .with_env_filter("pooldeck=warn")
+            .with_env_filter("pooldeck=warn,pooldeck::access=info")
             .with_writer(io::stderr)
             .try_init(),
     );

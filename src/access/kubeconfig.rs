@@ -1,13 +1,11 @@
 //! Builds kubeconfigs from the credentials that a control plane returns.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    process::Stdio,
-};
+use std::net::{IpAddr, SocketAddr};
 
 use kube::config::Kubeconfig;
 use secrecy::ExposeSecret;
 
+use super::capture::{SSH_TIMEOUT, capture};
 use crate::{
     model::{
         Diagnostic, Endpoint, ErrorKind, Fleet, HostPort, Member, Pool, PoolName, Role, Server,
@@ -101,10 +99,7 @@ fn read_admin_conf(access: &SshAccess) -> Result<String, Diagnostic> {
     let command = format!(
         r#"{sudo}sh -c 'echo "{MARKER}" && timeout 30 cat /etc/kubernetes/admin.conf && echo "{MARKER}"'"#
     );
-    let output = ssh::operator_command(access, &command)
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| Diagnostic::new(ErrorKind::Io, "failed to run ssh").with_cause(error))?;
+    let output = capture(ssh::operator_command(access, &command), "", SSH_TIMEOUT)?;
     if !output.status.success() {
         return Err(script_output::diagnose(&String::from_utf8_lossy(
             &output.stderr,

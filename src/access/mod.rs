@@ -3,17 +3,14 @@
 //! Everything runs over the calling process's own SSH login, so a credential never passes through
 //! the store. The caller is the CLI or, for a remote client, the HTTP API.
 
+mod capture;
 mod kubeconfig;
-
-use std::{
-    io::{self, Write},
-    process::Stdio,
-};
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use self::capture::{SSH_TIMEOUT, capture};
 use crate::{
     model::{
         Diagnostic, ErrorKind, Member, Pool, RunId, Script, ScriptVerb, SshAccess,
@@ -148,6 +145,8 @@ impl PoolAccess<'_> {
     }
 
     fn audit(&self, action: String) -> Result<(), Diagnostic> {
+        // Unlike the audit log, the captain's log has no entry limit.
+        tracing::info!("{}: {action}", self.by);
         let written = AuditEntry::new(self.by, Timestamp::now(), action, None).write(self.store);
         written.map_err(|error| Diagnostic::from(error).context("failed to write the audit log"))
     }
@@ -203,22 +202,7 @@ fn fetch(access: &SshAccess, script: &Script) -> Result<String, Diagnostic> {
     const MARKER: &str = "#pooldeck-access";
     let (command, input) = ssh::scripts::for_ssh(script, access.needs_sudo(), MARKER)
         .ok_or_else(|| Diagnostic::new(ErrorKind::Internal, "the script is not embedded"))?;
-    let failed = |error: io::Error| {
-        Diagnostic::new(ErrorKind::Io, "failed to run ssh")
-            .with_cause(error)
-            .with_hint("check that OpenSSH is installed")
-    };
-    let mut child = ssh::operator_command(access, &command)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(failed)?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // If ssh exits early, its own error is the useful one.
-        drop(stdin.write_all(input.as_bytes()));
-    }
-    let output = child.wait_with_output().map_err(failed)?;
+    let output = capture(ssh::operator_command(access, &command), &input, SSH_TIMEOUT)?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     match stdout.split_once(MARKER) {
         Some((_, text)) if output.status.success() => Ok(text.to_owned()),

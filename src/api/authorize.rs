@@ -17,6 +17,9 @@ use crate::{
     },
 };
 
+/// The captain keeps each command for an hour, so this bounds a token's share of the store.
+const MAX_STORED_COMMANDS: usize = 300;
+
 /// Checks the actions of one token.
 pub struct Authorizer<'a> {
     pub token: &'a Token,
@@ -77,7 +80,7 @@ impl Authorizer<'_> {
         self.token
             .require_role(TokenRole::Operator, "make changes")?;
         match change {
-            Change::Enqueue(command) => self.command(command),
+            Change::Enqueue(command) => self.command(command).and_then(|()| self.queue_has_room()),
             Change::Withdraw(key) => match self.snapshot.commands.get(key) {
                 Some(command) if command.by == self.token.actor() => Ok(()),
                 _ => Err(Diagnostic::new(
@@ -125,6 +128,17 @@ impl Authorizer<'_> {
             CommandKind::Power { .. } => self.admin("control power"),
             _ => self.admin("make this change"),
         }
+    }
+
+    fn queue_has_room(&self) -> Verdict {
+        let (actor, commands) = (self.token.actor(), self.snapshot.commands.values());
+        if self.token.role == TokenRole::Admin
+            || commands.filter(|it| it.by == actor).count() < MAX_STORED_COMMANDS
+        {
+            return Ok(());
+        }
+        let message = format!("the token has sent {MAX_STORED_COMMANDS} commands within an hour");
+        Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint("retry later"))
     }
 
     /// A token controls the runs that it could have started.

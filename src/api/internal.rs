@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use axum::http::StatusCode;
 use jiff::Timestamp;
 
 use super::{
     error::{ApiError, ApiResult},
     plans,
-    route::Route,
+    route::{MAX_BODY_BYTES, Route},
     service::Call,
 };
 use crate::{
@@ -55,6 +56,7 @@ fn plan(call: &Call, request: Request) -> ApiResult<Plan> {
 
 fn change(call: &Call, mut change: Change) -> ApiResult<String> {
     call.authorize().change(&change)?;
+    check_size(&change)?;
     // The captain probes the servers and downloads the files that a confirmed plan names, so it
     // must never receive one that a client wrote.
     if let Change::Enqueue(CommandKind::Confirm { plan, .. }) = &mut change {
@@ -73,4 +75,22 @@ fn change(call: &Call, mut change: Change) -> ApiResult<String> {
     // The client's next read must see its change. If this fails, so does that read.
     drop(call.service.views.current(call.store()));
     Ok(result)
+}
+
+/// Limits what a client can put in the store, where even a rejected command stays for an hour.
+fn check_size(change: &Change) -> ApiResult<()> {
+    let stored = match change {
+        // Only admins define add-ons, whose manifests can be large.
+        Change::SetAddons { .. } => return Ok(()),
+        Change::Enqueue(CommandKind::Confirm { plan, typed }) => {
+            serde_json::to_vec(&(&plan.request, typed))?
+        }
+        _ => serde_json::to_vec(change)?,
+    };
+    if stored.len() > MAX_BODY_BYTES {
+        let message = format!("the change exceeds {MAX_BODY_BYTES} bytes");
+        let error = Diagnostic::new(ErrorKind::InvalidInput, message);
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, error));
+    }
+    Ok(())
 }

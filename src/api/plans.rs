@@ -21,7 +21,7 @@ use crate::{
     cli::json::{OperationJson, PlanJson},
     client,
     model::{
-        Bytes, Capacity, Cni, Diagnostic, ErrorKind, PoolName, ServerName, SizeChange,
+        Bytes, Capacity, Cni, Diagnostic, ErrorKind, Note, PoolName, ServerName, SizeChange,
         addon::{AddonName, Assignment},
         name::TokenName,
     },
@@ -70,6 +70,10 @@ impl PlanCache {
 /// Plans a request that the token may make, and warns if its quota would refuse the plan.
 pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult<Plan> {
     call.authorize().request(request)?;
+    // The CLI and the dashboard check this when they read their input.
+    if let Request::Maintain(it) = request {
+        Note::new("", Timestamp::now(), it.until, &it.reason)?;
+    }
     if snapshot.inventory.blocking_error().is_some() {
         let error = Diagnostic::new(ErrorKind::FailedPrecondition, "the inventory is invalid");
         let hint = "an administrator must run `pooldeck inventory check` on the captain's host";

@@ -23,9 +23,9 @@ use crate::{
 };
 
 /// Public requests only name a few servers or settings.
-const MAX_BODY_BYTES: usize = 64 << 10;
-/// A confirmed plan for a thousand servers has about 3 MB.
-const MAX_INTERNAL_BODY_BYTES: usize = 16 << 20;
+pub const MAX_BODY_BYTES: usize = 64 << 10;
+/// The CLI confirms a plan by sending all of its steps.
+const MAX_CHANGE_BYTES: usize = 16 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
@@ -151,8 +151,8 @@ impl Route {
         // Nothing is buffered for a client without a token.
         let body = if self.method == Method::POST {
             let (service, headers) = (Arc::clone(&service), headers.clone());
-            blocking(move || service.authenticate(&headers)).await?;
-            self.read_body(body).await?
+            let token = blocking(move || service.authenticate(&headers)).await?;
+            self.read_body(body, token.role).await?
         } else {
             Bytes::new()
         };
@@ -191,11 +191,14 @@ impl Route {
         Ok((headers, (self.handler)(call, body)?).into_response())
     }
 
-    async fn read_body(&self, body: Body) -> ApiResult<Bytes> {
-        let limit = if self.doc.is_some() {
-            MAX_BODY_BYTES
+    async fn read_body(&self, body: Body, role: TokenRole) -> ApiResult<Bytes> {
+        let limit = if self.doc.is_none()
+            && role >= TokenRole::Operator
+            && self.role >= TokenRole::Operator
+        {
+            MAX_CHANGE_BYTES
         } else {
-            MAX_INTERNAL_BODY_BYTES
+            MAX_BODY_BYTES
         };
         let (status, message) = match timeout(BODY_TIMEOUT, to_bytes(body, limit)).await {
             Ok(Ok(bytes)) => return Ok(bytes),

@@ -5,9 +5,9 @@
 use std::{
     future::{Ready, ready},
     io,
-    net::{SocketAddr, TcpListener},
+    net::{IpAddr, SocketAddr, TcpListener},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -26,7 +26,6 @@ use axum_server::{
 use tokio::{
     net::TcpStream,
     runtime::{Builder, Runtime},
-    sync::{OwnedSemaphorePermit, Semaphore},
 };
 use tower_layer::Layer;
 
@@ -36,6 +35,7 @@ use super::{
     route::blocking,
     service::Service,
     v1,
+    view::lock,
 };
 use crate::{
     client,
@@ -45,6 +45,8 @@ use crate::{
 
 /// Leaves most of the usual limit of 1,024 file descriptors to SSH and the store.
 const MAX_CONNECTIONS: usize = 256;
+/// One host must not lock out the others.
+const MAX_CONNECTIONS_PER_ADDRESS: usize = 96;
 /// Also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// A renewed certificate takes effect within this time.
@@ -104,7 +106,7 @@ impl ApiServer {
             .header_read_timeout(HEADER_TIMEOUT);
         // HTTP/2 would let one connection hold many requests.
         let server = server.http1_only().first_request_timeout(HEADER_TIMEOUT);
-        let limit = ConnectionLimit(Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+        let limit = ConnectionLimit::default();
         let app = router(Arc::new(Service::new(store))).into_make_service();
         runtime.spawn(async move {
             let result = match tls {
@@ -175,20 +177,38 @@ async fn load_tls((certificate, key): (PathBuf, PathBuf)) -> Result<RustlsConfig
 }
 
 /// Closes new connections at once while too many are open.
-#[derive(Clone)]
-struct ConnectionLimit(Arc<Semaphore>);
+#[derive(Clone, Default)]
+struct ConnectionLimit {
+    /// The peer of each connection, for as long as that connection's service exists.
+    peers: Arc<Mutex<Vec<Weak<IpAddr>>>>,
+}
+
+impl ConnectionLimit {
+    /// Returns a value that counts as a connection until it is dropped.
+    fn admit(&self, address: IpAddr) -> Option<Arc<IpAddr>> {
+        let mut peers = lock(&self.peers);
+        peers.retain(|it| it.strong_count() > 0);
+        let same = peers.iter().filter_map(Weak::upgrade);
+        let same = same.filter(|it| **it == address).count();
+        (peers.len() < MAX_CONNECTIONS && same < MAX_CONNECTIONS_PER_ADDRESS).then(|| {
+            let permit = Arc::new(address);
+            peers.push(Arc::downgrade(&permit));
+            permit
+        })
+    }
+}
 
 impl<S> Accept<TcpStream, S> for ConnectionLimit {
     type Stream = TcpStream;
-    /// The connection's service holds the permit.
-    type Service = AddExtension<S, Arc<OwnedSemaphorePermit>>;
+    type Service = AddExtension<S, Arc<IpAddr>>;
     type Future = Ready<io::Result<(TcpStream, Self::Service)>>;
 
     fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
-        let permit = Arc::clone(&self.0).try_acquire_owned();
-        ready(permit.map_err(io::Error::other).and_then(|permit| {
+        ready(stream.peer_addr().and_then(|peer| {
+            let permit = self.admit(peer.ip());
+            let permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;
             stream.set_nodelay(true)?;
-            Ok((stream, Extension(Arc::new(permit)).layer(service)))
+            Ok((stream, Extension(permit).layer(service)))
         }))
     }
 }
@@ -262,4 +282,21 @@ async fn readiness(State(service): Shared) -> ApiResult<&'static str> {
 async fn scrape(State(service): Shared, headers: HeaderMap) -> ApiResult<Response> {
     let text = blocking(move || metrics::encode(&service, &service.authenticate(&headers)?));
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text.await?).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_address_cannot_take_all_connections() {
+        let limit = ConnectionLimit::default();
+        let connect = |host| -> Vec<_> {
+            std::iter::from_fn(|| limit.admit([10, 0, 0, host].into())).collect()
+        };
+        let open = [1, 2, 3, 4].map(connect);
+        assert_eq!(open.each_ref().map(Vec::len), [96, 96, 64, 0]);
+        drop(open);
+        assert_eq!(connect(4).len(), 96);
+    }
 }

@@ -1,10 +1,17 @@
 //! `pooldeck stop`: the fleet-wide emergency stop.
 
 use super::{CliContext, CliExit, CliResult, session};
-use crate::store::{change::Change, record::key};
+use crate::{
+    client::OpenStore,
+    store::{change::Change, record::key},
+};
 
 /// Sets or clears the stop. It is written directly to the store, so no captain is needed.
 pub fn stop(ctx: &mut CliContext<'_>, all: bool, clear: bool) -> CliResult {
+    if ctx.global.api.is_none() {
+        // Fail if there is no store: a stop in a new one would halt nothing.
+        OpenStore::read_only(ctx.global.store.as_deref())?;
+    }
     let opened = session::open_writable(ctx)?;
     if clear && opened.store.get(key::STOP)?.is_none() {
         return ctx.done("no emergency stop is set");

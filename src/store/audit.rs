@@ -1,17 +1,20 @@
 //! A bounded audit log of rejected commands and of operator actions that create no run.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, record::unique_name};
+use crate::model::token::Token;
 
 /// Key prefix of [`AuditEntry`] records.
 pub const AUDIT_PREFIX: &str = "audit/";
 
 /// Limits the log to a few hundred kilobytes.
 const MAX_ENTRIES: usize = 1000;
+/// Each API token has its own allowance, so that it cannot displace the entries of others.
+const MAX_TOKEN_ENTRIES: usize = 250;
 const RETENTION: SignedDuration = SignedDuration::from_hours(24 * 90);
 /// Texts are truncated because a rejection can list every server in the fleet.
 const MAX_TEXT_CHARS: usize = 300;
@@ -32,7 +35,13 @@ impl AuditEntry {
     /// Creates an entry, keeping only the first line of `rejection`.
     pub fn new(by: &str, at: Timestamp, action: String, rejection: Option<&str>) -> Self {
         let first_line = |reason: &str| reason.lines().next().unwrap_or_default().to_owned();
-        let truncate = |text: String| text.chars().take(MAX_TEXT_CHARS).collect();
+        // A newline in a rejected request would look like another entry.
+        let truncate = |text: String| {
+            let printable = text
+                .chars()
+                .map(|it| if it.is_control() { ' ' } else { it });
+            printable.take(MAX_TEXT_CHARS).collect()
+        };
         Self {
             by: by.to_owned(),
             at,
@@ -60,15 +69,19 @@ impl AuditEntry {
 
 /// Returns the names of entries that exceed the age or count limit.
 pub fn expired(entries: &BTreeMap<String, AuditEntry>, now: Timestamp) -> Vec<&str> {
-    let mut newest: Vec<(&Timestamp, &str)> = entries
-        .iter()
-        .map(|(name, entry)| (&entry.at, &**name))
-        .collect();
-    newest.sort_unstable();
-    let ranked = newest.into_iter().rev().enumerate();
-    let expired = ranked
-        .filter(|(rank, (when, _))| MAX_ENTRIES <= *rank || RETENTION < now.duration_since(**when));
-    expired.map(|(_, (_, name))| name).collect()
+    let mut newest: Vec<_> = entries.iter().collect();
+    newest.sort_unstable_by_key(|(name, entry)| Reverse((entry.at, *name)));
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+    newest.retain(|(_, entry)| {
+        let token = Token::name_of_actor(&entry.by);
+        // A token's rejected requests do not displace its changes either.
+        let class = token.map(|name| (name, entry.rejection.is_some()));
+        let count = counts.entry(class).or_default();
+        *count += 1;
+        let limit = token.map_or(MAX_ENTRIES, |_| MAX_TOKEN_ENTRIES);
+        limit < *count || RETENTION < now.duration_since(entry.at)
+    });
+    newest.into_iter().map(|(name, _)| &**name).collect()
 }
 
 #[cfg(test)]
@@ -87,5 +100,20 @@ mod tests {
         assert_eq!(expired(&few, now), ["2161"]);
         let many: BTreeMap<String, AuditEntry> = (0..1002).map(entry_aged).collect();
         assert_eq!(expired(&many, now), ["1000", "1001"]);
+    }
+
+    #[test]
+    fn token_cannot_displace_or_forge_entries() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let entry = |by, second, rejection| {
+            let entry = AuditEntry::new(by, at(second), "a\nb".to_owned(), rejection);
+            (format!("{second}"), entry)
+        };
+        let mut entries = BTreeMap::from([entry("ops1", 0, None), entry("token:a", 1, None)]);
+        entries.extend((2..1100).map(|second| entry("token:a", second, Some("no"))));
+        let expired = expired(&entries, at(1100));
+        assert_eq!(expired.len(), 1098 - MAX_TOKEN_ENTRIES);
+        assert!(!expired.contains(&"0") && !expired.contains(&"1"));
+        assert_eq!(entries["0"].action, "a b");
     }
 }

@@ -271,7 +271,7 @@ impl Snapshot {
         fleet.pending_cleanups.clear();
         fleet.busy.clear();
         fleet.released_at.clear();
-        let listed = self.inventory.servers.keys();
+        let listed = self.inventory.servers.keys().chain(self.vms.keys());
         let reserved: Vec<_> = listed
             .filter(|name| self.host_role(name).is_some())
             .collect();

@@ -269,6 +269,10 @@ impl Snapshot {
             let hint = "start a captain on another host".to_owned();
             return refuse("it runs the captain".to_owned(), hint);
         }
+        if let Some(role) = self.host_role(name) {
+            let hint = "move that elsewhere, then run `pooldeck store forget`".to_owned();
+            return refuse(format!("it runs {role}"), hint);
+        }
         // A clone whose request is still under way would appear after its record is gone.
         if vm.phase == VmPhase::Cloning {
             return refuse(

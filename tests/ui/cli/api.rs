@@ -286,6 +286,8 @@ fn bad_requests_change_nothing() {
             assert_eq!(api.get(token, path).0, 401, "{token}");
         }
     }
+    let protect = json!({"pool": "a", "on": true, "typed": "x".repeat(70_000)});
+    let large_command = json!({"enqueue": {"protect": protect}}).to_string();
     let oversized = format!("{}{{}}", " ".repeat(70_000));
     for (path, body, status) in [
         ("/v1/plans", "{", 400),
@@ -305,6 +307,7 @@ fn bad_requests_change_nothing() {
         ("/v1/runs/-1/pause", "", 404),
         ("/v1/pools", "", 405),
         ("/internal/changes", r#"{"stop":1}"#, 400),
+        ("/internal/changes", &large_command, 413),
     ] {
         let request = api.request(Method::POST, &admin, path);
         let (actual, text) = api.send(request.body(body.to_owned()));
