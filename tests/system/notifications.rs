@@ -94,7 +94,10 @@ fn alertmanager_alert_fires_is_renewed_and_resolves() {
             .args(args);
         command
     };
-    assert!(pooldeck(&["stop"]).output().unwrap().status.success());
+    let succeeds = |args: &[&str]| pooldeck(args).output().unwrap().status.success();
+    assert!(!succeeds(&["stop"]), "a stop must not create a store");
+    assert!(succeeds(&["run", "list"]));
+    assert!(succeeds(&["stop"]));
     let _captain = Daemon::start(&mut pooldeck(&["captain"]), dir);
 
     let alert = eventually("the alert fires", || active_alerts(port)?.pop());
