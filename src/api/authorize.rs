@@ -141,7 +141,8 @@ impl Authorizer<'_> {
         Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint("retry later"))
     }
 
-    /// A token controls the runs that it could have started.
+    /// Authorizes pausing, resuming, cancelling or resolving a run. The token must be allowed to make
+    /// the request that started it.
     fn run(&self, id: RunId) -> Verdict {
         match self.snapshot.runs.get(&id) {
             Some(run) if Visibility::new(self.token, self.snapshot).run(run) => {
@@ -154,7 +155,8 @@ impl Authorizer<'_> {
         }
     }
 
-    /// A higher priority takes spares from other pools.
+    /// Authorizes a change to a pool's automation settings. Changing `priority` requires the admin
+    /// role, because it decides which pool gets a spare server when several need one.
     fn automation(&self, pool: &PoolName, priority: i32) -> Verdict {
         self.token.require_pool(pool)?;
         match self.pool(pool) {
@@ -165,7 +167,8 @@ impl Authorizer<'_> {
         }
     }
 
-    /// Custom add-ons are rendered on the captain's host, with Helm and local files.
+    /// Requires the admin role if the request names or configures a custom add-on, because those are
+    /// rendered on the captain's host, with Helm and local files.
     fn addons(&self, names: &[AddonName], settings: &[Assignment]) -> Verdict {
         let custom = &self.snapshot.fleet.addons.custom;
         let configured = settings.iter().filter_map(|it| it.addon.as_ref());

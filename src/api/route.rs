@@ -53,7 +53,7 @@ pub struct RouteDoc {
 }
 
 impl Route {
-    /// A public endpoint without a request body.
+    /// Creates a documented `/v1` endpoint that takes no request body. It requires a bearer token.
     pub fn new<R: Serialize + JsonSchema + 'static>(
         (method, path): (Method, &'static str),
         (id, summary): (&'static str, &'static str),
@@ -75,7 +75,7 @@ impl Route {
         }
     }
 
-    /// A public POST endpoint with a JSON body.
+    /// Creates a documented `/v1` POST endpoint that takes a JSON body. It requires a bearer token.
     pub fn post<B: DeserializeOwned + JsonSchema + 'static, R: Serialize + JsonSchema + 'static>(
         path: &'static str,
         (id, summary): (&'static str, &'static str),

@@ -283,7 +283,8 @@ fn migrate(ctx: &mut CliContext<'_>, to: &str) -> CliResult {
     ctx.print_all(lines)
 }
 
-/// Returns the new file, unless there was nothing to copy or the target has its own.
+/// Copies `notifications.yaml` to the target store's directory and returns the path of the copy.
+/// Returns `None` if the source has no such file or the target already has one.
 fn copy_notification_settings(
     source: &dyn Store,
     target: &dyn Store,

@@ -28,7 +28,8 @@ const CLONE_TIME: Duration = Duration::from_secs(6);
 const BOOT_TIME: Duration = Duration::from_secs(6);
 const NODE_MEMORY: Bytes = Bytes::gib(256);
 
-/// Returns settings for the simulated cluster. VMs inherit from `defaults`.
+/// Returns the settings for a simulated Proxmox VE cluster. `defaults` is the inventory entry that
+/// serves as the template for the entries of new VMs.
 pub fn settings(defaults: &Server) -> ProxmoxSettings {
     ProxmoxSettings {
         login: ProxmoxLogin {

@@ -89,7 +89,8 @@ pub struct EtcdLocation {
 }
 
 impl EtcdLocation {
-    /// Without a configured directory, uses the one that a SQLite store would have.
+    /// Selects the directory for this host's files, such as the cache: the one set in `url`, or else
+    /// `/var/lib/pooldeck` or the user's state directory.
     fn new(url: EtcdUrl, defaults: &DefaultLocations) -> Self {
         let shared = url.dir.is_none() && defaults.prefers_shared();
         let default = if shared {

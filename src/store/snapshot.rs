@@ -473,7 +473,11 @@ impl Snapshot {
         self.apply_listing(&durable, revision)
     }
 
-    /// Makes the durable part match `durable`, a list of all records from `revision` or later.
+    /// Updates the snapshot from `durable`, a complete listing of the store taken at `revision` or
+    /// later. Records that are not listed are removed. Observations are left unchanged.
+    ///
+    /// # Errors
+    /// If a record cannot be decoded. The snapshot may then be partly updated.
     pub fn apply_listing(
         &mut self,
         durable: &BTreeMap<String, Versioned>,
