@@ -1,27 +1,32 @@
 //! Moves a fleet from one store to another.
 //!
-//! The source is retired before the copy starts, so an interruption never leaves two usable stores.
-//! Repeating the migration finishes it.
+//! A marker makes the source unusable before the copy starts, and the copy stays unusable until the
+//! source is retired. An interruption therefore never leaves two usable stores, and repeating the
+//! migration finishes it.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Commit, LEASE_TTL, RestoredState, Store, StoreError, json, record::key, snapshot::decode,
+    Commit, LEASE_TTL, RestoredState, Revision, Store, StoreError, json, record::key,
+    snapshot::decode,
 };
 use crate::model::{Diagnostic, Epoch, ErrorKind};
 
-/// Marks a store that must no longer be used.
+/// Marks a store that must not be used. `epoch` identifies one attempt to migrate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct MigrationRecord {
-    /// The target's location.
-    to: String,
-    /// Whether the copy was verified.
-    complete: bool,
+#[serde(rename_all = "snake_case")]
+enum Marker {
+    /// A source that is being copied. The migration can be repeated with any target.
+    Copying { to: String },
+    /// A source whose copy was verified. Only that copy can become usable.
+    Retired { to: String, epoch: Epoch },
+    /// A target that is not usable yet.
+    Copy { from: String, epoch: Epoch },
 }
 
-impl MigrationRecord {
+impl Marker {
     fn read(store: &dyn Store) -> Result<Option<Self>, StoreError> {
         let stored = store.get(key::MIGRATED)?;
         stored
@@ -37,36 +42,44 @@ impl MigrationRecord {
         })
     }
 
+    /// Explains why `store`, which has this marker, cannot be used.
     fn error(&self, store: &dyn Store) -> StoreError {
-        let (from, to) = (store.location(), &self.to);
-        if self.complete {
-            StoreError::location(
-                format!("the store {from} was migrated to {to}"),
-                "set POOLDECK_STORE or `--store` to the new location",
-            )
-        } else {
-            StoreError::location(
-                format!("the migration of {from} to {to} did not finish"),
-                "repeat the `store migrate` command",
-            )
-        }
+        let location = store.location();
+        let (from, to) = match self {
+            Self::Retired { to, .. } => {
+                return StoreError::location(
+                    format!("the store {location} was migrated to {to}"),
+                    "set POOLDECK_STORE or `--store` to the new location",
+                );
+            }
+            Self::Copying { to } => (&location, to),
+            Self::Copy { from, .. } => (from, &location),
+        };
+        StoreError::location(
+            format!("the migration of {from} to {to} did not finish"),
+            "repeat the `store migrate` command",
+        )
     }
 }
 
-/// Fails if the store is the source of a finished or unfinished migration.
+/// Fails if the store was migrated, or is either end of an unfinished migration.
 pub fn require_not_migrated(store: &dyn Store) -> Result<(), StoreError> {
-    MigrationRecord::read(store)?.map_or(Ok(()), |record| Err(record.error(store)))
+    Marker::read(store)?.map_or(Ok(()), |marker| Err(marker.error(store)))
 }
 
-/// Checks that a migration can start. `target` is `None` if it does not exist yet.
+/// Checks that a migration can start or continue. `target` is `None` if it does not exist yet.
 ///
 /// # Errors
 /// If either store has a captain, the source was already migrated, or the target holds anything
-/// but the copy made by an unfinished migration.
+/// but the copy made by an unfinished migration of this fleet.
 pub fn check(source: &dyn Store, target: Option<&dyn Store>) -> Result<(), Diagnostic> {
-    let previous = MigrationRecord::read(source)?;
-    if let Some(record) = previous.as_ref().filter(|it| it.complete) {
-        return Err(record.error(source).into());
+    if let Some(target) = target
+        && verified_copy(source, target)?.is_some()
+    {
+        return Ok(());
+    }
+    if let Some(marker) = Marker::read(source)?.filter(|it| !matches!(it, Marker::Copying { .. })) {
+        return Err(marker.error(source).into());
     }
     for store in [Some(source), target].into_iter().flatten() {
         if let Some(lease) = store.lease()?.filter(|lease| lease.age <= LEASE_TTL) {
@@ -76,10 +89,13 @@ pub fn check(source: &dyn Store, target: Option<&dyn Store>) -> Result<(), Diagn
     let Some(target) = target else {
         return Ok(());
     };
-    let is_source = target.fleet() == source.fleet() && previous.is_none();
-    let is_retired = target.get(key::MIGRATED)?.is_some();
-    let is_empty = records(target)?.is_empty();
-    if is_source || is_retired || !is_empty && !is_copy(source, target)? {
+    let is_same_fleet = target.fleet() == source.fleet();
+    let is_replaceable = match Marker::read(target)? {
+        Some(Marker::Copy { .. }) => is_same_fleet,
+        Some(_) => false,
+        None => !is_same_fleet && records(target)?.is_empty(),
+    };
+    if !is_replaceable {
         let message = format!("{} is not empty; nothing was changed", target.location());
         return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
             .with_hint("choose an unused etcd prefix or a new file, and start no captain on it"));
@@ -87,45 +103,77 @@ pub fn check(source: &dyn Store, target: Option<&dyn Store>) -> Result<(), Diagn
     Ok(())
 }
 
-/// Retires `source`, copies it to `target` and verifies the copy. Returns the target's epoch, which
-/// is higher than that of any captain so far.
+/// Copies `source` to `target`, verifies the copy and retires `source`. Returns the target's epoch,
+/// which is higher than that of any captain so far.
 ///
 /// # Errors
-/// As [`check`], or any store error. The source may be retired by then.
+/// As [`check`], or any store error. Neither store may be usable until the call is repeated.
 pub fn migrate(source: &dyn Store, target: &dyn Store, by: &str) -> Result<Epoch, Diagnostic> {
-    let expected = target.revision()?;
-    check(source, Some(target))?;
-    let epoch = source.campaign(by)?.ok_or_else(|| in_use(source))?;
-    let copy = || {
-        let mut record = MigrationRecord {
-            to: target.location(),
-            complete: false,
-        };
-        record.write(source, epoch)?;
-        let state = RestoredState {
-            fleet: source.fleet(),
-            epoch,
-            revision: source.revision()?,
-            records: records(source)?,
-        };
-        target.restore(expected, &state)?;
-        source.sync()?;
-        if !is_copy(source, target)? {
-            let reason = "the copy differs from the source, which a client may have changed";
-            return Err(StoreError::Backend(reason.to_owned()));
-        }
-        record.complete = true;
-        record.write(source, epoch)
-    };
-    let copied = copy();
-    // If this fails, the lease expires on its own.
-    drop(source.resign(epoch));
-    copied.map_err(|error| {
+    let unfinished = |error: StoreError| {
         Diagnostic::new(ErrorKind::Store, "the migration did not finish")
             .with_cause(Diagnostic::from(error).summary())
             .with_hint("repeat the command before you start a captain")
-    })?;
+    };
+    let expected = target.revision()?;
+    check(source, Some(target))?;
+    let epoch = if let Some(epoch) = verified_copy(source, target)? {
+        epoch
+    } else {
+        let epoch = source.campaign(by)?.ok_or_else(|| in_use(source))?;
+        let copied = copy_and_retire(source, target, expected, epoch);
+        // If this fails, the lease expires on its own.
+        drop(source.resign(epoch));
+        copied.map_err(unfinished)?;
+        epoch
+    };
+    let activate = Commit {
+        writes: [(key::MIGRATED.to_owned(), None)].into(),
+        ..Commit::default()
+    };
+    target.commit(&activate).map_err(unfinished)?;
     Ok(epoch)
+}
+
+/// Replaces the contents of `target`, which must be at revision `expected`, with an unusable copy of
+/// `source`, and then retires `source`. The caller holds the source's lease under `epoch`.
+fn copy_and_retire(
+    source: &dyn Store,
+    target: &dyn Store,
+    expected: Revision,
+    epoch: Epoch,
+) -> Result<(), StoreError> {
+    // Another migration may have finished between the check and the lease.
+    if let Some(marker @ Marker::Retired { .. }) = Marker::read(source)? {
+        return Err(marker.error(source));
+    }
+    let (from, to) = (source.location(), target.location());
+    Marker::Copying { to: to.clone() }.write(source, epoch)?;
+    let mut state = RestoredState {
+        fleet: source.fleet(),
+        epoch,
+        revision: source.revision()?,
+        records: records(source)?,
+    };
+    let marker = json(&Marker::Copy { from, epoch })?;
+    state.records.insert(key::MIGRATED.to_owned(), marker);
+    target.restore(expected, &state)?;
+    source.sync()?;
+    if source.fleet() != target.fleet() || records(source)? != records(target)? {
+        let reason = "the copy differs from the source, which a client may have changed";
+        return Err(StoreError::Backend(reason.to_owned()));
+    }
+    Marker::Retired { to, epoch }.write(source, epoch)
+}
+
+/// Returns the migration's epoch if `source` was retired in favour of `target`, and only the
+/// target's marker remains to be removed.
+fn verified_copy(source: &dyn Store, target: &dyn Store) -> Result<Option<Epoch>, StoreError> {
+    Ok(match (Marker::read(source)?, Marker::read(target)?) {
+        (Some(Marker::Retired { epoch, .. }), Some(Marker::Copy { epoch: copied, .. })) => {
+            (epoch == copied && source.fleet() == target.fleet()).then_some(epoch)
+        }
+        _ => None,
+    })
 }
 
 /// Copies the cache, which has the usage history and the output of steps.
@@ -139,10 +187,6 @@ pub fn records(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError
     let mut all = store.list("")?;
     all.remove(key::MIGRATED);
     Ok(all.into_iter().map(|(key, it)| (key, it.value)).collect())
-}
-
-fn is_copy(source: &dyn Store, target: &dyn Store) -> Result<bool, StoreError> {
-    Ok(source.fleet() == target.fleet() && records(source)? == records(target)?)
 }
 
 fn in_use(store: &dyn Store) -> Diagnostic {

@@ -10,6 +10,7 @@ use pooldeck::{
         sqlite::SqliteStore,
     },
 };
+use serde_json::json;
 
 use super::contract::put;
 
@@ -68,4 +69,48 @@ fn failed_migration_blocks_the_source_until_it_is_repeated() {
     assert!(error.contains("did not finish"), "{error}");
     migrate(&source, &target, "test").unwrap();
     assert_eq!(records(&target).unwrap(), records(&source).unwrap());
+}
+
+/// Returns the source and target of a migration that stopped before it retired the source, or, if
+/// `retired`, before it made the target usable.
+fn interrupted_migration(retired: bool) -> (MemoryStore, MemoryStore) {
+    let (source, target) = (store_with_a_pool(), MemoryStore::new().unwrap());
+    let epoch = migrate(&source, &target, "test").unwrap();
+    let copy = json!({"copy": {"from": "memory", "epoch": epoch}}).to_string();
+    target.commit(&put("migrated", &copy)).unwrap();
+    if !retired {
+        let copying = json!({"copying": {"to": "memory"}}).to_string();
+        source.commit(&put("migrated", &copying)).unwrap();
+    }
+    assert!(require_not_migrated(&source).is_err() && require_not_migrated(&target).is_err());
+    (source, target)
+}
+
+#[test]
+fn abandoned_copy_never_becomes_usable() {
+    let (source, abandoned) = interrupted_migration(false);
+    let second = MemoryStore::new().unwrap();
+    migrate(&source, &second, "test").unwrap();
+    require_not_migrated(&second).unwrap();
+    migrate(&source, &abandoned, "test").unwrap_err();
+    migrate(&abandoned, &MemoryStore::new().unwrap(), "test").unwrap_err();
+    require_not_migrated(&abandoned).unwrap_err();
+}
+
+#[test]
+fn repeated_migration_replaces_an_outdated_copy() {
+    let (source, target) = interrupted_migration(false);
+    source.commit(&put("pool/db", "{}")).unwrap();
+    migrate(&source, &target, "test").unwrap();
+    require_not_migrated(&target).unwrap();
+    assert_eq!(records(&target).unwrap(), records(&source).unwrap());
+}
+
+#[test]
+fn retired_source_can_only_activate_its_copy() {
+    let (source, target) = interrupted_migration(true);
+    migrate(&source, &MemoryStore::new().unwrap(), "test").unwrap_err();
+    migrate(&source, &target, "test").unwrap();
+    require_not_migrated(&target).unwrap();
+    migrate(&source, &target, "test").unwrap_err();
 }
