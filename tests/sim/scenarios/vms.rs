@@ -17,6 +17,7 @@ use pooldeck::{
     store::{
         command::{CommandKind, CommandResult},
         decision::DecisionState::{Blocked, Proposed, Waiting},
+        failover::FailoverRecord,
         record::{EmergencyStop, InventoryRecord, key},
     },
 };
@@ -191,6 +192,22 @@ async fn vm_is_deleted_only_outside_pools_and_runs_and_its_name_can_be_reused() 
     site.create_vm().await.unwrap();
     site.await_spare_vm().await;
     site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn vm_that_runs_the_store_is_neither_enabled_nor_deleted() {
+    let site = site(&[("web", 1)], |_| ());
+    site.captain();
+    site.create_vm().await.unwrap();
+    site.await_spare_vm().await;
+    let record = FailoverRecord {
+        member_hosts: [vm01()].into(),
+        ..FailoverRecord::default()
+    };
+    site.write(key::FAILOVER.to_owned(), &record);
+    assert!(!site.snapshot().is_enabled(&vm01()));
+    let error = site.delete_vm(false).await.unwrap_err();
+    assert!(error.message.contains("the store's etcd"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

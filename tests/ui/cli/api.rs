@@ -328,6 +328,25 @@ fn bad_requests_change_nothing() {
 }
 
 #[test]
+fn operator_cannot_bypass_the_limits_of_the_cli() {
+    let api = Api::new();
+    api.create_other_pool();
+    let ops = api.token("ops --role operator");
+
+    let maintain = |hours| {
+        let until = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(hours);
+        let request = json!({"pool": "other", "server": "s03", "until": until, "reason": "disk"});
+        let (_, reply) = api.post(&ops, "/internal/plans", &json!({"maintain": request}));
+        reply["errors"][0]["kind"] == "invalid-input"
+    };
+    assert!(maintain(24 * 3650) && !maintain(1));
+
+    let cancel = json!({"enqueue": {"cancel": 1}});
+    let accepted = (0..=300).take_while(|_| api.post(&ops, "/internal/changes", &cancel).0 == 200);
+    assert_eq!(accepted.count(), 300);
+}
+
+#[test]
 fn cli_works_through_the_api_and_skips_a_standby() {
     let api = Api::new();
     api.create_other_pool();
