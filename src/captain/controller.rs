@@ -91,6 +91,7 @@ pub struct Controller<T, C> {
     pub(super) backup_queries: BackupQueries,
     pub(super) log_collections: LogCollections,
     notifier: Option<Notifier>,
+    captains: Option<standby::CaptainWatch>,
     manuals: ManualUploader,
     usage: UsageRecorder,
     pub(super) scanner: Scanner,
@@ -139,6 +140,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             inventory: inventory_watch::InventoryLoader::default(),
             backup: StateBackup::default(),
             notifier: None,
+            captains: None,
             manuals: ManualUploader::default(),
             scanner: Scanner::new((options.clock)()),
             partition: None,
@@ -191,6 +193,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             self.state.epoch,
             previous_error,
         );
+        self.captains = standby::CaptainWatch::start(&self.state.store);
         let (mut tick, mut renew, mut housekeeping) = (
             interval(self.options.tick_interval),
             interval(LEASE_RENEW_INTERVAL),
@@ -462,6 +465,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             backup_error: self.backup.last_error(),
             backups: self.pool_backups.status.clone(),
             proxmox: self.vms.status.clone(),
+            captains: self
+                .captains
+                .as_ref()
+                .and_then(standby::CaptainWatch::latest),
             notification_error: self.notifier.as_ref().and_then(Notifier::error),
             store_free: self.state.store.free_bytes().map(Bytes),
         }

@@ -164,14 +164,19 @@ pub fn reload(
         },
         InventoryProvider::Path(directory) => match &loader.finished {
             None => return Ok(()),
-            Some(Ok(inventory)) => InventoryRecord {
-                servers: inventory.servers.clone(),
-                proxmox: inventory.proxmox.clone(),
-                warnings: inventory.warnings.len(),
-                path: directory.display().to_string(),
-                loaded_at: Some(now),
-                ..InventoryRecord::default()
-            },
+            Some(Ok(inventory)) => {
+                let mut loaded = InventoryRecord {
+                    servers: inventory.servers.clone(),
+                    proxmox: inventory.proxmox.clone(),
+                    warnings: inventory.warnings.len(),
+                    path: directory.display().to_string(),
+                    loaded_at: Some(now),
+                    loaded_on: state.store.replicated().map(|_| options.host.clone()),
+                    ..InventoryRecord::default()
+                };
+                loaded.keep_disabled(old);
+                loaded
+            }
             Some(Err(errors)) => InventoryRecord {
                 errors: errors.iter().map(ToString::to_string).collect(),
                 path: directory.display().to_string(),

@@ -6,9 +6,11 @@ use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc, ti
 use futures::{StreamExt, stream};
 use ipnet::IpNet;
 use tokio::{
+    sync::watch,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     options::{ControllerOptions, InventoryProvider},
@@ -30,6 +32,7 @@ use crate::{
 
 /// Long enough that fail2ban, with its default settings, does not ban a standby with a wrong key.
 const CHECK_INTERVAL: Duration = Duration::from_mins(5);
+const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_CONCURRENT_PROBES: usize = 16;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -69,6 +72,41 @@ fn own_host(options: &ControllerOptions) -> CaptainHost {
     CaptainHost {
         name: options.host.clone(),
         machine: options.machine.clone(),
+    }
+}
+
+/// The active captain's view of the running captains, which is refreshed in the background so that
+/// a slow store does not delay the event loop.
+pub struct CaptainWatch {
+    latest: watch::Receiver<Option<Vec<CaptainProcess>>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl CaptainWatch {
+    /// Starts polling, or returns `None` for a local store.
+    pub fn start(store: &Arc<dyn Store>) -> Option<Self> {
+        store.replicated()?;
+        let (store, (sender, latest)) = (Arc::clone(store), watch::channel(None));
+        let task = tokio::spawn(async move {
+            loop {
+                // Sleep first, so that captains that start together have all announced themselves.
+                sleep(WATCH_INTERVAL).await;
+                let store = Arc::clone(&store);
+                let read = spawn_blocking(move || store.replicated()?.captains().ok());
+                if let Ok(running @ Some(_)) = read.await {
+                    sender.send_replace(running);
+                }
+            }
+        });
+        Some(Self {
+            latest,
+            _task: AbortOnDropHandle::new(task),
+        })
+    }
+
+    /// Returns the result of the last successful poll.
+    pub fn latest(&self) -> Option<Vec<CaptainProcess>> {
+        self.latest.borrow().clone()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::{
     client::{self, OpenStore},
     model::ServerName,
     status::{
-        Alert, FleetStatus,
+        Alert, AlertKind, FleetStatus,
         doctor::{self, LocalChecks},
         format::{amount, exact_age},
     },
@@ -99,7 +99,12 @@ fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<Inspection, StoreErro
         },
     };
     let mut findings = match client::require_observations(store) {
-        Ok(()) => doctor::findings(&status, &checks, now),
+        Ok(()) => {
+            let mut findings = doctor::findings(&status, &checks, now);
+            // The captain's summary of these is replaced with the current details below.
+            findings.retain(|it| it.kind != AlertKind::Failover);
+            findings
+        }
         Err(error) => vec![doctor::not_observed(&error.into())],
     };
     let mut standbys = None;

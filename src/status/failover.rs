@@ -64,6 +64,17 @@ pub fn captains(snapshot: &Snapshot, running: &[CaptainProcess]) -> Vec<CaptainR
     rows
 }
 
+/// Summarizes the [`findings`] about the `running` captains as one alert, if there are any.
+pub fn alert(snapshot: &Snapshot, running: &[CaptainProcess]) -> Option<Alert> {
+    let mut found = findings(snapshot, &captains(snapshot, running), &[]).into_iter();
+    let mut first = found.next()?;
+    if found.len() > 0 {
+        let more = found.len();
+        first.message = format!("{} ({more} more in `pooldeck doctor`)", first.message);
+    }
+    Some(first)
+}
+
 /// Returns what would keep the fleet from surviving the next failure.
 pub fn findings(
     snapshot: &Snapshot,

@@ -8,7 +8,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Revision, Store, StoreError, snapshot};
+use super::{Revision, Store, StoreError, failover::CaptainProcess, snapshot};
 use crate::{
     model::{
         Bytes, ConnectError, MachineId, PoolName, ScheduleStatus, ServerName,
@@ -52,6 +52,9 @@ pub struct ControllerStatus {
     /// The nodes and templates of Proxmox, if it is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxmox: Option<ProxmoxStatus>,
+    /// All running captains, including this one. `None` for a local store, and until first read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub captains: Option<Vec<CaptainProcess>>,
     /// Why notifications are failing, if they are.
     pub notification_error: Option<String>,
     /// Free space on the store's file system.

@@ -146,6 +146,12 @@ pub struct InventoryRecord {
     pub warnings: usize,
     /// The controller's own host, if it is in the inventory. It is never enabled.
     pub captain_host: Option<ServerName>,
+    /// The host whose files were loaded. Set only in a store that several hosts share.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loaded_on: Option<String>,
+    /// Servers that the files enable, but that are disabled in `servers`. See [`Self::keep_disabled`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_disabled: BTreeSet<ServerName>,
     /// `pooldeck_proxmox`, from the last valid load.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxmox: Option<Arc<ProxmoxSettings>>,
@@ -157,6 +163,24 @@ impl InventoryRecord {
         let name = Path::new(&self.path).file_stem()?.to_str()?;
         (!["inventory", "hosts", "ansible", ".ansible", "simulated"].contains(&name))
             .then_some(name)
+    }
+
+    /// Disables the servers in this newly loaded inventory that only a change of captain would
+    /// enable, because the new captain's copy of the files may be outdated.
+    ///
+    /// These are the servers that `previous`, from another host, disables or does not list.
+    /// Each stays disabled until a load in which the files disable it too.
+    pub fn keep_disabled(&mut self, previous: &Self) {
+        let is_takeover = previous.loaded_at.is_some()
+            && self.loaded_on.is_some()
+            && self.loaded_on != previous.loaded_on;
+        for (name, server) in self.servers.iter_mut().filter(|(_, it)| it.enabled) {
+            let was_disabled = previous.servers.get(name).is_none_or(|it| !it.enabled);
+            if is_takeover && was_disabled || previous.kept_disabled.contains(name) {
+                server.enabled = false;
+                self.kept_disabled.insert(name.clone());
+            }
+        }
     }
 
     /// Returns the error that blocks new runs while the inventory is invalid: the unreadable edit
@@ -255,6 +279,41 @@ impl Commit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Loads an INI inventory on `host`, and returns the record and its enabled servers.
+    fn load(previous: &InventoryRecord, host: &str, hosts: &str) -> (InventoryRecord, String) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("{hosts}\n[all:vars]\npooldeck_use=true\n")).unwrap();
+        let mut record = InventoryRecord {
+            servers: crate::inventory::read(file.path()).unwrap().servers,
+            loaded_at: Some(Timestamp::UNIX_EPOCH),
+            loaded_on: Some(host.to_owned()),
+            ..InventoryRecord::default()
+        };
+        record.keep_disabled(previous);
+        let enabled = record.servers.values().filter(|it| it.enabled);
+        let enabled = enabled.map(|it| it.name.as_str()).collect();
+        (record, enabled)
+    }
+
+    #[test]
+    fn takeover_enables_no_server_until_the_new_host_has_disabled_it() {
+        let mut record = InventoryRecord::default();
+        for (host, hosts, expected) in [
+            ("jump1", "a\nb\nc", "abc"),
+            ("jump1", "a\nb pooldeck_use=false", "a"),
+            ("jump2", "a\nb\nc", "a"),
+            // An unrelated edit releases neither.
+            ("jump2", "a\nb\nc\nd", "ad"),
+            ("jump2", "a\nb pooldeck_use=false\nc\nd", "ad"),
+            ("jump2", "a\nb\nc\nd", "abd"),
+            ("jump3", "a\nb\nc\nd", "abd"),
+        ] {
+            let (loaded, enabled) = load(&record, host, hosts);
+            assert_eq!(enabled, expected, "{hosts:?} on {host}");
+            record = loaded;
+        }
+    }
 
     #[test]
     fn reader_heartbeat_round_trips() {

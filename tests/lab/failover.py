@@ -10,6 +10,7 @@ import re
 import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from harness.etcd import PKI, Etcd, EtcdRun, put_file
@@ -78,6 +79,7 @@ class Failover(Scenario):
     def configure(cls, host: str, store: str):
         settings = {"STORE": store, "INVENTORY": "/etc/pooldeck", "PROBE_INTERVAL": 10}
         settings |= {"ETCD_CACERT": f"{PKI}/ca.crt", "ETCD_CERT": f"{PKI}/client.crt", "ETCD_KEY": f"{PKI}/client.key"}
+        settings |= {"LISTEN": "0.0.0.0:7443", "TLS_CERT": f"{PKI}/member.crt", "TLS_KEY": f"{PKI}/member.key"}
         text = "".join(f"POOLDECK_{name}={value}\n" for name, value in settings.items())
         cls.lab.ctl("exec", host, "sh", "-c", "mkdir -p /var/lib/pooldeck && cat >/etc/default/pooldeck", stdin=text)
 
@@ -103,6 +105,16 @@ class Failover(Scenario):
     def json(self, host: str, *args, code=0):
         return json.loads(self.command(host, *args, "-o", "json", code=code)[0])
 
+    def remote(self, *args, code=0) -> str:
+        """Runs the CLI on another machine, against the API of whichever captain is active."""
+        urls = ",".join(f"https://{self.etcd.addresses[host]}:7443" for host in CAPTAINS)
+        env = {**self.lab.env, "POOLDECK_TOKEN": self.token, "POOLDECK_API_CA": str(self.etcd.pki / "ca.crt")}
+        argv = (LAB_SOURCE / "lab", "inside", BINARY, "--api", urls, *args)
+        return "".join(run(*argv, code=code, stdin="", env=env, timeout=900))
+
+    def await_alert(self, text: str):
+        eventually(f"an alert says `{text}`", lambda: text in self.remote("alert", "list"))
+
     def captains(self, host: str) -> dict[str, dict]:
         return {captain["host"]: captain for captain in self.json(host, "store", "status")["captains"]}
 
@@ -120,10 +132,10 @@ class Failover(Scenario):
         return self.lab.sh(host, "systemctl show -P MainPID pooldeck")
 
     def start_run(self, host: str, request, action: str) -> EtcdRun:
-        """Submits a request and returns once a step with `action` has started."""
-        eventually("the request can be planned", lambda: self.pooldeck(host, *request, "--plan-only"))
+        """Submits a request through the API, and returns once a step with `action` has started."""
+        eventually("the request can be planned", lambda: self.remote(*request, "--plan-only"))
         number = 1 + max(it["id"] for it in self.json(host, "run", "list")["runs"])
-        self.pooldeck(host, *request, "--yes", "--no-wait")
+        self.remote(*request, "--yes", "--no-wait")
         run_ = EtcdRun(self.etcd, WITNESS, number)
         started = lambda: any(run_.steps[step]["action"] == action for step in run_.steps_with("started"))
         eventually(f"{action} starts", started, 300, interval=0.05)
@@ -180,6 +192,7 @@ class Failover(Scenario):
         eventually("the captain is active", lambda: self.json(host, "store", "status")["lease_holder"])
         eventually("the pool can be planned", lambda: self.pooldeck(host, *create, "--plan-only"))
         self.pooldeck(host, *create, "--yes", "--wait")
+        Failover.token = self.json(host, "token", "create", "ops", "--role", "operator")["secret"]
         self.assertIn("a captain is using", self.pooldeck(host, *migrate, code=1))
         self.lab.sh(host, "systemctl stop pooldeck")
         print(self.pooldeck(host, *migrate), flush=True)
@@ -188,6 +201,7 @@ class Failover(Scenario):
         self.lab.sh(host, "systemctl start pooldeck")
         fleet = eventually("the captain is active", lambda: (it := self.json(host, "store", "status"))["lease_holder"] and it)
         self.assertEqual(fleet["fleet"], self.lab.claims()["s01"]["fleet"])
+        self.await_alert("there is no standby captain")
 
     def test_2_standby_reports_a_wrong_key_and_inventory(self):
         active, standby = CAPTAINS
@@ -203,6 +217,7 @@ class Failover(Scenario):
         for text in (report, self.journal(standby)):
             self.assertIn("SSH fails for s01", text)
             self.assertIn("differs from the active captain's in 1 server: s03", text)
+        self.await_alert(f"standby on {standby}: SSH fails")
         self.lab.sh(standby, f"mv {key}.good {key} && rm -r /etc/pooldeck/host_vars && systemctl restart pooldeck")
         eventually("the standby is ready", lambda: (it := check()) and not it["problems"] + it["unreachable"])
         print(self.pooldeck(active, "store", "status"), flush=True)
@@ -218,17 +233,36 @@ class Failover(Scenario):
         self.assertIn("certificate", untrusted)
         self.pooldeck(active, "--store", f"{self.etcd.url}?cert=&key=", "run", "list", code=1)
 
+    def test_3b_takeover_does_not_enable_a_disabled_server(self):
+        active, standby = self.await_roles()
+        disable = "mkdir /etc/pooldeck/host_vars && echo 'pooldeck_use: false' >/etc/pooldeck/host_vars/s03.yaml"
+        enable = "rm -r /etc/pooldeck/host_vars"
+        self.lab.sh(active, disable)
+        eventually("s03 is disabled", lambda: self.remote(*GROW, "--plan-only", code=1))
+        self.lab.sh(active, "systemctl stop pooldeck")
+        self.await_alert("kept disabled")
+        self.assertIn("pooldeck_use", self.remote(*GROW, "--plan-only", code=1))
+        self.lab.sh(standby, disable)
+        eventually("the alert clears", lambda: "kept disabled" not in self.remote("alert", "list"))
+        self.lab.sh(standby, enable)
+        self.lab.sh(active, f"{enable} && systemctl start pooldeck")
+        eventually("s03 can be added", lambda: self.remote(*GROW, "--plan-only"))
+
     def test_4_power_loss_of_the_captain_and_etcds_leader(self):
         active, standby = self.await_roles()
         self.etcd.make_leader(active)
         run_ = self.start_run(active, GROW, "prepare")
+        follower = ThreadPoolExecutor().submit(self.remote, "run", "show", run_.number, "--wait")
+        time.sleep(2)  # lets it connect to the captain that is about to fail
         since = time.monotonic()
         self.lab.ctl("off", active)
         before = self.progress(run_)
         epoch = self.await_takeover(standby, since)
         self.assert_finishes(run_, before, "s01", "s02", "s03")
         self.assert_only_epoch_commits(epoch)
+        print(follower.result(120), flush=True)
         self.assertIn(f"the captain on {active} is down", self.pooldeck(standby, "doctor", code=1))
+        self.await_alert(f"the captain on {active} is down")
         self.lab.ctl("on", active)
         self.assertEqual(self.await_roles(), (standby, active))
 

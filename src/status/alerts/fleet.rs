@@ -2,8 +2,11 @@
 
 use super::{Alert, AlertKind, AlertTarget::Fleet};
 use crate::{
-    status::{Health, ServerRow, format::first_line},
-    store::{FREE_TO_START, heartbeat::ControllerStatus, snapshot::Snapshot},
+    plan::format::list,
+    status::{Health, ServerRow, failover, format::first_line},
+    store::{
+        FREE_TO_START, heartbeat::ControllerStatus, record::InventoryRecord, snapshot::Snapshot,
+    },
 };
 
 const MB: u64 = 1_000_000;
@@ -19,7 +22,10 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
         alerts.push(alert.with_health(Health::Maintenance));
     }
     alerts.extend(invalid_inventory(&snapshot.inventory.errors));
+    alerts.extend(kept_disabled(&snapshot.inventory));
     if let Some(captain) = &snapshot.captain {
+        let running = captain.captains.as_deref();
+        alerts.extend(running.and_then(|it| failover::alert(snapshot, it)));
         if let Some(error) = &captain.notification_error {
             let message = format!("notifications are failing: {error}");
             let hint = "run `pooldeck notify test`; undelivered messages are retried";
@@ -44,6 +50,21 @@ pub fn invalid_inventory(errors: &[String]) -> Option<Alert> {
     let message = format!("invalid inventory: {}", first_line(errors.first()?));
     let hint = "run `pooldeck inventory check`; the last valid inventory stays in effect";
     Some(Alert::new(Fleet, AlertKind::Inventory, message, hint))
+}
+
+/// Reports the servers that a takeover would have enabled.
+fn kept_disabled(inventory: &InventoryRecord) -> Option<Alert> {
+    (!inventory.kept_disabled.is_empty()).then(|| {
+        let message = format!(
+            "kept disabled, because the previous captain's inventory did not enable them: {}",
+            list(&inventory.kept_disabled, 3)
+        );
+        let hint = format!(
+            "set `pooldeck_use: false` for them in `{}` on the active captain's host; to use them, enable them again once this alert clears",
+            inventory.path
+        );
+        Alert::new(Fleet, AlertKind::InventoryOutdated, message, hint)
+    })
 }
 
 pub fn low_disk(snapshot: &Snapshot, free_bytes: u64) -> Option<Alert> {

@@ -65,6 +65,7 @@ pub enum AlertKind {
     Notifications,
     StateBackup,
     Inventory,
+    InventoryOutdated,
     ProbeOverdue,
 
     Stuck,
@@ -126,7 +127,7 @@ impl AlertKind {
             | Self::Partition
             | Self::Notifications => Area::Captain,
             Self::StateBackup => Area::Backups,
-            Self::Inventory => Area::Inventory,
+            Self::Inventory | Self::InventoryOutdated => Area::Inventory,
             Self::ProbeOverdue => Area::Probes,
             Self::Stuck
             | Self::Failed
