@@ -14,10 +14,10 @@ use tokio::{
 
 use crate::model::{Diagnostic, ErrorKind};
 
-/// Allows for typing a passphrase.
+/// Time limit for one ssh command. It leaves time to type a key's passphrase.
 pub const SSH_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A kubeconfig has about 6 kB, and a grant one line.
+/// Size limit for stdout and for stderr. A kubeconfig has about 6 kB, and a grant one line.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 
 /// Like [`Command::output`], with `input` on stdin. Must not be called from async code.
@@ -59,6 +59,7 @@ pub fn capture(command: Command, input: &str, timeout: Duration) -> Result<Outpu
         })
 }
 
+/// Reads `stream` to its end. Fails if it reaches [`MAX_OUTPUT_BYTES`].
 async fn read(stream: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if let Some(stream) = stream {

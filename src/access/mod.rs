@@ -138,6 +138,8 @@ impl PoolAccess<'_> {
         })
     }
 
+    /// Runs the access script in `mode` (`list` or `revoke`) and returns the grants that it prints.
+    /// `action` describes the operation in errors.
     fn select(&self, mode: &str, action: &str, subject: &str) -> Result<Vec<Grant>, Diagnostic> {
         let variables = [("POOLDECK_ACCESS", mode), ("POOLDECK_SUBJECT", subject)];
         let parse = |output: &str, _: &Pool, _: &Member| Some(grants(output));
@@ -197,7 +199,8 @@ fn run<T>(
     })
 }
 
-/// Returns the script's stdout. Errors quote only stderr, because stdout may hold a token.
+/// Runs `script` over SSH and returns its stdout. Errors quote only stderr, because stdout may hold
+/// a token.
 fn fetch(access: &SshAccess, script: &Script) -> Result<String, Diagnostic> {
     const MARKER: &str = "#pooldeck-access";
     let (command, input) = ssh::scripts::for_ssh(script, access.needs_sudo(), MARKER)

@@ -17,7 +17,8 @@ use crate::{
     },
 };
 
-/// The captain keeps each command for an hour, so this bounds a token's share of the store.
+/// Maximum number of stored commands per token; admins are exempt. The captain keeps each command
+/// for an hour, so this bounds a token's share of the store.
 const MAX_STORED_COMMANDS: usize = 300;
 
 /// Checks the actions of one token.
@@ -29,7 +30,8 @@ pub struct Authorizer<'a> {
 type Verdict = Result<(), Diagnostic>;
 
 impl Authorizer<'_> {
-    /// Checks a request for a preview. A viewer may preview what an operator may apply.
+    /// Checks that the token may preview `request`. A viewer may preview what an operator may
+    /// apply.
     pub fn request(&self, request: &Request) -> Verdict {
         if let Some(pool) = request.pool() {
             self.token.require_pool(pool)?;
@@ -76,6 +78,8 @@ impl Authorizer<'_> {
         }
     }
 
+    /// Checks that the token may write `change` to the store. Every change needs at least the
+    /// operator role.
     pub fn change(&self, change: &Change) -> Verdict {
         self.token
             .require_role(TokenRole::Operator, "make changes")?;
@@ -130,6 +134,7 @@ impl Authorizer<'_> {
         }
     }
 
+    /// Fails if a token that is not an admin already has [`MAX_STORED_COMMANDS`] in the store.
     fn queue_has_room(&self) -> Verdict {
         let (actor, commands) = (self.token.actor(), self.snapshot.commands.values());
         if self.token.role == TokenRole::Admin

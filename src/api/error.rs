@@ -15,11 +15,13 @@ use crate::{
 
 pub type ApiResult<T> = Result<T, ApiError>;
 
+/// An error response: its HTTP status and the error for its JSON body.
 #[derive(Debug)]
 pub struct ApiError {
     pub status: StatusCode,
     pub error: Diagnostic,
-    /// Nothing was done, and the client should try another captain.
+    /// Adds [`STANDBY_HEADER`], which tells the client that nothing was done and that it should try
+    /// another captain.
     is_standby: bool,
 }
 
@@ -32,7 +34,7 @@ impl ApiError {
         }
     }
 
-    /// This process cannot serve any request at the moment.
+    /// Returns a 503 with [`STANDBY_HEADER`], for when this process cannot serve any request.
     pub fn standby(error: impl Into<Diagnostic>) -> Self {
         let error = Diagnostic {
             kind: ErrorKind::Unavailable,
@@ -44,8 +46,8 @@ impl ApiError {
         }
     }
 
-    /// The planner or the captain has refused a request. An unreachable pool or server is then a
-    /// state of the fleet, not a failure of the API.
+    /// Converts a rejection by the planner or the captain. `Unavailable` becomes 409 instead of
+    /// 503, because an unreachable pool or server is not a failure of the API.
     pub fn refused(error: Diagnostic) -> Self {
         match error.kind {
             ErrorKind::Unavailable => Self::new(StatusCode::CONFLICT, error),

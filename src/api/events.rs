@@ -62,12 +62,14 @@ fn documents(run: &Run, events: &[Event]) -> impl Iterator<Item = EventJson> {
     })
 }
 
+/// Returns all events of the run that the path names.
 pub fn list(call: &Call) -> ApiResult<EventListJson> {
     let (run, events) = client::read_run(call.store(), call.run()?.id())?;
     let events = documents(&run, &events).collect();
     Ok(EventListJson { events })
 }
 
+/// Returns whether the `Accept` header asks for `text/event-stream`.
 pub fn is_requested(headers: &HeaderMap) -> bool {
     let accepted = headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
     accepted.is_some_and(|it| it.contains("text/event-stream"))
@@ -102,10 +104,12 @@ pub fn stream(call: &Call, headers: HeaderMap) -> ApiResult<Response> {
         .into_response())
 }
 
+/// The state of one client's event stream.
 struct Follower {
     service: Arc<Service>,
     run: RunId,
-    /// Checked on every poll, so that a revoked token stops receiving events.
+    /// The request's headers. Each poll authenticates them again, so that a revoked token stops
+    /// receiving events.
     headers: HeaderMap,
     sent: usize,
     revision: Option<Revision>,

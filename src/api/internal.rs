@@ -32,6 +32,7 @@ pub fn routes() -> [Route; 4] {
     ]
 }
 
+/// Returns what the token may see of the buckets whose digests differ from `known`.
 #[expect(clippy::needless_pass_by_value, reason = "a handler owns its body")]
 fn replica(call: &Call, known: Digests) -> ApiResult<Update> {
     Ok(call.view.update(&call.visible(), &known)?)
@@ -54,6 +55,8 @@ fn plan(call: &Call, request: Request) -> ApiResult<Plan> {
     plans::preview(call, call.snapshot(), &request)
 }
 
+/// Authorizes and commits a change, and returns the result of [`Change::commit`]. A confirmed plan
+/// is replaced by a fresh one, and rejected with 409 if that is worse.
 fn change(call: &Call, mut change: Change) -> ApiResult<String> {
     call.authorize().change(&change)?;
     check_size(&change)?;
@@ -77,7 +80,8 @@ fn change(call: &Call, mut change: Change) -> ApiResult<String> {
     Ok(result)
 }
 
-/// Limits what a client can put in the store, where even a rejected command stays for an hour.
+/// Rejects a change that exceeds [`MAX_BODY_BYTES`] with 413, because even a rejected command stays
+/// in the store for an hour. The steps of a confirmed plan are not counted.
 fn check_size(change: &Change) -> ApiResult<()> {
     let stored = match change {
         // Only admins define add-ons, whose manifests can be large.

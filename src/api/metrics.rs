@@ -180,7 +180,8 @@ impl Metrics {
         }
     }
 
-    /// A token without a scope sees all tokens here, so that one scraper can watch their expiry.
+    /// Adds the expiry and quota metrics of tokens. A caller with a pool scope sees only itself.
+    /// Any other sees all tokens, so that one scraper can watch their expiry.
     fn tokens(&mut self, view: &View, caller: &Token) {
         let snapshot = view.snapshot();
         let is_visible = |it: &&Token| caller.pools.is_empty() || it.name == caller.name;

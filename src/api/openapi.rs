@@ -27,6 +27,7 @@ const ERRORS: [(&str, &str); 9] = [
     ),
 ];
 
+/// Returns the `OpenAPI` document for `routes`, without the internal ones.
 pub fn document(routes: &[Route]) -> Value {
     let mut settings = SchemaSettings::draft2020_12();
     settings.definitions_path = "/components/schemas".into();

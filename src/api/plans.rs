@@ -33,10 +33,11 @@ use crate::{
     store::{command::CommandKind, snapshot::Snapshot},
 };
 
+/// How long a previewed plan can be applied by its ID.
 const PLAN_TTL: Duration = Duration::from_mins(30);
 const MAX_PLANS_PER_TOKEN: usize = 16;
 
-/// Each token's latest plans. A preview changes nothing, so they are not stored.
+/// Each token's latest plans, in memory only. They are lost when the process exits.
 #[derive(Default)]
 pub struct PlanCache(Mutex<BTreeMap<TokenName, VecDeque<CachedPlan>>>);
 
@@ -87,6 +88,7 @@ pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult
     Ok(plan)
 }
 
+/// Handles `POST /v1/plans`: previews the operation and caches the plan for [`apply`].
 pub fn create(call: &Call, body: PlanRequest) -> ApiResult<PlanJson> {
     let request = body.into_request()?;
     call.authorize().request(&request)?;
@@ -106,6 +108,8 @@ pub struct ConfirmRequest {
     pub confirm: Option<String>,
 }
 
+/// Handles `POST /v1/plans/{plan}/apply`: submits one of the token's cached plans, and returns the
+/// run that the captain has started.
 pub fn apply(call: &Call, body: ConfirmRequest) -> ApiResult<OperationJson> {
     let id: String = call.parameter(0, "plan")?;
     let plan = call.service.plans.get(&call.token.name, &id).ok_or_else(|| {

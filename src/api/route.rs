@@ -22,15 +22,17 @@ use crate::{
     model::{Diagnostic, ErrorKind, token::TokenRole},
 };
 
-/// Public requests only name a few servers or settings.
+/// Default size limit of a request body. Public requests only name a few servers or settings.
 pub const MAX_BODY_BYTES: usize = 64 << 10;
-/// The CLI confirms a plan by sending all of its steps.
+/// Size limit of a body that an operator or admin sends to `/internal/changes`. The CLI confirms a
+/// plan by sending all of its steps.
 const MAX_CHANGE_BYTES: usize = 16 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 type Handler = Box<dyn Fn(&Call, &[u8]) -> ApiResult<Bytes> + Send + Sync>;
 
+/// An endpoint: its method and path, the minimum role, and its handler.
 pub struct Route {
     pub method: Method,
     pub path: &'static str,
@@ -42,6 +44,7 @@ pub struct Route {
     handler: Handler,
 }
 
+/// What the `OpenAPI` document says about an endpoint.
 pub struct RouteDoc {
     /// The `operationId`.
     pub id: &'static str,
@@ -94,7 +97,8 @@ impl Route {
         }
     }
 
-    /// A POST endpoint that exchanges stored records with a client of the same version.
+    /// Creates an undocumented POST endpoint that exchanges stored records with a client of the
+    /// same version.
     pub fn internal<B: DeserializeOwned + 'static, R: Serialize + 'static>(
         path: &'static str,
         handler: fn(&Call, B) -> ApiResult<R>,
@@ -109,6 +113,7 @@ impl Route {
         }
     }
 
+    /// Makes the endpoint require the operator role and see the latest commit.
     pub fn for_operators(self) -> Self {
         Self {
             role: TokenRole::Operator,
@@ -117,7 +122,7 @@ impl Route {
         }
     }
 
-    /// Encodes the response once per view and pool scope. It must depend on nothing else.
+    /// Caches the response per view and pool scope. The response must depend on nothing else.
     pub fn cached(self) -> Self {
         let (path, handler) = (self.path, self.handler);
         let handler = move |call: &Call, body: &[u8]| {
@@ -130,6 +135,7 @@ impl Route {
         }
     }
 
+    /// Makes the endpoint stream a run's events if the client accepts `text/event-stream`.
     pub fn streaming_events(mut self) -> Self {
         if let Some(doc) = &mut self.doc {
             doc.streams_events = true;
@@ -215,6 +221,7 @@ impl Route {
         Err(ApiError::new(status, error))
     }
 
+    /// Rejects a request to an internal endpoint unless the client has this version of pooldeck.
     fn check_version(&self, headers: &HeaderMap) -> ApiResult<()> {
         let version = env!("CARGO_PKG_VERSION");
         if self.doc.is_some() || headers.get(VERSION_HEADER).is_some_and(|it| it == version) {
@@ -226,7 +233,8 @@ impl Route {
     }
 }
 
-/// Runs code that reads the store or plans. A panic fails only this request.
+/// Runs `task` on a blocking thread, as code that reads the store or plans must. A panic fails only
+/// this request, with a 500.
 pub async fn blocking<T: Send + 'static>(
     task: impl FnOnce() -> ApiResult<T> + Send + 'static,
 ) -> ApiResult<T> {
@@ -242,7 +250,8 @@ fn encode(document: &impl Serialize) -> ApiResult<Bytes> {
     Ok(bytes.into())
 }
 
-/// Treats an empty body as `{}`, and ignores the content type, so that a plain `curl -d` works.
+/// Parses a JSON request body. An empty body counts as `{}`, and the content type is ignored, so
+/// that a plain `curl -d` works.
 fn decode<B: DeserializeOwned>(body: &[u8]) -> ApiResult<B> {
     serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(|error| {
         let invalid = Diagnostic::invalid_input("invalid request body", "see /openapi.json");

@@ -43,15 +43,17 @@ use crate::{
     store::Store,
 };
 
-/// Leaves most of the usual limit of 1,024 file descriptors to SSH and the store.
+/// Maximum number of open connections. It leaves most of the usual limit of 1,024 file descriptors
+/// to SSH and the store.
 const MAX_CONNECTIONS: usize = 256;
-/// One host must not lock out the others.
+/// Maximum number of open connections from one IP address, so that it cannot lock out the others.
 const MAX_CONNECTIONS_PER_ADDRESS: usize = 96;
-/// Also closes idle connections.
+/// Time limit for receiving a request's headers. It also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
-/// A renewed certificate takes effect within this time.
+/// How often the certificate and key are read again, so that a renewal needs no restart.
 const TLS_RELOAD_INTERVAL: Duration = Duration::from_mins(1);
 
+/// The listen address and TLS files of an [`ApiServer`].
 #[derive(Debug, Clone)]
 pub struct ServerOptions {
     /// Port 0 selects a free port.
@@ -184,7 +186,8 @@ struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    /// Returns a value that counts as a connection until it is dropped.
+    /// Returns a permit that counts as a connection until it is dropped, or `None` if a connection
+    /// limit has been reached.
     fn admit(&self, address: IpAddr) -> Option<Arc<IpAddr>> {
         let mut peers = lock(&self.peers);
         peers.retain(|it| it.strong_count() > 0);
@@ -243,6 +246,7 @@ fn router(service: Arc<Service>) -> Router {
         .with_state(service)
 }
 
+/// Middleware that counts responses by route and status code.
 async fn count(State(service): Shared, request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>();
     let route = route.map_or("unknown", MatchedPath::as_str).to_owned();
@@ -255,8 +259,8 @@ async fn count(State(service): Shared, request: Request, next: Next) -> Response
     response
 }
 
-/// Succeeds if the store is readable and some captain holds the lease. It needs no token, so its
-/// error has no details.
+/// Handles `/healthz`, which succeeds if the store is readable and some captain holds the lease. It
+/// needs no token, so its error has no details.
 async fn health(State(service): Shared) -> ApiResult<&'static str> {
     blocking(move || {
         let message = match client::has_captain(&*service.store) {
@@ -269,7 +273,7 @@ async fn health(State(service): Shared) -> ApiResult<&'static str> {
     .await
 }
 
-/// Succeeds only on the active captain, for load balancers.
+/// Handles `/readyz` for load balancers. It succeeds only on the active captain.
 async fn readiness(State(service): Shared) -> ApiResult<&'static str> {
     blocking(move || {
         service.active_view(false).map(|_| "ok\n").map_err(|_| {

@@ -26,6 +26,7 @@ use crate::{
     },
 };
 
+/// The state that all requests share.
 pub struct Service {
     pub store: Arc<dyn Store>,
     pub views: ViewCache,

@@ -179,6 +179,7 @@ fn subject(call: &Call) -> ApiResult<String> {
     parse_subject(&text).map_err(|_| ApiError::not_found("grant", text.escape_debug()))
 }
 
+/// Runs `action` on the credentials of the pool that the path names. Fails in the demo.
 fn access<T>(
     call: &Call,
     action: impl FnOnce(&PoolAccess<'_>) -> Result<T, Diagnostic>,

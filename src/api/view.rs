@@ -19,11 +19,13 @@ use crate::{
     },
 };
 
-/// The captain stores its observations this often.
+/// Age at which a view is read again even without a new commit. The captain stores its observations
+/// this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Limits the refreshes for commits by others. A run commits several times per second.
+/// Age below which [`ViewCache::recent`] reuses a view without checking for commits. A run commits
+/// several times per second.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// A view of up to this age is served while another request reads the next one.
+/// Maximum age of a view that is served while another request reads the next one.
 const MAX_AGE: Duration = Duration::from_secs(3);
 
 /// The store's contents at one time.
@@ -40,6 +42,7 @@ pub struct View {
 
 type Entries = BTreeMap<String, Arc<Hashed>>;
 
+/// An entry with its precomputed bucket and digest.
 struct Hashed {
     entry: Entry,
     bucket: u8,
@@ -55,7 +58,7 @@ impl Hashed {
         })
     }
 
-    /// Reuses the entry in `known` if it is unchanged.
+    /// Returns the hashed entry for `key`, reusing the one in `known` if it is unchanged.
     fn update(known: &Entries, key: &str, revision: Option<Revision>, value: &str) -> Arc<Self> {
         match known.get(key) {
             Some(old) if old.entry.revision == revision && *old.entry.value == *value => {
@@ -208,6 +211,7 @@ impl ViewCache {
         }
     }
 
+    /// Returns a view whose read began at or after `since`. Concurrent callers share one read.
     fn read_since(&self, store: &dyn Store, since: Instant) -> Result<Arc<View>, StoreError> {
         let _reading = lock(&self.reading);
         let previous = self.latest();
@@ -225,7 +229,7 @@ impl ViewCache {
     }
 }
 
-/// Locks a mutex whose contents stay valid if a request panics.
+/// Locks a mutex, ignoring poisoning. Its contents must stay valid if a request panics.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

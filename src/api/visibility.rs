@@ -23,6 +23,8 @@ use crate::{
     },
 };
 
+/// The read permissions of one token. `pool`, `server`, `run`, `alert`, `history` and `key` each
+/// return whether the token may see that object.
 pub struct Visibility<'a> {
     token: &'a Token,
     snapshot: &'a Snapshot,
@@ -136,7 +138,8 @@ impl<'a> Visibility<'a> {
         }
     }
 
-    /// Returns a visible entry without its hidden parts, or `None` if it has none.
+    /// Returns a copy of a visible entry without the parts that the token may not see, or `None` if
+    /// the entry needs no redaction.
     pub fn redact(&self, entry: &Entry) -> Result<Option<Entry>, StoreError> {
         let value = match entry.key.as_str() {
             name if name.starts_with(key::TOKENS) => json(&Token {

@@ -12,10 +12,10 @@ use crate::{
     store::decision::{AutomaticChange, DecisionState, Verdict},
 };
 
-/// Time for the first probe and preflight of a new VM.
+/// How long a newly ready VM has to become a spare, which takes a first probe and preflight.
 const PROBE_WAIT: SignedDuration = SignedDuration::from_mins(1);
 
-/// The backoff doubles with each failed VM, up to this many times.
+/// Maximum number of times that the retry backoff doubles, once for each further failed VM.
 const MAX_DOUBLINGS: usize = 4;
 
 /// The VM that automation would create.
@@ -29,7 +29,8 @@ pub(super) struct NewVm {
 }
 
 impl NewVm {
-    /// Returns `None` unless automation may create VMs.
+    /// Returns the VM that automation would create, or `None` if Proxmox is not configured or
+    /// `max_automatic_vms` is 0.
     pub fn allowed(scan: &Scan<'_>) -> Option<Self> {
         let settings = scan.snapshot.proxmox().ok()?;
         let nominal = settings.size.capacity();
@@ -48,7 +49,8 @@ impl NewVm {
         usize::try_from(by_cores.max(by_memory).max(1)).unwrap_or(usize::MAX)
     }
 
-    /// Decides about the next of the `needed` VMs that would resolve `shortage`.
+    /// Decides whether to create the next of the `needed` VMs that would resolve `shortage`.
+    /// Without `is_auto`, the creation is only proposed.
     pub fn decide(
         &self,
         scan: &Scan<'_>,
@@ -108,7 +110,9 @@ impl NewVm {
     }
 }
 
-/// Waits until the VMs for this pool, and those that an operator is creating, are spares.
+/// Returns a waiting verdict while a VM for this pool, or one that an operator requested, is about
+/// to become a spare. Returns a blocked verdict if an automatic VM has not become one within
+/// [`PROBE_WAIT`], and `None` if no VM is in the way.
 fn await_last_vm(
     scan: &Scan<'_>,
     (pool, automation): (&Pool, Automation),
@@ -118,7 +122,7 @@ fn await_last_vm(
     let vms = snapshot.vms.iter();
     let mut vms = vms.filter(|(_, vm)| vm.pool.as_ref().is_none_or(|it| *it == pool.name));
     vms.find_map(|(name, vm)| {
-        // No run has used it, and none can.
+        // The VM is ready and no run has used it, but it is not a spare for this pool.
         let is_unusable = vm.phase == VmPhase::Ready
             && snapshot.fleet.generation(name) == 0
             && !scan.held.contains_key(name)

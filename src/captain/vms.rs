@@ -35,15 +35,19 @@ use crate::{
     },
 };
 
+/// How often the nodes and templates are read from Proxmox.
 const CATALOG_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
-/// Ends before the client of a command stops waiting.
+/// Time limit for a catalog poll or a command's query. It expires before the command's client stops
+/// waiting.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
-/// A full clone copies the template's disks.
+/// Time limit for the cloning phase. A full clone copies the template's disks.
 const CLONE_TIMEOUT: SignedDuration = SignedDuration::from_hours(1);
-/// From the end of the clone until SSH works.
+/// Time limit from the end of the clone until SSH works, and for each step of a deletion.
 const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
+/// Delay before a failed step of a creation is retried.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(3);
-/// A deletion is retried until it succeeds, which may need an operator.
+/// Delay before a failed step of a deletion is retried. Retries never end, because success may need
+/// an operator.
 const DELETE_RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
 type Task<T> = AbortOnDropHandle<Result<T, Diagnostic>>;
@@ -51,9 +55,9 @@ type Task<T> = AbortOnDropHandle<Result<T, Diagnostic>>;
 /// What a command has read from Proxmox.
 enum Answer {
     Catalog(Catalog),
-    /// With a free VMID.
+    /// The catalog and a free VMID.
     Vacancy(Catalog, u32),
-    /// With the marker of the VM.
+    /// The VM's marker, and its verified address and host key.
     Connection(String, VmConnection),
 }
 
@@ -61,7 +65,7 @@ enum Answer {
 struct Driver {
     marker: String,
     phase: VmPhase,
-    /// Timeouts count from here, so they exclude time without a captain or under a stop.
+    /// Start of the phase's time limit. It restarts with a new captain and after an emergency stop.
     since: Timestamp,
     retry_at: Timestamp,
     step: Option<Task<Progress>>,
@@ -74,12 +78,13 @@ pub struct VmControl {
     poll: Option<Task<Catalog>>,
     /// When the last poll started, and with which settings.
     polled: Option<(Timestamp, ProxmoxLogin)>,
-    /// By the store key of their command.
+    /// The running queries, by the store key of their command.
     queries: BTreeMap<String, Task<Answer>>,
     drivers: BTreeMap<ServerName, Driver>,
 }
 
 impl VmControl {
+    /// Returns whether a query has been started for this command and not yet collected.
     pub fn has_taken(&self, command_key: &str) -> bool {
         self.queries.contains_key(command_key)
     }
@@ -95,7 +100,8 @@ impl VmControl {
     }
 }
 
-/// Returns the result of a task that has finished. The task must then be dropped.
+/// Returns the task's result, or `None` while it runs. After a result, the task must not be polled
+/// again.
 fn result_of<T>(task: &mut Task<T>) -> Option<Result<T, Diagnostic>> {
     Some(task.now_or_never()?.unwrap_or_else(|error| {
         Err(Diagnostic::new(ErrorKind::Internal, "a Proxmox task failed").with_cause(error))
@@ -103,7 +109,8 @@ fn result_of<T>(task: &mut Task<T>) -> Option<Result<T, Diagnostic>> {
 }
 
 impl<T: Transport, C: ClusterApi> Controller<T, C> {
-    /// Runs `work` with a new API client, so that a replaced token takes effect.
+    /// Spawns `work`, which fails with `Timeout` after `limit`. Each task gets a new API client, so
+    /// that a replaced token takes effect.
     fn spawn_proxmox_task<R: Send + 'static, F>(
         &self,
         settings: &Arc<ProxmoxSettings>,
@@ -229,6 +236,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         Ok(self.spawn_proxmox_task(settings, QUERY_TIMEOUT, work))
     }
 
+    /// Adds the record of a new VM in the `Cloning` phase to `commit`, and returns a message for
+    /// the client.
     fn create_vm(
         &mut self,
         command: &Command,
@@ -261,6 +270,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         Ok(message)
     }
 
+    /// Adds the VM's new address and host key to `commit`. Fails if the VM is no longer the ready
+    /// one with `marker`, or if another server has its name or address.
     fn reconnect_vm(
         &self,
         name: &ServerName,
@@ -284,7 +295,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         Ok(format!("{name} is at {address}, and SSH works"))
     }
 
-    /// The commit takes the server out of the fleet, so no later plan can select it.
+    /// Adds to `commit` the VM's change to `Deleting` or, with `forget`, the removal of its record.
+    /// Either takes the VM out of the fleet, so no later plan can select it. `typed` must be the
+    /// VM's name.
     fn delete_vm(
         &mut self,
         name: &ServerName,
@@ -354,6 +367,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
     }
 
+    /// Records the result of the VM's step if it has finished, or starts the next step when due.
     fn drive_vm(
         &mut self,
         settings: &Arc<ProxmoxSettings>,
@@ -378,7 +392,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 return Ok(());
             };
             driver.step = None;
-            // Otherwise it was deleted during the step.
+            // If the phase differs, a deletion was requested during the step; discard its result.
             if driver.phase == vm.phase {
                 driver.retry_at = match (&result, vm.phase) {
                     (Ok(_), _) => now,
@@ -408,7 +422,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         Ok(())
     }
 
-    /// After a conflict the result is lost, and the step is repeated.
+    /// Commits the result of a step to the VM's record. If the commit conflicts, the result is lost
+    /// and the step is repeated.
     fn record_step(
         &mut self,
         vm: &Vm,

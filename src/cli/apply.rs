@@ -71,6 +71,8 @@ impl PlannedChange {
     }
 }
 
+/// Runs `pooldeck apply`. Stops at the first change that does not succeed. Except with
+/// `--plan-only`, it succeeds only if every pool is in sync at the end.
 pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
     if !ctx.flags.plan_only {
         ctx.require_writable()?;
@@ -81,7 +83,7 @@ pub fn apply(ctx: &mut CliContext<'_>, args: &ApplyArgs) -> CliResult {
         let message = format!("confirmation \"{name}\" does not match; nothing was changed");
         return Err(CliError::usage(message, "name a pool of the file"));
     }
-    // That is only the first name; `args` has all of them.
+    // The global flag holds only the first `--confirm` name; `args` has all of them.
     ctx.flags.confirm = None;
     let apply = Apply {
         file,
@@ -197,6 +199,7 @@ impl Apply<'_> {
         Ok((diffs, changes))
     }
 
+    /// Plans the changes of all pools in order, each as if the earlier runs had succeeded.
     fn plan_all(
         &self,
         ctx: &CliContext<'_>,

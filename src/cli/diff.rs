@@ -78,6 +78,7 @@ pub(super) fn current_status(
     Ok(FleetStatus::new(snapshot, ctx.now()))
 }
 
+/// Runs `pooldeck diff`. The exit status is a failure unless every pool is in sync.
 pub fn diff(ctx: &mut CliContext<'_>, args: &FileArgs) -> CliResult {
     let (file, opened) = args.load(ctx)?;
     let diffs = declarative::diff(&file, &current_status(ctx, &opened)?);

@@ -108,6 +108,7 @@ impl StoreStatusJson {
         })
     }
 
+    /// Returns the alerts about the captains and the etcd endpoints.
     pub(super) fn findings(&self, snapshot: &Snapshot) -> Vec<Alert> {
         failover::findings(snapshot, &self.captains, &self.endpoints)
     }

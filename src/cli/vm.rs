@@ -94,7 +94,8 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &VmSubcommand) -> CliResult {
     }
 }
 
-/// Has the captain read the nodes and templates again. The snapshot then has them or the error.
+/// Asks the captain to read the nodes and templates again, unless `--read-only` is set. A failure
+/// to read them is not returned here, but by the next snapshot's `catalog`.
 fn refresh(ctx: &mut CliContext<'_>, opened: &OpenStore) -> CliResult<()> {
     if ctx.global.read_only {
         return Ok(());
@@ -257,8 +258,9 @@ fn delete(
     )
 }
 
-/// Shows the preview, submits the command that `confirmed` returns, and follows the VM's record
-/// until `outcome` has a result. That also receives the captain's answer to the command.
+/// Shows the preview, submits the command that `confirmed` returns, and polls the VM's record until
+/// `outcome` returns a result. `outcome` receives the record and the captain's answer to the
+/// command.
 fn apply(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
@@ -285,6 +287,8 @@ fn apply(
     ctx.print_all(lines)
 }
 
+/// Polls the VM's record and prints its progress until `outcome` returns a result. There is no
+/// timeout.
 fn follow(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,

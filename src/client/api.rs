@@ -19,16 +19,19 @@ use crate::{
     secret,
 };
 
-/// Carries the client's version. The endpoints under `/internal` require the captain's own.
+/// Request header with the client's version. The endpoints under `/internal` require it to match
+/// the captain's.
 pub const VERSION_HEADER: &str = "pooldeck-version";
 
-/// Marks the response of a captain that is not active, and has therefore done nothing.
+/// Response header that marks a captain that is not active, and has therefore done nothing.
 pub const STANDBY_HEADER: &str = "pooldeck-standby";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Short, so that a captain that lost power is soon replaced by the next URL.
+/// Time limit for [`ApiClient::query`] at each captain. It is short, so that the client soon moves
+/// on from a captain that lost power.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Allows for SSH to several control planes, and for planning on a busy captain.
+/// Time limit for [`ApiClient::call`] at each captain. It allows for SSH to several control planes,
+/// and for planning on a busy captain.
 const WRITE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Sends each request to whichever of a fleet's captains is active.
@@ -102,6 +105,8 @@ impl ApiClient {
             .block_on(self.send(&Method::POST, path, Some(body), true))
     }
 
+    /// Tries each captain in turn, starting with the one that answered last. Unless `is_query`, it
+    /// moves on only after a connection error or a standby's response, so no change is sent twice.
     async fn send<T: DeserializeOwned>(
         &self,
         method: &Method,
@@ -167,7 +172,8 @@ async fn rejection(response: Response) -> Diagnostic {
     }
 }
 
-/// The errors do not quote `text`, which may contain a password.
+/// Parses a captain's base URL, which must be HTTPS, or HTTP on a loopback address. The result ends
+/// in `/`. Errors do not quote `text`, which may contain a password.
 fn parse_url(text: &str) -> Result<Url, Diagnostic> {
     let invalid = |cause: &str| {
         Diagnostic::invalid_input("invalid API URL", "use https://HOST:PORT").with_cause(cause)

@@ -23,12 +23,14 @@ use crate::{
     },
 };
 
-/// Reads within this time of an update are served from the copy.
+/// How long after an update reads are served from the copy without asking the captain.
 const MAX_AGE: Duration = Duration::from_millis(250);
 
 /// How long a client that was connected waits for a restart or for a standby to take over.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A [`Store`] that reads from a local copy of the captain's records. Commits and lease operations
+/// fail; changes go through [`Remote`].
 pub struct RemoteStore {
     api: ApiClient,
     copy: Mutex<Replica>,
@@ -87,6 +89,8 @@ impl RemoteStore {
         self.copy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the copy, after updating it if it is outdated. While no captain is available, it
+    /// retries until [`FAILOVER_TIMEOUT`] has passed since the last update.
     fn current(&self) -> Result<MutexGuard<'_, Replica>, StoreError> {
         let mut copy = self.lock();
         while copy.is_outdated || copy.updated.elapsed() > MAX_AGE {
@@ -195,8 +199,9 @@ impl Store for RemoteStore {
             .collect())
     }
 
-    /// Clients only postpone the captain's idle exit and delete log archives. A captain that serves
-    /// the API never exits when idle, and deletes the archives itself.
+    /// Discards the write. Clients write the cache only to postpone the captain's idle exit and to
+    /// delete log archives. A captain that serves the API never exits when idle, and deletes the
+    /// archives itself.
     fn write_cache(&self, _: &BTreeMap<String, Option<String>>) -> Result<(), StoreError> {
         Ok(())
     }

@@ -29,7 +29,7 @@ use crate::{
 /// One run or settings command that brings a pool closer to its description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Unique among the changes of a pool.
+    /// What the change is about. A pool has at most one change of each kind.
     pub kind: ChangeKind,
     pub differences: Vec<Difference>,
     pub effect: Effect,
@@ -88,7 +88,7 @@ impl Difference {
         }
     }
 
-    /// Describes a dimension of the size, in which zero is no minimum.
+    /// Returns the difference in `cores` or `memory`. A `desired` of zero is shown as `any`.
     fn minimum<T: Display + Default + PartialEq + Copy>(
         field: &str,
         actual: T,
@@ -170,6 +170,7 @@ impl PoolSpec {
     }
 }
 
+/// Collects the differences between one pool and its description in `diff`.
 struct Comparison<'a> {
     spec: &'a PoolSpec,
     fleet: &'a Fleet,
@@ -182,6 +183,7 @@ impl Comparison<'_> {
         self.push(kind, differences, Effect::Run(Box::new(request.into())));
     }
 
+    /// Adds a change, unless `differences` is empty.
     fn push(&mut self, kind: ChangeKind, differences: Vec<Difference>, effect: Effect) {
         if !differences.is_empty() {
             self.diff.changes.push(Change {
@@ -192,6 +194,7 @@ impl Comparison<'_> {
         }
     }
 
+    /// Adds an error, prefixed with the position of the key at `path` in the file.
     fn reject(&mut self, path: &str, error: Diagnostic) {
         self.diff.errors.push(self.spec.locate(path, error));
     }
@@ -237,6 +240,7 @@ impl Comparison<'_> {
         self.run(ChangeKind::Create, differences, create);
     }
 
+    /// Adds an error for each differing field that is fixed at creation.
     fn immutable(&mut self, pool: &Pool) {
         fn differs<T: PartialEq + Display>(desired: Option<T>, current: &T) -> Option<String> {
             let desired = desired.filter(|it| it != current)?;
@@ -325,12 +329,14 @@ impl Comparison<'_> {
         }
     }
 
+    /// Adds a resize if the workers are below the requested size, or if the size was lowered enough
+    /// to remove a worker. The size is not compared while autoscaling is on.
     fn size(&mut self, pool: &Pool) {
         let spec = self.spec;
         if spec.cores.is_none() && spec.memory.is_none() {
             return;
         }
-        // In `propose` mode too, or the next apply would revert each accepted proposal.
+        // This includes `propose` mode, or the next apply would revert each accepted proposal.
         if spec.automation_over(pool.automation).autoscale != AutomationMode::Off {
             let note = "autoscaling manages the size, so `cores` and `memory` are not compared";
             return self.diff.notes.push(note.to_owned());
@@ -386,6 +392,7 @@ impl Comparison<'_> {
         self.run(kind, cores.into_iter().chain(memory).collect(), request);
     }
 
+    /// Adds the runs that enable the listed add-ons and disable the others, except for the CNI.
     fn addons(&mut self, pool: &Pool) {
         let listed = self.spec.addons.as_ref();
         let (mut unwanted, mut removals) = (Vec::new(), Vec::new());
@@ -444,7 +451,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// Compares one of the listed add-ons.
+    /// Returns how a listed add-on differs from the file: missing, incomplete or in its settings.
     fn addon(&self, name: &AddonName, installed: Option<&InstalledAddon>) -> Vec<Difference> {
         let (field, definition) = (format!("addons.{name}"), self.fleet.addons.get(name));
         let Some(installed) = installed else {
@@ -541,8 +548,8 @@ fn differing_fields(section: &str, both: &[impl Serialize; 2]) -> Vec<Difference
         .collect()
 }
 
-/// Returns the versions of the pool's kubelets, or else the recorded one. The record follows
-/// neither a manual nor an unfinished upgrade.
+/// Returns the versions of the pool's kubelets or, if none is known, the pool's recorded version.
+/// The kubelets come first because the record misses manual and unfinished upgrades.
 pub(super) fn running_versions(pool: &Pool, observed: &Observed) -> BTreeSet<Version> {
     let cluster = observed.pools.get(&pool.name);
     let members = pool.members.keys();

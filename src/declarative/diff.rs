@@ -14,13 +14,13 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolDiff {
     pub pool: PoolName,
-    /// In the order of execution.
+    /// The changes that the pool needs, in the order of execution.
     pub changes: Vec<Change>,
     /// What the file asks for but no change can achieve.
     pub errors: Vec<Diagnostic>,
     /// Why the pool may not be in sync even without changes, such as an open run.
     pub problems: Vec<Diagnostic>,
-    /// Fields that have no effect at present.
+    /// Remarks about fields that have no effect at present. They do not make the pool out of sync.
     pub notes: Vec<String>,
 }
 
@@ -35,6 +35,7 @@ impl PoolDiff {
         }
     }
 
+    /// Returns whether there are no changes, errors or problems.
     pub const fn is_in_sync(&self) -> bool {
         self.changes.is_empty() && self.errors.is_empty() && self.problems.is_empty()
     }

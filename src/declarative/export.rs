@@ -12,7 +12,8 @@ use crate::{
 };
 
 impl PoolFile {
-    /// Returns the file that every pool of `fleet` matches, unless its upgrade is unfinished.
+    /// Describes every pool of `fleet`. Each pool matches the result, unless its upgrade is
+    /// unfinished.
     pub fn export(fleet: &Fleet, observed: &Observed) -> Self {
         let pools = fleet.pools.iter();
         let pools = pools.map(|(name, pool)| (name.clone(), describe(pool, fleet, observed)));

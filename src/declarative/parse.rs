@@ -96,7 +96,7 @@ struct Fields<'a> {
 #[derive(Default)]
 struct Reader {
     errors: Vec<(FileLocation, Diagnostic)>,
-    /// The keys of the current pool.
+    /// The position of each key of the current pool, by path.
     locations: BTreeMap<String, FileLocation>,
 }
 
@@ -222,7 +222,8 @@ impl Reader {
         items.filter_map(|it| self.scalar(it, str::parse)).collect()
     }
 
-    /// Returns the entries of a mapping without duplicates. Null has none.
+    /// Returns the entries of a mapping, or none for null. Reports duplicate keys and other types
+    /// of node as errors.
     fn entries<'a>(&mut self, node: &'a YamlNode) -> Vec<(&'a YamlKey, &'a YamlNode)> {
         let mut unique: Vec<(&YamlKey, &YamlNode)> = Vec::new();
         match &node.value {
@@ -264,6 +265,7 @@ impl Reader {
         Some(node)
     }
 
+    /// Parses the scalar at the key `name`. Returns `None` if it is missing, null or invalid.
     fn field<T>(
         &mut self,
         fields: &mut Fields<'_>,
@@ -315,7 +317,7 @@ fn invalid(text: &str, hint: &str) -> Diagnostic {
     Diagnostic::invalid_input(format!("invalid value `{}`", text.escape_debug()), hint)
 }
 
-/// Rejects `+8`, which the command line would read as a relative change.
+/// Parses an integer. Rejects `+8`, which the command line would read as a relative change.
 fn number<T: FromStr>(text: &str) -> Result<T, Diagnostic> {
     let number = text.parse().ok().filter(|_| !text.starts_with('+'));
     number.ok_or_else(|| invalid(text, "use a whole number, such as 16"))

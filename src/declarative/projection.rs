@@ -28,7 +28,7 @@ impl Projection {
         Ok(plan)
     }
 
-    /// Records the result of a plan that was made elsewhere.
+    /// Updates the projected pool and its nodes as if `plan` had succeeded.
     pub fn assume_success(&mut self, plan: &Plan, now: Timestamp) {
         let Some(mut pool) = plan.target_pool().filter(|_| !plan.is_empty()) else {
             return;
@@ -43,7 +43,7 @@ impl Projection {
                 && let Some(facts) = &mut status.facts
             {
                 facts.forget_membership(&pool);
-                // The report is from before the server joined.
+                // Discard the preflight report, which is from before the server joined.
                 status.preflight = None;
             }
         }

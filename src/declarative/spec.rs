@@ -80,6 +80,7 @@ pub struct PoolSpec {
     pub(super) locations: BTreeMap<String, FileLocation>,
 }
 
+/// The settings of each add-on, by key.
 pub(super) type AddonSpecs = BTreeMap<AddonName, BTreeMap<String, String>>;
 
 impl PoolSpec {

@@ -25,8 +25,8 @@ use crate::model::{
 
 pub(super) const KEY: &str = "pooldeck_proxmox";
 
-/// Stands for every VM while templates are evaluated. A value that depends on the host's name
-/// therefore remains a template, and is rejected as one.
+/// Placeholder host name with which the templates of `all` are evaluated for VMs. A value that
+/// depends on the host's name therefore remains a template, and is rejected as one.
 const ANY_VM: &str = "{{ inventory_hostname }}";
 
 /// Variables that describe one machine, or that a VM gets from its record.
@@ -40,7 +40,8 @@ const NOT_INHERITED: [&str; 7] = [
     "pooldeck_expect_memory",
 ];
 
-/// Returns the settings in `all`, the variables of that group, if it has any.
+/// Parses `pooldeck_proxmox` from `all`, the variables of that group. Returns `None` if it is not
+/// set or is unusable. Errors are added to `report`.
 pub(super) fn resolve(
     all: &Vars,
     mut hosts: Hosts,
@@ -91,7 +92,7 @@ pub(super) fn resolve(
         errors.push(InventoryError::new(&node.at, message, hint));
     }
     let name = ProxmoxSettings::placeholder_name();
-    // The warnings are those of any other host in `all`.
+    // Discard the warnings, which are the same as for any other host in `all`.
     let access = connection::access(
         name.as_str(),
         &at,
@@ -222,7 +223,8 @@ fn convert<T>(
         .or_else(|| reject(node, errors, format!("invalid value for `{key}`"), hint))
 }
 
-/// Other Proxmox clients take the URL with or without the API's path.
+/// Reads an HTTPS URL and returns its origin. The path `/api2/json` is optional, as in other
+/// Proxmox clients.
 fn url(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
     convert((key, node), errors, URL_HINT, |text| {
         let url = Url::parse(text).ok()?;

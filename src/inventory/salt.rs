@@ -56,7 +56,8 @@ fn entry(fleet: &Fleet, server: &Server) -> BTreeMap<&'static str, Value> {
     ])
 }
 
-/// Salt writes `-o` before each item, and splits the whole command line like a shell.
+/// Returns the roster's `ssh_options`, shell-quoted. Salt writes `-o` before each item, and splits
+/// the whole command line like a shell.
 fn ssh_options(access: &SshAccess) -> Vec<String> {
     let mut items = vec!["StrictHostKeyChecking=yes".to_owned()];
     if access.option_arguments(None).is_err() {

@@ -24,14 +24,15 @@ pub struct ProxmoxSettings {
     pub storage: Option<String>,
     /// The Proxmox resource pool that VMs are added to.
     pub resource_pool: Option<String>,
+    /// The default size of a new VM.
     pub size: VmSize,
-    /// `None` for DHCP.
+    /// The range of static addresses, or `None` for DHCP.
     pub addresses: Option<StaticRange>,
     /// The account that cloud-init sets up.
     pub user: String,
     /// Lines of `authorized_keys`.
     pub ssh_public_keys: Vec<String>,
-    /// How many VMs that auto-heal and autoscale have created may exist.
+    /// Maximum number of existing VMs that auto-heal and autoscale created. 0 disables creation.
     pub max_automatic_vms: u32,
     /// The settings of the `all` group, without a name or address.
     pub defaults: Server,
@@ -70,20 +71,21 @@ pub struct ProxmoxLogin {
     pub ca_file: Option<PathBuf>,
     /// `USER@REALM!NAME`.
     pub token_id: String,
+    /// Where the token's secret is read from.
     pub token: PasswordSource,
 }
 
 /// Addresses that are reserved for VMs, from `first` to `last` inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StaticRange {
-    /// With the prefix length of the subnet.
+    /// The first address, with the prefix length of the subnet.
     pub first: Ipv4Net,
     pub last: Ipv4Addr,
     pub gateway: Ipv4Addr,
 }
 
 impl StaticRange {
-    /// Yields the addresses that a VM can have.
+    /// Yields the range without the gateway, network and broadcast addresses.
     pub fn addresses(self) -> impl Iterator<Item = Ipv4Addr> {
         let reserved = [self.gateway, self.first.network(), self.first.broadcast()];
         (self.first.addr()..=self.last).filter(move |it| !reserved.contains(it))

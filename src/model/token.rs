@@ -11,10 +11,11 @@ use super::{
     name::{TokenName, is_label},
 };
 
-/// Lets secret scanners recognize a token.
+/// Prefix of every token secret, which lets secret scanners recognize it.
 const SECRET_PREFIX: &str = "pooldeck_";
 
-/// A login name cannot contain a colon, so no other actor starts with this.
+/// Prefix of a token's actor name. A login name cannot contain a colon, so no other actor starts
+/// with it.
 const ACTOR_PREFIX: &str = "token:";
 
 /// What a token may do. Each role includes the previous one.
@@ -216,7 +217,7 @@ impl Token {
         self.members(fleet.pools.values()).into_values().sum()
     }
 
-    /// Returns how much more the quota allows. An unlimited component is very large.
+    /// Returns the unused part of the quota. An unlimited component is close to its type's maximum.
     pub fn room(&self, fleet: &Fleet) -> Capacity {
         self.upper_limit().saturating_sub(self.usage(fleet))
     }
@@ -250,6 +251,7 @@ impl Token {
         Capacity::new(cores.unwrap_or(u32::MAX), memory.unwrap_or(Bytes(u64::MAX)))
     }
 
+    /// Returns the capacity of each member of those `pools` that are in scope.
     fn members<'a>(
         &self,
         pools: impl Iterator<Item = &'a Pool>,

@@ -15,21 +15,23 @@ use super::{Automation, Bytes, Capacity, Diagnostic, PoolName, ServerName, proxm
 pub enum VmCommand {
     /// Read the nodes and templates now. Changes nothing.
     Refresh,
-    /// Completes once the VM is recorded. Its [`Vm::phase`] shows the progress.
+    /// Create a VM. The command completes once the VM is recorded; [`Vm::phase`] shows the
+    /// progress.
     Create(VmRequest),
     /// Read a VM's address and host key from its guest agent again.
     Reconnect(ServerName),
-    /// Completes once the VM has left the fleet. Its record remains until it is destroyed.
+    /// Delete a VM. The command completes once the VM has left the fleet. Without `forget`, its
+    /// record remains until it is destroyed.
     Delete {
         name: ServerName,
         /// Remove only the record, and change nothing in Proxmox.
         forget: bool,
-        /// The name as typed.
+        /// The typed confirmation, which must equal `name`.
         typed: Option<String>,
     },
 }
 
-/// A request for a VM. What is unset comes from the settings, or is chosen.
+/// A request for a VM. Unset fields come from the settings or are chosen automatically.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VmRequest {
@@ -47,7 +49,7 @@ pub struct VmRequest {
 }
 
 impl VmRequest {
-    /// Returns the request of auto-heal or autoscale.
+    /// Returns the request that auto-heal or autoscale makes for `pool`, with all defaults.
     pub fn for_pool(pool: &PoolName) -> Self {
         Self {
             pool: Some(pool.clone()),
@@ -76,8 +78,10 @@ impl Default for VmSize {
 }
 
 impl VmSize {
+    /// Checks that a Kubernetes node could run on this size.
+    ///
     /// # Errors
-    /// If no Kubernetes node could run on it.
+    /// If it has no CPU, less than 1 GiB of memory or less than 8 GiB of disk.
     pub fn validate(self) -> Result<(), Diagnostic> {
         if self.cores > 0 && self.memory >= Bytes::gib(1) && self.disk >= Bytes::gib(8) {
             return Ok(());
@@ -106,16 +110,18 @@ impl fmt::Display for VmSize {
 pub struct VmSpec {
     pub name: ServerName,
     pub template: Template,
-    /// Where it is created. It may be migrated later.
+    /// The Proxmox node on which the VM is created. It may be migrated later.
     pub node: String,
     pub size: VmSize,
-    /// `None` for DHCP.
+    /// The static address and gateway, or `None` for DHCP.
     pub network: Option<StaticNetwork>,
+    /// The account that cloud-init sets up, and that SSH logs in to.
     pub user: String,
 }
 
 impl VmSpec {
-    /// Returns a request that leaves nothing to be chosen again.
+    /// Returns a request with every choice fixed to this spec, so that the captain creates the VM
+    /// that was previewed.
     pub fn request(&self) -> VmRequest {
         VmRequest {
             name: Some(self.name.clone()),
@@ -142,7 +148,7 @@ pub struct StaticNetwork {
     pub gateway: Ipv4Addr,
 }
 
-/// What the guest agent reported, and an SSH login confirmed.
+/// A VM's address and host key, as reported by its guest agent and confirmed by an SSH login.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmConnection {
     pub address: Ipv4Addr,
@@ -179,11 +185,12 @@ pub struct Vm {
     pub since: Timestamp,
     /// Why it failed, or else what the phase is waiting for.
     pub error: Option<Diagnostic>,
-    /// Set once it has been ready.
+    /// The verified address and host key. `None` until the VM first becomes ready.
     pub connection: Option<VmConnection>,
 }
 
 impl Vm {
+    /// Returns whether automation requested the VM.
     pub fn is_automatic(&self) -> bool {
         Automation::from_actor(&self.by).is_some()
     }
@@ -192,11 +199,12 @@ impl Vm {
         matches!(self.phase, VmPhase::Cloning | VmPhase::Starting)
     }
 
-    /// Returns whether the captain has work to do for it.
+    /// Returns whether the VM is being created or deleted.
     pub const fn is_changing(&self) -> bool {
         self.is_being_created() || matches!(self.phase, VmPhase::Deleting)
     }
 
+    /// Returns the verified address, or else the planned static one.
     pub fn address(&self) -> Option<Ipv4Addr> {
         let verified = self.connection.as_ref().map(|it| it.address);
         verified.or(self.spec.address())
@@ -215,7 +223,7 @@ impl Vm {
         description.split_whitespace().any(|it| it == self.marker)
     }
 
-    /// Returns the record at the start of another phase.
+    /// Returns a copy of the record that starts `phase` at `now`, without an error.
     pub fn enter(&self, phase: VmPhase, now: Timestamp) -> Self {
         Self {
             phase,

@@ -26,10 +26,11 @@ use crate::{
 };
 
 const TASK_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Errors are stored, and a guest can influence their text.
+/// Maximum length of error text quoted from Proxmox. Errors are stored, and a guest can influence
+/// their text.
 const MAX_CAUSE_CHARS: usize = 300;
 
-/// A real cluster, reached directly from this host.
+/// Connects to a real Proxmox cluster over HTTPS, without a proxy.
 pub struct NetworkProxmox;
 
 impl ProxmoxConnector for NetworkProxmox {
@@ -70,7 +71,11 @@ struct Api {
 type Parameters<'a> = [(&'a str, String)];
 
 impl Api {
-    /// Sends a request and returns its `data`.
+    /// Sends a request to `/api2/json/{path}` and returns the `data` of the response.
+    ///
+    /// # Errors
+    /// `PermissionDenied` for HTTP 401 and 403, `InvalidInput` for 400, `FailedPrecondition` for
+    /// 500, and `Unavailable` for any other error status.
     async fn call(
         &self,
         method: Method,
@@ -139,6 +144,7 @@ impl Api {
         (!text.is_empty()).then(|| text.chars().take(MAX_CAUSE_CHARS).collect())
     }
 
+    /// URL-encodes `parameters` for a query string or form body, with `%20` for a space.
     fn encode(&self, parameters: &Parameters<'_>) -> String {
         let mut url = self.url.clone();
         url.query_pairs_mut().clear().extend_pairs(parameters);
@@ -150,7 +156,9 @@ impl Api {
         self.call(Method::GET, path, &[]).await
     }
 
-    /// Sends a request that returns a task ID, and polls `GET /nodes/{node}/tasks/{upid}/status`.
+    /// Sends a request that starts a task, and polls `GET /nodes/{node}/tasks/{upid}/status` until
+    /// the task ends. Fails with `StepFailed` if the task does, and with `Unavailable` if a poll
+    /// does.
     async fn run_task(
         &self,
         method: Method,
@@ -182,7 +190,8 @@ impl Api {
         }
     }
 
-    /// `GET /cluster/resources`. Everything but a guest's ID and node can be several seconds old.
+    /// Returns the entries of `GET /cluster/resources`. Everything but a guest's ID and node can be
+    /// several seconds old.
     async fn resources(&self) -> Result<Vec<Value>, Diagnostic> {
         match self.get("cluster/resources").await? {
             Value::Array(resources) => Ok(resources),
@@ -341,7 +350,7 @@ fn invalid() -> Diagnostic {
         .with_hint("check that `url` leads to Proxmox VE 8 or later")
 }
 
-/// Proxmox sends some integers as strings.
+/// Reads an unsigned integer from a JSON number or string. Proxmox sends some integers as strings.
 fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
     let number = value.as_u64().or_else(|| value.as_str()?.parse().ok())?;
     number.try_into().ok()
@@ -379,6 +388,8 @@ fn parse_catalog(resources: &[Value]) -> Catalog {
     catalog
 }
 
+/// Extracts the fields of a [`Guest`] that its configuration holds. `vmid`, `node` and `running`
+/// keep their defaults.
 fn parse_config(config: &Value) -> Guest {
     let text = |key: &str| config[key].as_str();
     let is_drive = |key: &&str| {
@@ -422,6 +433,8 @@ fn parse_size(text: &str) -> Option<Bytes> {
     text.parse().ok().map(Bytes).or_else(with_unit)
 }
 
+/// Returns the IPv4 addresses of the interface with the guest's MAC address, except link-local
+/// ones.
 fn parse_addresses(data: &Value, guest: &Guest) -> Vec<Ipv4Addr> {
     let is_first_device = |interface: &&Value| {
         let macs = interface["hardware-address"]

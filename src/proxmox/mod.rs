@@ -16,26 +16,28 @@ use crate::model::{
     vm::Vm,
 };
 
-/// An `Unavailable` error leaves the outcome of a change unknown. Any other is a rejection.
+/// The result of a Proxmox call. An `Unavailable` error leaves the outcome of a change unknown. Any
+/// other error means that it was rejected or failed.
 pub type ProxmoxFuture<'a, T> = BoxFuture<'a, Result<T, Diagnostic>>;
 
-/// Reaches Proxmox. Implemented by [`NetworkProxmox`] and the simulator.
+/// Creates Proxmox API clients. Implemented by [`NetworkProxmox`] and the simulator.
 pub trait ProxmoxConnector: Send + Sync {
-    /// Reads the token and the CA file. Sends nothing.
+    /// Creates a client from the token and the CA file, without sending a request.
     fn connect(&self, login: &ProxmoxLogin) -> Result<Box<dyn ProxmoxApi>, Diagnostic>;
 }
 
 /// The calls that pooldeck makes. A change completes when its task has ended, and continues in
 /// Proxmox if its future is dropped.
 pub trait ProxmoxApi: Send + Sync {
+    /// Returns the nodes and templates that the token can see.
     fn catalog(&self) -> ProxmoxFuture<'_, Catalog>;
     /// Returns the lowest free VMID. It is not reserved.
     fn next_vmid(&self) -> ProxmoxFuture<'_, u32>;
-    /// Considers all guests, including those that the token cannot see.
+    /// Returns whether no guest has this VMID, including guests that the token cannot see.
     fn is_free(&self, vmid: u32) -> ProxmoxFuture<'_, bool>;
     /// Returns the QEMU VM with this ID on any node, if the token can see it.
     fn guest(&self, vmid: u32) -> ProxmoxFuture<'_, Option<Guest>>;
-    /// Clones the template, with [`Vm::description`].
+    /// Clones the VM's template to its VMID, and sets [`Vm::description`] as the clone's notes.
     fn clone_template<'a>(
         &'a self,
         vm: &'a Vm,
@@ -48,6 +50,7 @@ pub trait ProxmoxApi: Send + Sync {
         vm: &'a Vm,
         settings: &'a ProxmoxSettings,
     ) -> ProxmoxFuture<'a, ()>;
+    /// Resizes a disk, or starts, stops or destroys the VM, and waits for the task to end.
     fn change<'a>(&'a self, guest: &'a Guest, change: Change<'a>) -> ProxmoxFuture<'a, ()>;
     /// Asks the guest agent for the addresses of the first network device.
     fn addresses<'a>(&'a self, guest: &'a Guest) -> ProxmoxFuture<'a, Vec<Ipv4Addr>>;
@@ -61,11 +64,11 @@ pub struct Guest {
     pub vmid: u32,
     pub node: String,
     pub description: String,
-    /// The operation that holds it, such as `clone` or `backup`.
+    /// The operation that has locked the VM, such as `clone` or `backup`.
     pub lock: Option<String>,
     pub running: bool,
     pub has_cloud_init: bool,
-    /// The device, such as `scsi0`, and its size.
+    /// The boot disk's device name, such as `scsi0`, and its size.
     pub boot_disk: Option<(String, Bytes)>,
     /// The MAC address of `net0`.
     pub mac: Option<String>,

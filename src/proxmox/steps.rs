@@ -26,11 +26,11 @@ pub enum Progress {
     Ready(VmConnection),
     /// The creation cannot succeed.
     Failed(Diagnostic),
-    /// No guest has the VMID.
+    /// The deletion is complete: no guest has the VMID.
     Gone,
 }
 
-/// What has the VMID of a record.
+/// What Proxmox has under the VMID of a record.
 enum Occupant {
     Nothing,
     /// The recorded VM, unlocked.
@@ -48,7 +48,7 @@ pub async fn free_vmid(api: &dyn ProxmoxApi, recorded: &BTreeSet<u32>) -> Result
     Ok(vmid)
 }
 
-/// Performs the next step.
+/// Performs the next step of the VM's phase. After an error, the caller should retry.
 pub async fn advance(
     api: &dyn ProxmoxApi,
     transport: &impl Transport,
@@ -93,8 +93,11 @@ pub async fn reconnect(
     }
 }
 
-/// Fails while the owner cannot be told. A clone is locked, has a temporary description and is not
-/// in its resource pool until its disks have been copied (`clone_vm` in `PVE::API2::Qemu`).
+/// Looks up what has the record's VMID, and checks its marker.
+///
+/// Fails with `InProgress` while the VM is locked or hidden from the token, because its owner is
+/// then unknown. A clone is locked, has a temporary description and is not in its resource pool
+/// until its disks have been copied (`clone_vm` in `PVE::API2::Qemu`).
 async fn occupant(api: &dyn ProxmoxApi, vm: &Vm) -> Result<Occupant, Diagnostic> {
     let vmid = vm.vmid;
     let Some(guest) = api.guest(vmid).await? else {
@@ -125,6 +128,8 @@ async fn occupant(api: &dyn ProxmoxApi, vm: &Vm) -> Result<Occupant, Diagnostic>
     })
 }
 
+/// Clones the template. The creation fails only if Proxmox reports a failure and the VMID is still
+/// free.
 async fn clone(
     api: &dyn ProxmoxApi,
     settings: &ProxmoxSettings,
@@ -138,6 +143,7 @@ async fn clone(
     }
 }
 
+/// Grows the boot disk if it is too small, and otherwise configures and starts the VM.
 async fn start(
     api: &dyn ProxmoxApi,
     settings: &ProxmoxSettings,
@@ -173,8 +179,10 @@ async fn start(
     }
 }
 
-/// The agent can start before cloud-init has replaced the template's host key, so every attempt
-/// reads the key again.
+/// Reads the VM's address and host key from the guest agent, and verifies them with an SSH probe.
+///
+/// Every attempt reads the key again, because the agent can start before cloud-init has replaced
+/// the template's host key.
 async fn connect(
     api: &dyn ProxmoxApi,
     transport: &impl Transport,

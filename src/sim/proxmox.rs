@@ -22,7 +22,7 @@ use crate::{
     proxmox::{Change, Guest, ProxmoxApi, ProxmoxConnector, ProxmoxFuture},
 };
 
-/// Of a request, and again of its response.
+/// Simulated delay of a request, and again of its response.
 const LATENCY: Duration = Duration::from_millis(50);
 const CLONE_TIME: Duration = Duration::from_secs(6);
 const BOOT_TIME: Duration = Duration::from_secs(6);
@@ -164,7 +164,8 @@ impl SimProxmox {
         found.ok_or_else(|| rejection("the VM does not exist"))
     }
 
-    /// Logs a change that has taken effect.
+    /// Logs a change that has taken effect. Fails as unreachable while `lost_responses` is
+    /// positive, and decrements it.
     fn respond(&mut self, change: &str, vmid: u32) -> Result<(), Diagnostic> {
         self.changes.push(format!("{change} {vmid}"));
         self.lost_responses = match self.lost_responses.checked_sub(1) {

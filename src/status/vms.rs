@@ -23,6 +23,8 @@ pub struct VmPreview {
 }
 
 impl VmPreview {
+    /// Previews the creation of a VM.
+    ///
     /// # Errors
     /// If the captain would reject the request.
     pub fn create(snapshot: &Snapshot, request: &VmRequest) -> Result<Self, Diagnostic> {
@@ -61,6 +63,8 @@ impl VmPreview {
         })
     }
 
+    /// Previews the deletion of a VM or, with `forget`, the removal of only its record.
+    ///
     /// # Errors
     /// If the captain would reject the request.
     pub fn delete(

@@ -42,7 +42,7 @@ pub enum Change {
     SetAddons {
         revision: Revision,
         catalog: AddonCatalog,
-        /// For the audit log.
+        /// The message for the audit log and the operator.
         description: String,
     },
     CreateToken(Token),

@@ -20,9 +20,9 @@ const PARAMETERS: [(&str, &str); 4] = [
 pub struct EtcdUrl {
     /// `HOST:PORT` of each member. Not empty.
     pub endpoints: Vec<String>,
-    /// All keys are below `/PREFIX/`.
+    /// The key prefix, without slashes. All keys are below `/PREFIX/`.
     pub prefix: String,
-    /// `None` only if every endpoint is a loopback address.
+    /// The TLS files. `None` means plain text, which is allowed only if every endpoint is loopback.
     pub tls: Option<TlsFiles>,
     /// Overrides the directory of this host's cache, wall view and notification settings.
     pub dir: Option<PathBuf>,

@@ -37,9 +37,10 @@ pub struct CaptainHost {
 pub struct CaptainProcess {
     pub host: CaptainHost,
     pub pid: u32,
-    /// Set while it considers itself active.
+    /// The captain's epoch while it considers itself active, and otherwise `None`.
     pub epoch: Option<Epoch>,
-    /// `None` for the active captain, and until a standby has finished its first check.
+    /// The standby's latest self-check. `None` for the active captain, and until the first check
+    /// has finished.
     pub check: Option<StandbyCheck>,
 }
 

@@ -15,13 +15,14 @@ use crate::model::FleetId;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub key: String,
-    /// `None` for a cache entry.
+    /// The record's revision, or `None` for a cache entry.
     pub revision: Option<Revision>,
     /// JSON text.
     pub value: Arc<str>,
 }
 
 impl Entry {
+    /// Returns the entry's bucket, which depends only on its key.
     pub fn bucket(&self) -> u8 {
         hash(&self.key).to_le_bytes()[0]
     }
@@ -32,7 +33,7 @@ impl Entry {
     }
 }
 
-/// Only the server computes hashes, so the algorithm need not be stable.
+/// Hashes `value`. Only the server computes hashes, so the algorithm need not be stable.
 fn hash(value: &impl std::hash::Hash) -> u64 {
     use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
@@ -50,6 +51,7 @@ pub struct Update {
     pub buckets: BTreeMap<u8, Bucket>,
 }
 
+/// All visible entries of one bucket, and the wrapping sum of their digests.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Bucket {
     pub digest: u64,

@@ -18,6 +18,8 @@ fn refusal(message: String, hint: impl Into<String>) -> Diagnostic {
 }
 
 impl Snapshot {
+    /// Returns the inventory's Proxmox settings.
+    ///
     /// # Errors
     /// If the inventory has no `pooldeck_proxmox`.
     pub fn proxmox(&self) -> Result<&Arc<ProxmoxSettings>, Diagnostic> {
@@ -40,6 +42,7 @@ impl Snapshot {
         status.catalog.as_ref().map_err(Clone::clone)
     }
 
+    /// Returns the record of the VM `name`, or a `NotFound` error.
     pub fn vm(&self, name: &ServerName) -> Result<&Vm, Diagnostic> {
         self.vms.get(name).ok_or_else(|| {
             Diagnostic::new(
@@ -68,7 +71,8 @@ impl Snapshot {
         self.inventory.servers.contains_key(name) || self.vms.contains_key(name)
     }
 
-    /// Returns the other server that has the name of the VM `name`, or `address`.
+    /// Returns a description of the conflict if the inventory also lists `name`, or if another
+    /// server has `address`.
     pub fn vm_collision(&self, name: &ServerName, address: Option<Ipv4Addr>) -> Option<String> {
         if self.inventory.servers.contains_key(name) {
             return Some(format!("the inventory also lists {name}"));
@@ -96,6 +100,8 @@ impl Snapshot {
         owners
     }
 
+    /// Checks that VMs may be created and deleted.
+    ///
     /// # Errors
     /// During an emergency stop, and while the inventory is invalid.
     pub fn require_vm_changes(&self) -> Result<(), Diagnostic> {
@@ -201,6 +207,8 @@ impl Snapshot {
         })
     }
 
+    /// Returns the network settings with `wanted` or else the first free static address, or `None`
+    /// for DHCP. Fails if `wanted` is taken or outside the range, or if no address is free.
     fn choose_network(
         &self,
         name: &ServerName,
@@ -244,7 +252,7 @@ impl Snapshot {
         let refuse = |reason: String, hint: String| {
             Err(refusal(format!("cannot delete {name}: {reason}"), hint))
         };
-        // It stays a server of the fleet, whatever it is being used for.
+        // The inventory keeps this server in the fleet, so it may be forgotten even while in use.
         if forget && self.inventory.servers.contains_key(name) {
             return Ok(vm);
         }
@@ -293,7 +301,8 @@ impl Snapshot {
     }
 }
 
-/// Returns at least one template. With local storage, each node has its own under the same name.
+/// Returns the templates whose name or VMID is `wanted`, or else the configured one. Fails if there
+/// is none. With local storage, each node has its own template under the same name.
 fn find_templates<'a>(
     catalog: &'a Catalog,
     wanted: Option<&String>,

@@ -11,8 +11,8 @@ use crate::{
     status::FleetStatus,
 };
 
-/// Returns nothing for a fleet without tokens. They are created with the CLI, which can write the
-/// secret to a file.
+/// Returns the actions that show and revoke tokens, or none if the fleet has no tokens. Tokens are
+/// created with the CLI, which can write the secret to a file.
 pub fn actions(status: &FleetStatus) -> Vec<Action> {
     if status.snapshot.tokens.is_empty() {
         return Vec::new();

@@ -87,7 +87,8 @@ fn delete(snapshot: &Snapshot, name: &ServerName) -> Option<Action> {
     Some(Action::dialog(dialog))
 }
 
-/// VMs are not in the server list until they are ready, so this page shows their progress.
+/// Returns the page that lists the VMs, Proxmox nodes and templates. It shows the progress of new
+/// VMs, which are not in the server list until they are ready.
 fn page() -> TextPage {
     TextPage::new("VMs", |ctx, text, filter| {
         let snapshot = &ctx.status.snapshot;

@@ -11,7 +11,7 @@ use crate::{
     store::StoreError,
 };
 
-/// Each read takes one request per pool, for its usage history.
+/// Delay between reads. Each read takes one request per pool, for its usage history.
 const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Sends a view or an error every few seconds, until `on_message` returns false.

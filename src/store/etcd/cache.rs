@@ -23,7 +23,7 @@ const OBSERVATIONS: [&str; 4] = [
     cache_key::CAPTAIN,
 ];
 
-/// Whose observations a cache holds.
+/// The fleet and epoch whose observations a cache holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
     pub fleet: FleetId,
@@ -31,6 +31,7 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// Returns the store's fleet and latest epoch.
     pub fn latest(meta: &Meta) -> Self {
         Self {
             fleet: meta.head.value.fleet.clone(),
@@ -39,7 +40,7 @@ impl Owner {
     }
 }
 
-/// `None` if it was opened read-only on a host that has no cache.
+/// This host's cache file. Holds `None` if it was opened read-only and the file does not exist.
 pub struct HostCache(Option<CacheFile>);
 
 impl HostCache {
@@ -88,8 +89,8 @@ impl HostCache {
         text.map(|text| decode(OWNER, &text)).transpose()
     }
 
-    /// Hands the cache to a new epoch. Observations are kept only if this host also had the
-    /// previous one, as after a restart on SQLite.
+    /// Makes `new` the owner of the cache. Observations are kept only if the cache is from the
+    /// epoch just before, as after a restart on SQLite. A cache of another fleet is emptied.
     pub fn adopt(&self, new: &Owner) -> Result<(), StoreError> {
         match self.owner()?.filter(|owner| owner.fleet == new.fleet) {
             Some(owner) if owner.epoch.0 + 1 == new.epoch.0 => self.reset(&[], new),
@@ -98,6 +99,7 @@ impl HostCache {
         }
     }
 
+    /// Deletes all entries, and assigns the cache to `fleet` at epoch 0.
     pub fn clear(&self, fleet: &FleetId) -> Result<(), StoreError> {
         let (fleet, epoch) = (fleet.clone(), Epoch(0));
         self.reset(&[""], &Owner { fleet, epoch })

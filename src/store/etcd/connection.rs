@@ -26,7 +26,8 @@ use crate::{
 
 /// How long one member gets to answer. With etcd's defaults, an election takes one to two seconds.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// No attempt starts after this time. It allows for an election and for one silent member.
+/// How long a request is retried, or longer until each member has been tried. It allows for an
+/// election and for one unresponsive member.
 const RETRY_PERIOD: Duration = Duration::from_secs(7);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -50,7 +51,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Reads the TLS files. The first request connects.
+    /// Creates a connection and reads its TLS files. It does not connect until the first request.
     pub fn new(url: &EtcdUrl) -> Result<Self, StoreError> {
         let mut options = ConnectOptions::new()
             .with_connect_timeout(ATTEMPT_TIMEOUT)
@@ -74,11 +75,12 @@ impl Connection {
         })
     }
 
-    /// Sends a request that is safe to repeat.
+    /// Sends a request, and retries it on the next member after a failure. The request must be safe
+    /// to repeat.
     ///
     /// # Errors
-    /// [`StoreError::Unavailable`] if no member answers, [`StoreError::InvalidLocation`] if the
-    /// TLS files are invalid or etcd denies access.
+    /// [`StoreError::Unavailable`] if no member answers, [`StoreError::InvalidLocation`] if the TLS
+    /// files are invalid or etcd denies access.
     pub fn request<T, F>(&self, send: impl FnMut(Client) -> F) -> Result<T, StoreError>
     where
         T: Send + 'static,
@@ -163,7 +165,7 @@ impl Connection {
         }
         match key_values(&response).first() {
             Some(found) if found.value() == value => Ok(Some(found.mod_revision())),
-            // Someone else's is the only value that the key ever had.
+            // The key has only ever had another writer's value, so no attempt was applied.
             Some(found) if found.version() == 1 => Ok(None),
             _ if attempts == 1 => Ok(None),
             _ => Err(unknown("etcd's reply was lost")),
@@ -176,7 +178,7 @@ impl Connection {
         Ok(response.succeeded())
     }
 
-    /// Sends one request to one member. The error is a description.
+    /// Sends one request to `endpoint`, without retrying. The error describes the root cause.
     pub fn ask<T, F>(&self, endpoint: &str, send: impl FnOnce(Client) -> F) -> Result<T, String>
     where
         T: Send + 'static,
@@ -210,6 +212,7 @@ impl Connection {
         self.wait(RETRY_PERIOD, client)
     }
 
+    /// Runs `request` on the connection's runtime, and blocks for up to `timeout` for its result.
     fn wait<T: Send + 'static>(
         &self,
         timeout: Duration,
@@ -269,7 +272,7 @@ fn invalid_tls(cause: String) -> StoreError {
     )
 }
 
-/// Whether every member would give the same answer, however often it is asked.
+/// Returns whether etcd rejected the request as invalid or unauthorized, so that no retry can help.
 fn is_rejection(error: &Error) -> bool {
     use code::{INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED};
     matches!(error, Error::GRpcStatus(status)

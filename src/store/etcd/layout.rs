@@ -18,12 +18,13 @@ use crate::{
     store::{FORMAT_VERSION, Revision, StoreError},
 };
 
+/// Prefix of the four metadata keys below.
 pub const META: &str = "meta/";
 /// Key of [`Head`].
 pub const HEAD: &str = "meta/head";
 /// Key of [`EpochRecord`].
 pub const EPOCH: &str = "meta/epoch";
-/// Exists while the captain's etcd lease does.
+/// Key that is attached to the active captain's etcd lease, and expires with it.
 pub const LEADER: &str = "meta/leader";
 /// Key of [`Checkpoint`].
 pub const CHECKPOINT: &str = "meta/checkpoint";
@@ -34,14 +35,16 @@ pub const CHUNKS: &str = "chunk/";
 /// Prefix of the running captains. Each key is attached to a lease.
 pub const CAPTAINS: &str = "captain/";
 
-/// Leaves room within etcd's default `--max-request-bytes` of 1.5 MiB.
+/// Maximum size of a log entry or checkpoint chunk. It leaves room within etcd's default
+/// `--max-request-bytes` of 1.5 MiB.
 pub const MAX_VALUE_BYTES: usize = 1 << 20;
-/// Smaller values stay plain JSON, which `etcdctl get` can show.
+/// Size from which values are compressed with gzip. Smaller ones stay plain JSON, which
+/// `etcdctl get` can show.
 const COMPRESS_FROM_BYTES: usize = 64 << 10;
-/// RFC 1952, section 2.3.1.
+/// The first two bytes of gzip data (RFC 1952, section 2.3.1).
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// Replaced by every commit.
+/// The store's format version, fleet and latest revision. Every commit replaces it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     pub format: u32,
@@ -66,21 +69,21 @@ pub struct EpochRecord {
     pub holder: String,
     /// False once the holder has resigned.
     pub held: bool,
-    /// Distinguishes two campaigns for the same epoch.
+    /// A random ID that distinguishes two campaigns for the same epoch.
     pub id: String,
 }
 
-/// Refers to all records as of `revision`.
+/// Points to the chunks under `chunk/ID/`, which hold all records as of `revision`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     pub id: String,
     pub revision: Revision,
 }
 
-/// One commit.
+/// The log entry of one commit.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Entry<'a> {
-    /// Lets a writer recognize its own commit after a timeout.
+    /// A random ID, by which a writer recognizes its own commit after a timeout.
     pub id: String,
     pub writes: Cow<'a, BTreeMap<String, Option<String>>>,
 }
@@ -109,6 +112,7 @@ impl Keys {
         Self(format!("/{prefix}/"))
     }
 
+    /// Returns the full key of `name`, with the store's prefix.
     pub fn of(&self, name: &str) -> String {
         format!("{}{name}", self.0)
     }
@@ -118,6 +122,7 @@ impl Keys {
         self.of(&format!("{}0", directory.trim_end_matches('/')))
     }
 
+    /// Returns the key of the log entry for `revision`. Zero padding makes keys sort by revision.
     pub fn entry(&self, revision: Revision) -> String {
         self.of(&format!("{LOG}{revision:020}"))
     }
@@ -128,6 +133,7 @@ impl Keys {
         key.strip_prefix(&self.0).unwrap_or_default()
     }
 
+    /// Returns the operation that reads all keys under `directory`.
     pub fn list(&self, directory: &str) -> TxnOp {
         TxnOp::get(self.of(directory), Some(GetOptions::new().with_prefix()))
     }
@@ -154,6 +160,7 @@ pub fn encode(value: &impl Serialize) -> Result<Vec<u8>, StoreError> {
     encoder.finish().map_err(failed)
 }
 
+/// Decodes a value that [`encode`] wrote, whether or not it is compressed.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
     if !bytes.starts_with(&GZIP_MAGIC) {
         return serde_json::from_slice(bytes).map_err(damaged);
@@ -165,6 +172,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
     serde_json::from_slice(&text).map_err(damaged)
 }
 
+/// Returns the error for keys in etcd that are missing or cannot be decoded.
 pub fn damaged(cause: impl std::fmt::Display) -> StoreError {
     StoreError::location(
         format!("the store's keys in etcd were changed or deleted: {cause}"),

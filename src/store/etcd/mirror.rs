@@ -64,6 +64,7 @@ impl Meta {
     }
 }
 
+/// An in-memory copy of the store's metadata and records.
 pub struct Mirror {
     pub meta: Meta,
     pub records: BTreeMap<String, Versioned>,
@@ -159,6 +160,7 @@ impl Mirror {
     }
 }
 
+/// Applies `writes` to `records` at `revision`. A `None` value deletes its record.
 pub fn apply_writes(
     records: &mut BTreeMap<String, Versioned>,
     revision: Revision,

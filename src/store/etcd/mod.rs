@@ -38,8 +38,8 @@ use super::{
 };
 use crate::model::{Epoch, FleetId};
 
-/// Polling with quorum reads instead of watching also proves that the mirror is current. A watch
-/// on a member that is cut off just goes quiet.
+/// How often the mirror is updated. Unlike a watch, which goes quiet on a member that is cut off,
+/// polling with quorum reads also proves that the mirror is current.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The default `--etcd-prefix` of kube-apiserver.
 const KUBERNETES_PREFIX: &str = "/registry/";
@@ -310,7 +310,8 @@ impl Replicated for EtcdStore {
     }
 }
 
-/// Runs until the store is dropped. Every step is repeated at the next poll if it fails.
+/// Updates the mirror, refreshes this captain's presence and writes checkpoints, until the store is
+/// dropped. A step that fails is repeated at the next poll.
 fn poll(shared: &Weak<Shared>) {
     loop {
         thread::sleep(POLL_INTERVAL);

@@ -10,16 +10,20 @@ use super::{
 };
 use crate::store::{StoreError, failover::CaptainProcess};
 
+/// How often the presence key's lease is extended.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
+/// This process's entry in the list of running captains.
 #[derive(Default)]
 pub struct Presence {
+    /// The entry that etcd should have, or `None` to remove it.
     pub wanted: Option<CaptainProcess>,
     /// What etcd has, its lease, and when that was last extended.
     published: Option<(CaptainProcess, i64, Instant)>,
 }
 
 impl Presence {
+    /// Returns whether the entry must be written or removed, or its lease extended.
     pub fn is_due(&self) -> bool {
         match &self.published {
             Some((captain, _, at)) => {

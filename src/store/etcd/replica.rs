@@ -26,12 +26,13 @@ use crate::{
     store::{Commit, LEASE_TTL, RestoredState, Revision, StoreError, Versioned, host},
 };
 
-/// Shorter than [`LEASE_TTL`], because a new etcd leader restarts every lease. A standby must take
-/// over within 15 s even if the captain and etcd's leader fail together.
+/// TTL of etcd leases, in seconds. It is shorter than [`LEASE_TTL`] because a new etcd leader
+/// restarts every lease, and a standby must take over within 15 s even if the captain and etcd's
+/// leader fail together.
 const LEASE_SECONDS: i64 = 8;
-/// The time for one member to send the whole store.
+/// Time limit for one member to send the whole store.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a commit is retried while others keep overtaking it.
+/// How long a commit is retried while concurrent commits win the race.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// A checkpoint is due when the log has this many entries or bytes. Every process reads the log
 /// when it starts.
@@ -40,6 +41,7 @@ const CHECKPOINT_BYTES: usize = 4 << 20;
 /// Entries that outlive a checkpoint, so that a process that is slightly behind need not reload.
 const KEPT_ENTRIES: u64 = 32;
 
+/// The mirror, and the connection through which it is updated and changes are written.
 pub struct Replica {
     pub connection: Connection,
     pub keys: Keys,
@@ -49,6 +51,7 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// Downloads the whole store into a new mirror.
     pub fn load(connection: Connection, keys: Keys) -> Result<Self, StoreError> {
         Ok(Self {
             mirror: Mutex::new(load(&connection, &keys)?),
@@ -74,7 +77,7 @@ impl Replica {
         mirror.error.clone().map_or(Ok(mirror), Err)
     }
 
-    /// Updates the mirror. Fails at once if the last poll did.
+    /// Updates the mirror. Fails without contacting etcd if the last update failed.
     pub fn sync(&self) -> Result<(), StoreError> {
         let _turn = self.take_turn()?;
         self.pull()
@@ -86,7 +89,8 @@ impl Replica {
         self.pull()
     }
 
-    /// During an outage only the poll waits for etcd, so that callers do not queue up behind it.
+    /// Locks `turn`, or fails if the last update of the mirror failed. During an outage only the
+    /// poll waits for etcd, so that callers do not queue up behind it.
     fn take_turn(&self) -> Result<MutexGuard<'_, ()>, StoreError> {
         let require_connection = || self.mirror().error.clone().map_or(Ok(()), Err);
         require_connection()?;
@@ -94,7 +98,8 @@ impl Replica {
         require_connection().map(|()| turn)
     }
 
-    /// Reads what the mirror lacks. The caller holds the turn.
+    /// Fetches the metadata and new log entries, or reloads the whole store if they do not continue
+    /// the mirror. The caller must hold `turn`.
     fn pull(&self) -> Result<(), StoreError> {
         let keys = &self.keys;
         let next = keys.entry(self.mirror().revision() + 1);
@@ -121,6 +126,8 @@ impl Replica {
         self.mirror().meta.clone()
     }
 
+    /// Writes `commit` as a log entry, or as a checkpoint if it exceeds [`MAX_VALUE_BYTES`]. Fails
+    /// with [`StoreError::Busy`] after [`CONTENTION_TIMEOUT`].
     pub fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
         let entry = Entry {
             id: unique_id()?,
@@ -172,6 +179,8 @@ impl Replica {
         Err(StoreError::Busy)
     }
 
+    /// Replaces all records with `state`. Fails if a captain holds the lease or the store's
+    /// revision is not `expected`.
     pub fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError> {
         let _turn = self.take_turn()?;
         self.pull()?;
@@ -270,6 +279,7 @@ impl Replica {
         Ok(written.is_some())
     }
 
+    /// Acquires the lease and returns the new epoch, or `None` if the lease is taken.
     pub fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError> {
         let _turn = self.take_turn()?;
         self.pull()?;
@@ -295,7 +305,8 @@ impl Replica {
         Ok(won.map(|_| record.epoch))
     }
 
-    /// As with SQLite, an expired lease can be renewed as long as no later epoch exists.
+    /// Extends the lease of `epoch`, or fails with [`StoreError::Fenced`] if it has resigned or a
+    /// later epoch exists. As with SQLite, a lease that has merely expired can be renewed.
     pub fn renew(&self, epoch: Epoch) -> Result<(), StoreError> {
         let _turn = self.take_turn()?;
         // A deposed etcd leader still extends leases for a moment, but cannot answer this read.
@@ -319,6 +330,7 @@ impl Replica {
         self.meta().fence(epoch)
     }
 
+    /// Releases the lease. Does nothing if `epoch` is not the latest or has already resigned.
     pub fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
         let _turn = self.take_turn()?;
         self.pull()?;
@@ -338,14 +350,14 @@ impl Replica {
         self.pull()
     }
 
-    /// Returns the ID of a new etcd lease.
+    /// Creates an etcd lease with a TTL of [`LEASE_SECONDS`], and returns its ID.
     pub fn grant_lease(&self) -> Result<i64, StoreError> {
         self.connection.request(|mut client| async move {
             Ok(client.lease_grant(LEASE_SECONDS, None).await?.id())
         })
     }
 
-    /// Returns false if the etcd lease has expired.
+    /// Restarts the TTL of an etcd lease. Returns false if the lease has expired.
     pub fn extend_lease(&self, id: i64) -> Result<bool, StoreError> {
         self.connection.request(|mut client| async move {
             match client.lease_keep_alive(id).await {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs::Permissions, os::unix::fs::PermissionsExt, 
 use super::{FILE_NAME, SqliteStore, cache, file::Database, resolve_path, schema};
 use crate::store::{RestoredState, Store, StoreError, host};
 
-/// A cache database without a durable one.
+/// A SQLite cache database for a store whose durable records are elsewhere.
 pub struct CacheFile(Database);
 
 impl CacheFile {
@@ -31,7 +31,8 @@ impl CacheFile {
     }
 }
 
-/// Returns what [`Store::export`] would for a SQLite store that was restored from `state`.
+/// Returns `state` in the format of a SQLite store's [`Store::export`], by restoring it into a
+/// temporary store.
 pub fn export_state(state: &RestoredState) -> Result<Vec<u8>, StoreError> {
     let dir = tempfile::Builder::new()
         .permissions(Permissions::from_mode(0o700))
