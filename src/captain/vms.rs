@@ -176,12 +176,20 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 put_result(&self.state, &mut commit, key, command, result)?;
                 self.state.commit(commit)
             }
-            Err(error) => complete(
-                &mut self.state,
-                key,
-                command,
-                CommandResult::Rejected(error),
-            ),
+            Err(error) => {
+                // The attempt has pointed the transport at the address that the guest reported.
+                if let VmCommand::Reconnect(name) = request
+                    && let Some(stored) = self.state.snapshot.fleet.servers.get(name)
+                {
+                    self.transport.update_access(stored);
+                }
+                complete(
+                    &mut self.state,
+                    key,
+                    command,
+                    CommandResult::Rejected(error),
+                )
+            }
         }
     }
 

@@ -434,7 +434,7 @@ fn parse_size(text: &str) -> Option<Bytes> {
 }
 
 /// Returns the IPv4 addresses of the interface with the guest's MAC address, except link-local
-/// ones.
+/// ones and those at which the captain would reach its own host.
 fn parse_addresses(data: &Value, guest: &Guest) -> Vec<Ipv4Addr> {
     let is_first_device = |interface: &&Value| {
         let macs = interface["hardware-address"]
@@ -447,7 +447,7 @@ fn parse_addresses(data: &Value, guest: &Guest) -> Vec<Ipv4Addr> {
         .filter(is_first_device)
         .flat_map(|it| it["ip-addresses"].as_array().into_iter().flatten())
         .filter_map(|it| it["ip-address"].as_str()?.parse::<Ipv4Addr>().ok())
-        .filter(|it| !it.is_link_local())
+        .filter(|it| !(it.is_link_local() || it.is_loopback() || it.is_unspecified()))
         .collect()
 }
 
@@ -483,7 +483,7 @@ mod tests {
         let data = json!({"result": [
             interface("00:00:00:00:00:00", &["127.0.0.1"]),
             interface("02:42:00:00:00:01", &["172.17.0.1"]),
-            interface("bc:24:11:0a:00:01", &["fe80::1", "169.254.0.9", "10.0.0.7"]),
+            interface("bc:24:11:0a:00:01", &["fe80::1", "169.254.0.9", "127.0.0.2", "10.0.0.7"]),
         ]});
         assert_eq!(parse_addresses(&data, &guest), [Ipv4Addr::new(10, 0, 0, 7)]);
     }
