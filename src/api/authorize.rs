@@ -105,7 +105,8 @@ impl Authorizer<'_> {
         }
     }
 
-    fn command(&self, command: &CommandKind) -> Verdict {
+    /// Checks that an operator or admin token may queue `command`.
+    pub fn command(&self, command: &CommandKind) -> Verdict {
         match command {
             CommandKind::Confirm { plan, .. } => self.request(&plan.request),
             CommandKind::Pause(run)
@@ -129,6 +130,11 @@ impl Authorizer<'_> {
             CommandKind::UpdateMetadata(
                 MetadataUpdate::Acknowledge { alert, .. } | MetadataUpdate::Unacknowledge(alert),
             ) if Visibility::new(self.token, self.snapshot).owns_alert(alert) => Ok(()),
+            CommandKind::UpdateMetadata(MetadataUpdate::Backups { .. }) => {
+                self.admin("change backup settings")
+            }
+            CommandKind::ReadBackups(_) => self.admin("read these backups"),
+            CommandKind::Vm(_) => self.admin("manage VMs"),
             CommandKind::Power { .. } => self.admin("control power"),
             _ => self.admin("make this change"),
         }
@@ -164,12 +170,11 @@ impl Authorizer<'_> {
     /// role, because it decides which pool gets a spare server when several need one.
     fn automation(&self, pool: &PoolName, priority: i32) -> Verdict {
         self.token.require_pool(pool)?;
-        match self.pool(pool) {
-            Some(it) if it.automation.priority != priority => {
-                self.admin("change a pool's priority")
-            }
-            _ => Ok(()),
+        let current = self.pool(pool).map(|it| it.automation).unwrap_or_default();
+        if current.priority == priority {
+            return Ok(());
         }
+        self.admin("change a pool's priority")
     }
 
     /// Requires the admin role if the request names or configures a custom add-on, because those are

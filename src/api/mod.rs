@@ -17,4 +17,5 @@ mod v1;
 mod view;
 mod visibility;
 
+pub(crate) use self::authorize::Authorizer;
 pub use self::server::{ApiServer, ServerOptions};

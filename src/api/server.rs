@@ -235,13 +235,15 @@ fn router(service: Arc<Service>) -> Router {
         };
         router = router.route(path, on(method, handler));
     }
-    let unknown = |status| {
-        let error = Diagnostic::new(ErrorKind::NotFound, "no such endpoint");
+    let unknown = |status, message| {
+        let error = Diagnostic::new(ErrorKind::NotFound, message);
         ready(ApiError::new(status, error.with_hint("see /openapi.json")))
     };
     router
-        .fallback(move || unknown(StatusCode::NOT_FOUND))
-        .method_not_allowed_fallback(move || unknown(StatusCode::METHOD_NOT_ALLOWED))
+        .fallback(move || unknown(StatusCode::NOT_FOUND, "no such endpoint"))
+        .method_not_allowed_fallback(move || {
+            unknown(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
+        })
         .layer(middleware::from_fn_with_state(Arc::clone(&service), count))
         .with_state(service)
 }

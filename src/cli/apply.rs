@@ -23,6 +23,7 @@ use super::{
     style::{OutputStyle, StyledLine},
 };
 use crate::{
+    api::Authorizer,
     client::{OpenStore, POLL_INTERVAL},
     declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
     model::{Diagnostic, ErrorKind, PoolName, RunId, plural::count},
@@ -32,6 +33,7 @@ use crate::{
     store::{
         command::CommandKind,
         heartbeat::ControllerStatus,
+        metadata::MetadataUpdate,
         snapshot::{Snapshot, SnapshotReader},
     },
 };
@@ -39,8 +41,6 @@ use crate::{
 /// How long the captain's cluster watch may lag behind a finished run. It has to reconnect after a
 /// change of the control planes.
 const OBSERVATION_TIMEOUT: Duration = Duration::from_mins(1);
-
-const UNPROTECT_REASON: &str = "the pool is no longer protected";
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
@@ -66,7 +66,13 @@ impl PlannedChange {
     fn typed_reason(&self) -> Option<&str> {
         match self.plan.as_ref().map(|it| &it.summary.confirm) {
             Some(Confirmation::TypeName { reason, .. }) => Some(reason),
-            _ => (self.change.effect == Effect::Protect(false)).then_some(UNPROTECT_REASON),
+            _ => match self.change.effect {
+                Effect::Protect(false) => Some("the pool is no longer protected"),
+                Effect::Update(MetadataUpdate::Backups { settings: None, .. }) => {
+                    Some("scheduled backups stop")
+                }
+                _ => None,
+            },
         }
     }
 }
@@ -218,6 +224,7 @@ impl Apply<'_> {
                 return Err(error.clone().into());
             }
             for change in &diff.changes {
+                self.authorize(snapshot, &diff.pool, change)?;
                 let plan = match &change.effect {
                     Effect::Run(request) => {
                         let quota = self
@@ -253,6 +260,27 @@ impl Apply<'_> {
         Ok(changes)
     }
 
+    /// Fails if the captain would refuse the change for this client's token, so that the changes
+    /// before it are not made either.
+    fn authorize(&self, snapshot: &Snapshot, pool: &PoolName, change: &Change) -> CliResult<()> {
+        let Some(token) = self.opened.rights(snapshot) else {
+            return Ok(());
+        };
+        let authorizer = Authorizer { token, snapshot };
+        let verdict = match &change.effect {
+            Effect::Run(request) => authorizer.request(request),
+            Effect::Update(it) => authorizer.command(&CommandKind::UpdateMetadata(it.clone())),
+            Effect::Protect(_) => token.require_pool(pool),
+        };
+        Ok(verdict.map_err(|error| self.locate(pool, change, error))?)
+    }
+
+    /// Prefixes `error` with the position in the file of the change's first field.
+    fn locate(&self, pool: &PoolName, change: &Change, error: Diagnostic) -> Diagnostic {
+        let field = change.differences.first().map_or("", |it| &it.field);
+        self.file.pools[pool].locate(field, error.context(pool))
+    }
+
     /// Rejects an empty plan, and gives a planning error the position of the field that caused it.
     fn require_steps(
         &self,
@@ -269,8 +297,7 @@ impl Apply<'_> {
             }),
             Err(error) => error,
         };
-        let field = change.differences.first().map_or("", |it| &it.field);
-        Err(self.file.pools[pool].locate(field, error.context(pool)))
+        Err(self.locate(pool, change, error))
     }
 
     /// Asks for the name of each pool with a destructive change, and once for all other changes.

@@ -125,6 +125,7 @@ impl StoreStatusJson {
 
 fn status(ctx: &mut CliContext<'_>) -> CliResult {
     let opened = OpenStore::read_only(ctx.global.store.as_deref())?;
+    migrate::require_not_migrated(&*opened.store)?;
     let snapshot = opened.snapshot()?;
     let status = StoreStatusJson::read(&*opened.store, &snapshot)?;
     if ctx.flags.json {
@@ -276,7 +277,15 @@ fn migrate(ctx: &mut CliContext<'_>, to: &str) -> CliResult {
             )),
             Err(error) => ctx.warn(error)?,
         }
-        lines.push(format!("Start each captain with the store {}.", output.to));
+        let scheme = if target.replicated().is_some() {
+            ""
+        } else {
+            "sqlite:"
+        };
+        lines.push(format!(
+            "Start each captain with the store {scheme}{}.",
+            output.to
+        ));
     }
     if ctx.flags.json {
         return ctx.print_json(&output);

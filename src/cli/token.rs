@@ -33,7 +33,7 @@ pub enum TokenCommand {
     /// List tokens with their scope, quota and expiry
     #[command(arg = flags::output(), after_help = example("token list"))]
     List,
-    /// Revoke a token at once; its quota no longer limits autoscaling
+    /// Revoke a token at once, and end its quota
     #[command(args = [flags::yes(), flags::output()], after_help = example("token revoke shop"))]
     Revoke {
         /// Token name
@@ -172,7 +172,7 @@ fn revoke(ctx: &mut CliContext<'_>, name: &TokenName) -> CliResult {
         if token.has_quota() {
             let (limit, scope) = (token.limit(), token.scope());
             ctx.warn(format!(
-                "its quota of {limit} will no longer limit autoscaling in {scope}"
+                "its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` unless another quota applies"
             ))?;
         }
         confirm::yes(ctx, &format!("revoke token {name}"))?;

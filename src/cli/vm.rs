@@ -87,6 +87,18 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &VmSubcommand) -> CliResult {
         ctx.require_writable()?;
     }
     let opened = session::open_for_planning(ctx)?;
+    if opened
+        .rights(&opened.snapshot()?)
+        .is_some_and(|it| !it.pools.is_empty())
+    {
+        let error = Diagnostic::new(
+            ErrorKind::PermissionDenied,
+            "a scoped token cannot see Proxmox",
+        );
+        return Err(error
+            .with_hint("use a token that was created without `--pool`")
+            .into());
+    }
     match command {
         VmSubcommand::List => list(ctx, &opened),
         VmSubcommand::Create(args) => create(ctx, &opened, args),

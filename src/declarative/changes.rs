@@ -321,6 +321,11 @@ impl Comparison<'_> {
             let newest = running.iter().rfind(|it| release::minor(it) == minor);
             target = newest.cloned().unwrap_or(target);
         }
+        if let Some(newest) = running.last().filter(|it| **it > target) {
+            let message = format!("cannot downgrade pool \"{}\" to {text}", pool.name);
+            let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
+            return self.reject("version", error.with_hint(format!("use {newest} or newer")));
+        }
         if running.iter().any(|it| *it != target) {
             let current: Vec<_> = running.iter().map(Version::to_string).collect();
             let differences = vec![Difference::changed("version", current.join(", "), &target)];

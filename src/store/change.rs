@@ -15,8 +15,8 @@ use super::{
     snapshot::decode,
 };
 use crate::model::{
-    AutomationSettings, BackupSettings, Diagnostic, ErrorKind, Pool, PoolName, addon::AddonCatalog,
-    name::TokenName, pool_usage::parse_label_key, token::Token,
+    AutomationMode, AutomationSettings, BackupSettings, Diagnostic, ErrorKind, Pool, PoolName,
+    addon::AddonCatalog, name::TokenName, pool_usage::parse_label_key, token::Token,
 };
 
 /// One write by a client.
@@ -58,6 +58,7 @@ impl Change {
     /// Otherwise the change is invalid or the store failed.
     pub fn commit(&self, store: &dyn Store, by: &str, at: Timestamp) -> Result<String, Diagnostic> {
         let stored_stop = || store.get(key::STOP);
+        let mut commit = Commit::default();
         let (key, revision, value, message) = match self {
             Self::Enqueue(kind) => {
                 let command = Command {
@@ -134,15 +135,10 @@ impl Change {
                 (key::token(&token.name), 0, Some(json(token)?), message)
             }
             Self::RevokeToken(name) => {
-                let stored = store.get(&key::token(name))?.ok_or_else(|| {
-                    Diagnostic::new(ErrorKind::NotFound, format!("token \"{name}\" not found"))
-                        .with_hint("list tokens with `pooldeck token list`")
-                })?;
-                let message = format!("revoked token {name}");
-                (key::token(name), stored.revision, None, message)
+                let (revision, message) = prepare_revocation(store, name, &mut commit)?;
+                (key::token(name), revision, None, message)
             }
         };
-        let mut commit = Commit::default();
         commit.reads.insert(key.clone(), revision);
         commit.writes.insert(key, value);
         AuditEntry::new(by, at, message.clone(), None).add_to(&mut commit, &unique_name(at))?;
@@ -170,6 +166,44 @@ fn describe_new_token(store: &dyn Store, token: &Token) -> Result<String, Diagno
         token.limit(),
         token.expires.strftime("%F %R UTC")
     ))
+}
+
+/// Returns the revision of the token's record and the message for the audit log.
+///
+/// Also adds to `commit` a switch from `auto` to `propose` for the autoscaling of each pool that no
+/// other quota limits. Otherwise, revoking a leaked token would let its pools take every spare.
+fn prepare_revocation(
+    store: &dyn Store,
+    name: &TokenName,
+    commit: &mut Commit,
+) -> Result<(Revision, String), Diagnostic> {
+    let mut others = store.list(key::TOKENS)?;
+    let stored = others.remove(&key::token(name)).ok_or_else(|| {
+        Diagnostic::new(ErrorKind::NotFound, format!("token \"{name}\" not found"))
+            .with_hint("list tokens with `pooldeck token list`")
+    })?;
+    let token: Token = decode(&key::token(name), &stored.value)?;
+    let others = others.iter().map(|(key, it)| decode(key, &it.value));
+    let others: Vec<Token> = others.collect::<Result<_, _>>()?;
+    let mut switched = Vec::new();
+    for (key, record) in store.list(key::POOLS)? {
+        let mut pool: Pool = decode(&key, &record.value)?;
+        let limits = |token: &Token| token.has_quota() && token.covers(pool.name.as_str());
+        let is_automatic = pool.automation.autoscale == AutomationMode::Auto;
+        if is_automatic && limits(&token) && !others.iter().any(limits) {
+            pool.automation.autoscale = AutomationMode::Propose;
+            commit.reads.insert(key.clone(), record.revision);
+            commit.writes.insert(key, Some(json(&pool)?));
+            switched.push(pool.name.to_string());
+        }
+    }
+    let message = if switched.is_empty() {
+        format!("revoked token {name}")
+    } else {
+        let pools = switched.join(", ");
+        format!("revoked token {name}; autoscaling is now `propose` in {pools}")
+    };
+    Ok((stored.revision, message))
 }
 
 /// The fields of a [`Pool`] that change without a run.

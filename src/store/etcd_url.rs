@@ -49,6 +49,11 @@ impl EtcdUrl {
         }
         let (hosts, prefix) = address.split_once('/').unwrap_or((address, ""));
         let prefix = prefix.trim_end_matches('/');
+        if prefix.is_empty() {
+            return Err(invalid(
+                "the key prefix is missing; append one such as `/pooldeck`",
+            ));
+        }
         if !is_name(prefix) {
             return Err(invalid(
                 "PREFIX must consist of letters, digits, `.`, `_` and `-`",

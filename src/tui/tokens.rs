@@ -47,7 +47,7 @@ fn revoke() -> Action {
             return Err(Diagnostic::invalid_input(message, "check its name"));
         }
         let preview = format!(
-            "{name} stops working, and its quota no longer limits autoscaling. Its runs continue, and kubeconfigs that it downloaded stay valid."
+            "{name} stops working. Automatic autoscaling that only its quota limited changes to propose. Its runs continue, and kubeconfigs that it downloaded stay valid."
         );
         let effect = Effect::RevokeToken(name);
         Ok(confirmation(TITLE.to_owned(), &preview, effect))

@@ -250,6 +250,7 @@ fn impossible_changes_are_errors_with_a_position() {
         ("web", "pod_cidr: 10.1.0.0/16"),
         ("web", "automation: {min_cores: 17}"),
         ("web", "backups: {keep: 3}"),
+        ("web", "version: 1.36"),
         ("new", "version: 1.37"),
     ] {
         let diff = compare(&state, name, fields);

@@ -113,7 +113,7 @@ class Failover(Scenario):
         return "".join(run(*argv, code=code, stdin="", env=env, timeout=900))
 
     def await_alert(self, text: str):
-        eventually(f"an alert says `{text}`", lambda: text in self.remote("alert", "list"))
+        eventually(f"an alert says `{text}`", lambda: text in self.remote("alert", "list", code=None))
 
     def captains(self, host: str) -> dict[str, dict]:
         return {captain["host"]: captain for captain in self.json(host, "store", "status")["captains"]}
@@ -122,7 +122,9 @@ class Failover(Scenario):
         """Waits for a healthy etcd and two captains, and returns the hosts of the active one and the standby."""
 
         def roles():
-            hosts = {captain["role"]: host for host, captain in self.captains(CAPTAINS[0]).items()}
+            # A captain that lost power stays listed until its etcd lease expires.
+            listed = self.json(CAPTAINS[0], "store", "status")["captains"]
+            hosts = {it["role"]: it["host"] for it in listed if str(it["pid"]) == self.pid(it["host"]).strip()}
             return hosts.keys() == {"active", "standby"} and (hosts["active"], hosts["standby"])
 
         self.etcd.await_health()
@@ -241,9 +243,9 @@ class Failover(Scenario):
         eventually("s03 is disabled", lambda: self.remote(*GROW, "--plan-only", code=1))
         self.lab.sh(active, "systemctl stop pooldeck")
         self.await_alert("kept disabled")
-        self.assertIn("pooldeck_use", self.remote(*GROW, "--plan-only", code=1))
+        self.assertIn("cannot add s03: disabled", self.remote(*GROW, "--plan-only", code=1))
         self.lab.sh(standby, disable)
-        eventually("the alert clears", lambda: "kept disabled" not in self.remote("alert", "list"))
+        eventually("the alert clears", lambda: "kept disabled" not in self.remote("alert", "list", code=1))
         self.lab.sh(standby, enable)
         self.lab.sh(active, f"{enable} && systemctl start pooldeck")
         eventually("s03 can be added", lambda: self.remote(*GROW, "--plan-only"))

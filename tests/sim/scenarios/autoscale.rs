@@ -68,7 +68,7 @@ async fn growth_stops_at_the_maximum_and_at_the_reserve() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn growth_stops_at_a_token_quota_until_the_token_is_revoked() {
+async fn growth_stops_at_a_token_quota_until_the_token_is_replaced() {
     let site = start(1, 4, |_| ());
     let now = site.sim.clock.now();
     let mut token = Token {
@@ -87,6 +87,11 @@ async fn growth_stops_at_a_token_quota_until_the_token_is_revoked() {
     site.expect_decision(Autoscale, Blocked, "quota of token \"shop\"")
         .await;
     assert_eq!(site.workers("web").len(), 2);
+    apply(Change::CreateToken(Token {
+        name: "larger".parse().unwrap(),
+        quota: Capacity::new(1_000, Bytes(0)),
+        ..token.clone()
+    }));
     apply(Change::RevokeToken(token.name));
     site.expect_runs(&["scale up", "scale up"]).await;
 }

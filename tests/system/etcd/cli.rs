@@ -71,6 +71,7 @@ fn fleet_moves_to_etcd_and_back() {
         json(&old, &format!("{migrate} --yes")).unwrap()["migrated"],
         true
     );
+    assert!(error(&old, "store status").contains("was migrated to etcd://"));
     assert!(error(&old, "pool list").contains("was migrated to etcd://"));
     assert!(error(&new, "pool destroy web --plan-only").contains("no captain is active"));
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use assert_cmd::Command;
 use pooldeck::{
     api::{ApiServer, ServerOptions},
-    model::token::Token,
+    model::{AutomationMode, token::Token},
     store::{Store, change::Change, snapshot::Snapshot, sqlite::SqliteStore},
 };
 use reqwest::Method;
@@ -344,6 +344,39 @@ fn operator_cannot_bypass_the_limits_of_the_cli() {
     let cancel = json!({"enqueue": {"cancel": 1}});
     let accepted = (0..=300).take_while(|_| api.post(&ops, "/internal/changes", &cancel).0 == 200);
     assert_eq!(accepted.count(), 300);
+}
+
+#[test]
+fn apply_changes_nothing_if_the_token_may_not_finish() {
+    let api = Api::new();
+    let shop = api.token("shop --role operator --pool shop");
+    let file = "pools:\n  shop:\n    cores: 8\n    automation: {priority: 5}\n";
+    std::fs::write(api.fleet.dir.path().join("pools.yaml"), file).unwrap();
+    let refused = api.cli(&shop, "apply -f pools.yaml --yes");
+    assert!(refused.stderr.contains("pools.yaml:4"), "{refused:?}");
+    assert!(api.snapshot().runs.is_empty());
+}
+
+#[test]
+fn revoking_the_last_quota_stops_automatic_growth() {
+    let api = Api::new();
+    api.create_other_pool();
+    for name in ["old", "new"] {
+        api.token(&format!(
+            "{name} --role operator --pool other --quota-cores 10"
+        ));
+    }
+    assert_eq!(api.fleet.run("pool set other --autoscale auto").code, 0);
+    for (name, mode) in [
+        ("old", AutomationMode::Auto),
+        ("new", AutomationMode::Propose),
+    ] {
+        assert_eq!(api.fleet.run(&format!("token revoke {name} --yes")).code, 0);
+        assert_eq!(
+            api.snapshot().fleet.pools["other"].automation.autoscale,
+            mode
+        );
+    }
 }
 
 #[test]

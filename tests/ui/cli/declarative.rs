@@ -62,6 +62,22 @@ fn apply_moves_capacity_between_pools_after_typed_confirmation() {
         json!([["shrink", 3], ["grow", 4], ["protection", null]])
     );
 
+    let key = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+    let backups = format!("api: {{backups: {{to: /srv/backups, recipients: [{key}]}}}}");
+    let output = with_file(&fleet, "apply --yes", &backups);
+    assert_output(&output, 0, "api: in sync");
+    let no_backups = "api: {backups: {enabled: false}}";
+    assert_output(
+        &with_file(&fleet, "apply --yes", no_backups),
+        1,
+        "backups stop",
+    );
+    assert_output(
+        &with_file(&fleet, "apply --confirm api", no_backups),
+        0,
+        "in sync",
+    );
+
     assert_output(&with_file(&fleet, "apply", "api: {}"), 0, "nothing to do");
     let exported = fleet.run("pool export").stdout;
     assert!(exported.contains("priority: 5"), "{exported}");
