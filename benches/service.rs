@@ -18,7 +18,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     api::{ApiServer, ServerOptions},
-    captain::{ControllerOptions, InventoryProvider, captain},
+    captain::{ControllerOptions, InventoryProvider, captain, use_one_malloc_arena},
     model::{
         Capacity,
         token::{Token, TokenRole},
@@ -31,7 +31,7 @@ use pooldeck::{
     store::{
         Store,
         change::Change,
-        location::{DefaultLocations, StoreLocation},
+        location::{DefaultLocations, OpenMode, StoreLocation},
         snapshot::Snapshot,
     },
     wall::publish::{self, PublishOptions},
@@ -48,11 +48,12 @@ fn main() -> ExitCode {
     if let Ok(url) = env::var("POOLDECK_BENCH_READ") {
         return u8::from(!read(&url)).into();
     }
+    use_one_malloc_arena();
     let dir = tempfile::tempdir().unwrap();
     let url = env::var("POOLDECK_STORE").unwrap_or(format!("sqlite:{}", dir.path().display()));
     let location = StoreLocation::resolve(Some(&url), &DefaultLocations::detect().unwrap());
     let location = location.unwrap();
-    let store = location.open().unwrap();
+    let store = location.open_as(OpenMode::Create).unwrap().unwrap();
     assert!(
         store.list("").unwrap().is_empty(),
         "the store must be empty"

@@ -9,6 +9,7 @@ use std::{
 };
 
 use pooldeck::{
+    captain,
     cli::{self, Cli, CliCommand, CliContext},
     declarative::PoolFile,
     wall::feed::FeedMessage,
@@ -16,6 +17,12 @@ use pooldeck::{
 
 fn main() -> ExitCode {
     let args = Cli::try_parse_from(env::args_os()).unwrap_or_else(|error| error.exit());
+    if matches!(
+        args.command,
+        Some(CliCommand::Captain(_) | CliCommand::Demo(_))
+    ) {
+        captain::use_one_malloc_arena();
+    }
     let ctx = &mut CliContext {
         global: args.global,
         flags: args.flags,

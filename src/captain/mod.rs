@@ -3,6 +3,7 @@
 //! It journals every action before performing it and stops when another controller takes the lease.
 //! `controller` is the event loop, `engine` schedules steps and `step_task` runs one.
 
+mod allocator;
 mod automation;
 mod backup_queries;
 mod backup_schedule;
@@ -38,6 +39,7 @@ mod workload_outcome;
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
+pub use self::allocator::use_one_malloc_arena;
 pub use self::options::{Clock, ControllerOptions, InventoryProvider, Retention};
 use crate::{
     k8s::ClusterApi,
