@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod api;
+mod authorization;
 pub mod automation;
 pub mod backup;
 pub mod captain;

@@ -9,8 +9,9 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::{error::ApiResult, service::Service, view::View, visibility::Visibility};
+use super::{error::ApiResult, service::Service, view::View};
 use crate::{
+    authorization::Visibility,
     cli::events::state,
     model::{
         BackupStatus, Diagnostic, ErrorKind,

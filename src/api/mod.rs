@@ -3,7 +3,6 @@
 //! It is a client like the CLI: it reads the store, previews operations and queues commands.
 //! `v1` is the public interface. `internal` serves pooldeck's own clients.
 
-mod authorize;
 mod error;
 mod events;
 mod internal;
@@ -15,7 +14,5 @@ mod server;
 mod service;
 mod v1;
 mod view;
-mod visibility;
 
-pub(crate) use self::authorize::Authorizer;
 pub use self::server::{ApiServer, ServerOptions};

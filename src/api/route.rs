@@ -167,10 +167,15 @@ impl Route {
             let name = token.name.clone();
             let call = self.check_version(&headers).and_then(|()| {
                 token.require_role(self.role, "make changes or read credentials")?;
+                let mut view = service.active_view(self.needs_current_view)?;
+                // A client finds its rights in the view, which may predate a new token.
+                if !view.snapshot().tokens.contains_key(&name) {
+                    view = service.active_view(true)?;
+                }
                 Ok(Call {
-                    view: service.active_view(self.needs_current_view)?,
                     service,
                     token,
+                    view,
                     parameters,
                 })
             });

@@ -6,14 +6,13 @@ use axum::http::{HeaderMap, StatusCode, header};
 use jiff::Timestamp;
 
 use super::{
-    authorize::Authorizer,
     error::{ApiError, ApiResult},
     metrics::RequestCounter,
     plans::PlanCache,
     view::{View, ViewCache},
-    visibility::Visibility,
 };
 use crate::{
+    authorization::{Authorizer, Visibility},
     client,
     model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, token::Token},
     run::Run,

@@ -9,8 +9,9 @@ use std::{
 use axum::body::Bytes;
 use jiff::Timestamp;
 
-use super::{error::ApiResult, visibility::Visibility};
+use super::error::ApiResult;
 use crate::{
+    authorization::Visibility,
     status::FleetStatus,
     store::{
         Revision, Store, StoreError,

@@ -23,7 +23,7 @@ use super::{
     style::{OutputStyle, StyledLine},
 };
 use crate::{
-    api::Authorizer,
+    authorization::Authorizer,
     client::{OpenStore, POLL_INTERVAL},
     declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
     model::{Diagnostic, ErrorKind, PoolName, RunId, plural::count},

@@ -43,10 +43,14 @@ const LAYERS: &[(&str, &str)] = &[
     ("wall", "model steps plan run store status client tui"),
     (
         "cli",
-        "model inventory steps plan ops run store status client declarative ssh access notifications recovery",
+        "model inventory steps plan ops run store status client declarative ssh access authorization notifications recovery",
     ),
     ("access", "model plan store ssh"),
-    ("api", "model plan ops run store status client access cli"),
+    ("authorization", "model plan run store status"),
+    (
+        "api",
+        "model plan ops run store status client access authorization cli",
+    ),
     (
         "sim",
         "model inventory steps plan ops run store ssh backup k8s power proxmox captain",

@@ -150,12 +150,13 @@ impl<'a> Visibility<'a> {
             key::INVENTORY => {
                 let mut inventory = self.snapshot.inventory.clone();
                 inventory.servers.retain(|it, _| self.server(it.as_str()));
+                inventory.kept_disabled.clear();
                 json(&inventory)?
             }
             name @ "captain" => {
                 let mut captain: ControllerStatus = decode(name, &entry.value)?;
                 captain.decisions.retain(|it| self.pool(it.pool.as_str()));
-                captain.proxmox = None;
+                (captain.proxmox, captain.captains) = (None, None);
                 captain.backups.retain(|it, _| self.pool(it.as_str()));
                 json(&captain)?
             }
