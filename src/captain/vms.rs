@@ -57,7 +57,8 @@ enum Answer {
     Catalog(Catalog),
     /// The catalog and a free VMID.
     Vacancy(Catalog, u32),
-    /// The VM's marker, and its verified address and host key.
+    /// The result of a reconnect: the ownership marker from the VM's Proxmox description, and the
+    /// IP address and host key with which an SSH login succeeded.
     Connection(String, VmConnection),
 }
 
@@ -84,7 +85,8 @@ pub struct VmControl {
 }
 
 impl VmControl {
-    /// Returns whether a query has been started for this command and not yet collected.
+    /// Returns whether a Proxmox request for the command stored under `command_key` is in progress,
+    /// or has finished but its result has not been processed.
     pub fn has_taken(&self, command_key: &str) -> bool {
         self.queries.contains_key(command_key)
     }

@@ -40,8 +40,9 @@ const NOT_INHERITED: [&str; 7] = [
     "pooldeck_expect_memory",
 ];
 
-/// Parses `pooldeck_proxmox` from `all`, the variables of that group. Returns `None` if it is not
-/// set or is unusable. Errors are added to `report`.
+/// Parses the Proxmox settings from the `pooldeck_proxmox` variable of Ansible's `all` group.
+///
+/// Returns `None` if the variable is missing or cannot be parsed. Errors are added to `report`.
 pub(super) fn resolve(
     all: &Vars,
     mut hosts: Hosts,

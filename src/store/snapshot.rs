@@ -473,8 +473,8 @@ impl Snapshot {
         self.apply_listing(&durable, revision)
     }
 
-    /// Updates the snapshot from `durable`, a complete listing of the store taken at `revision` or
-    /// later. Records that are not listed are removed. Observations are left unchanged.
+    /// Replaces the snapshot's records with `durable`, which must contain every record in the store
+    /// as of `revision` or later. Cached probe results and cluster status are not changed.
     ///
     /// # Errors
     /// If a record cannot be decoded. The snapshot may then be partly updated.

@@ -77,13 +77,16 @@ impl Replica {
         mirror.error.clone().map_or(Ok(mirror), Err)
     }
 
-    /// Updates the mirror. Fails without contacting etcd if the last update failed.
+    /// Fetches new commits from etcd into the in-memory copy of the store.
+    ///
+    /// # Errors
+    /// If etcd is unavailable. After a failure, it fails immediately until [`Self::poll`] succeeds.
     pub fn sync(&self) -> Result<(), StoreError> {
         let _turn = self.take_turn()?;
         self.pull()
     }
 
-    /// Updates the mirror, even after a failure.
+    /// Like [`Self::sync`], but contacts etcd even if the previous attempt failed.
     pub fn poll(&self) -> Result<(), StoreError> {
         let _turn = lock(&self.turn);
         self.pull()
