@@ -212,7 +212,10 @@ async fn cancelling_follow_stops_the_remote_follower() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_are_limited_per_server() {
-    let sshd = TestSshd::start();
+    let mut sshd = TestSshd::start();
+    // sshd also counts sessions that are still closing. At its default limit of 10 it can refuse
+    // one, and the transport then opens a second connection with sessions of its own.
+    sshd.configure("MaxSessions 100");
     let (ssh, server) = (Arc::new(sshd.transport(scripts)), sshd.server());
     let crowd = sshd.path("crowd");
     fs::create_dir(&crowd).unwrap();
