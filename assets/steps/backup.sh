@@ -59,22 +59,6 @@ create_archive() {
     tar -C "$work" --hard-dereference -czhf - "$POOLDECK_POOL" >&7 || fail 'failed to create the archive' 'free space on this server'
 }
 
-# Prints the PID of the pool's etcd, found by kubelet's container labels. A process name can be forged, and root runs
-# binaries from this process's file system.
-etcd_process() {
-    for container in $(ctr -n k8s.io containers ls -q 'labels."io.kubernetes.container.name"==etcd,labels."io.kubernetes.pod.namespace"==kube-system'); do
-        ctr -n k8s.io tasks ls | awk -v own="$container" '$1 == own && $3 == "RUNNING" {print $2}'
-    done | head -n 1
-}
-
-# local_etcdctl TIMEOUT_SECONDS ARGS...: runs etcdctl against the local member.
-local_etcdctl() {
-    seconds=$1
-    shift
-    timeout "$seconds" "/proc/$etcd/root/usr/local/bin/etcdctl" --endpoints=https://127.0.0.1:2379 --cacert=/etc/kubernetes/pki/etcd/ca.crt \
-        --cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt --key=/etc/kubernetes/pki/etcd/healthcheck-client.key "$@" </dev/null
-}
-
 # Retention would replace good backups with those of an emptied or partitioned member. An operator may still back up a
 # member without quorum, which can be the only copy left.
 require_cluster_data() {

@@ -66,3 +66,23 @@ etcd_try_remove() {
 etcd_data_dir() {
     sed -n 's/^ *- --data-dir=//p; s/^ *dataDir: //p' /etc/kubernetes/manifests/etcd.yaml "$RESTORE/cluster.yaml" 2>/dev/null | head -n 1 | grep . || say /var/lib/etcd
 }
+
+# Prints the PID of the pool's etcd, found by kubelet's container labels. A process name can be forged, and root runs
+# binaries from this process's file system.
+etcd_process() {
+    for container in $(ctr -n k8s.io containers ls -q 'labels."io.kubernetes.container.name"==etcd,labels."io.kubernetes.pod.namespace"==kube-system'); do
+        ctr -n k8s.io tasks ls | awk -v own="$container" '$1 == own && $3 == "RUNNING" {print $2}'
+    done | head -n 1
+}
+
+# local_etcdctl TIMEOUT_SECONDS ARGS...: runs etcdctl against the local member. Set `etcd` to its PID first.
+# shellcheck disable=SC2154
+local_etcdctl() {
+    seconds=$1
+    shift
+    timeout "$seconds" "/proc/$etcd/root/usr/local/bin/etcdctl" --endpoints=https://127.0.0.1:2379 --cacert=/etc/kubernetes/pki/etcd/ca.crt \
+        --cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt --key=/etc/kubernetes/pki/etcd/healthcheck-client.key "$@" </dev/null
+}
+
+# etcd_status_field NAME [ADDRESS]: prints a number from a member's status, or nothing if it does not respond.
+etcd_status_field() { etcd "${2:-127.0.0.1}" /v3/maintenance/status '{}' 2>/dev/null | sed -n "s/.*\"$1\": *\"\([0-9]*\)\".*/\1/p"; }

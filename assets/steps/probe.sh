@@ -200,22 +200,35 @@ installed_state() {
     with_timeout 3 systemctl list-units --all --plain --no-legend 'pooldeck-*' | while read -r unit _ active sub _; do emit unit "$unit $active/$sub"; done
 }
 
-# Reports certificate expiry times; private keys are never read. openssl may be missing and is slow to start, so this
-# searches the DER encoding for the validity: two adjacent times, with two-digit years until 2049 (RFC 5280, 4.1.2.5).
 certificates() {
     [ -e /etc/kubernetes/pki/apiserver.crt ] || return 0
     for ca in ca front-proxy-ca etcd/ca; do
         [ "$ca" != etcd/ca ] || [ -e /etc/kubernetes/manifests/etcd.yaml ] || continue
         [ ! -e "/etc/kubernetes/pki/$ca.crt" ] || [ -e "/etc/kubernetes/pki/$ca.key" ] || emit external_ca 1
     done
-    for file in /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt; do
+    expiries certificate /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt
+}
+kubelet_credentials() {
+    [ -e /var/lib/pooldeck/claim ] && [ "$(id -u)" = 0 ] || return 0
+    emit restart_failed "$(first_line /run/pooldeck/restart-failed)"
+    [ -s /etc/kubernetes/kubelet.conf ] || { emit kubelet_certificate no-kubeconfig; return; }
+    file=/var/lib/kubelet/pki/kubelet-client-current.pem
+    ! grep -q "$file" /etc/kubernetes/kubelet.conf || expiries kubelet_certificate "$file" | grep . || emit kubelet_certificate missing
+}
+# expiries KEY FILE...: reports when the first certificate of each file expires; private keys are skipped. openssl may be
+# missing and is slow to start, so this searches the DER encoding for the validity: two adjacent times, with two-digit years
+# until 2049 (RFC 5280, 4.1.2.5).
+expiries() {
+    key=$1
+    shift
+    for file; do
         printf '\nfile %s\n' "${file#/etc/kubernetes/pki/}"
-        sed '0,/^-----BEGIN/d; /^-----END/,$d' "$file" | base64 -di
+        sed '0,/^-----BEGIN CERTIFICATE/d; /^-----END/,$d' "$file" | base64 -di
     done 2>/dev/null | grep -aoE '^file .*|[0-9]{12}Z..[0-9]{12,14}Z' | while read -r line; do
         case $line in 'file '*) file=${line#file } && continue ;; esac
         end=${line#*Z??}
         [ "${#end}" = 15 ] || end=20$end
-        emit certificate "${end%Z} $file"
+        emit "$key" "${end%Z} $file"
     done
 }
 
@@ -229,6 +242,7 @@ probe() {
     containers
     installed_state
     certificates
+    kubelet_credentials
     printf 'pooldeck-probe-end\n'
 }
 probe

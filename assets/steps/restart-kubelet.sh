@@ -1,10 +1,31 @@
-# shellcheck shell=sh
-# Logs the state of a NotReady node, restarts containerd and the kubelet, and waits until the node is Ready.
-# Facts: containers outlive both services. The kubelet's credentials can read its own Node.
-check() { local_node_ready; }
+# shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
+# Logs the state of a failed node, restarts containerd and the kubelet, and waits until the node is Ready.
+# POOLDECK_ETCD: a control plane's own address. Its etcd member and other components must then work too.
+# POOLDECK_MARK_ROLE=1: gives a control plane's Node its role label and taint, which it loses when it is deleted.
+# POOLDECK_AWAITS_NETWORK=1: a later step restores the pod network, so the Node only has to exist.
+# Facts: containers outlive both services. A kubelet registers its Node only at startup, and forgets restart backoffs.
+failed=/run/pooldeck/restart-failed
+role=node-role.kubernetes.io/control-plane
+
+is_up() {
+    systemctl -q is-active containerd && systemctl -q is-active kubelet || { unsatisfied 'containerd or the kubelet is not running'; return; }
+    [ -z "${POOLDECK_AWAITS_NETWORK:-}" ] || { k_node get node "$POOLDECK_NODE" -o name; return; }
+    local_node_ready && local_control_plane_ready
+}
+is_marked() { [ -z "${POOLDECK_MARK_ROLE:-}" ] || k get nodes -l "$role" -o name | grep -qxF "node/$POOLDECK_NODE" || unsatisfied 'the Node lacks its role'; }
+
+check() { is_up && is_marked; }
 
 apply() {
     require_our_cluster
+    is_up >/dev/null 2>&1 || restart
+    rm -f "$failed"
+    is_marked >/dev/null || { k taint node "$POOLDECK_NODE" --overwrite "$role:NoSchedule" &&
+        k label node "$POOLDECK_NODE" --overwrite "$role=" node.kubernetes.io/exclude-from-external-load-balancers=; } ||
+        retry_later 'failed to mark the Node as a control plane'
+}
+
+restart() {
     for unit in containerd kubelet; do say "$unit is $(systemctl is-active "$unit")"; done
     df -h /var/lib/kubelet || :
     kubelet_errors $(($(date +%s) - 900))
@@ -16,6 +37,15 @@ apply() {
         reason=$(timeout 120 systemctl restart "$unit" 2>&1) || fail "failed to restart $unit
 $reason" "check \`journalctl -u $unit\` on $POOLDECK_NODE"
     done
-    wait_until 60 check || reason=$(check) || fail "not Ready 1 min after the restart: $reason
-$(kubelet_errors "$restarted")" "check \`journalctl -u kubelet\`, or run \`pooldeck server repair $POOLDECK_NODE --reboot\`"
+    limit=60
+    [ -z "${POOLDECK_ETCD:-}" ] || limit=120
+    await "$limit" is_up && return 0
+    errors=$(kubelet_errors "$restarted")
+    # A reboot does not help a kubelet that exits because of its configuration or credentials.
+    systemctl -q is-active kubelet && [ "$(systemctl show kubelet -p NRestarts --value)" = 0 ] ||
+        fail "the kubelet keeps exiting
+$errors" "fix that error on $POOLDECK_NODE, or run \`pooldeck server replace $POOLDECK_NODE\`"
+    date -u +%Y-%m-%dT%H:%M:%SZ >"$failed"
+    fail "not healthy ${limit}s after the restart: $reason
+$errors" "see \`pooldeck server show $POOLDECK_NODE\` for the next remedy"
 }

@@ -272,6 +272,8 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
         (server.to_string(), node)
     });
     ClusterStatus {
+        broken_webhooks: Some(Vec::new()),
+        inspection: Some(pooldeck::model::control_plane::Inspection::healthy(pool, now)),
         last_seen: Some(now),
         last_attempt: None,
         error: None,

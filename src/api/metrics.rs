@@ -17,7 +17,7 @@ use crate::{
         BackupStatus, Diagnostic, ErrorKind,
         token::{Token, TokenRole},
     },
-    status::{PoolRow, PoolState, Total, certificate_expiries},
+    status::{Health, PoolRow, PoolState, Total, certificate_expiries},
 };
 
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -122,10 +122,27 @@ impl Metrics {
 
     fn pool(&mut self, view: &View, row: &PoolRow) {
         let pool = ("pool", row.name.as_str());
-        if row.state != PoolState::Unknown {
+        if row.state != PoolState::Unknown || view.status.cluster(&row.name, view.at).is_some() {
             let metric = ("pool_api_up", "1 if the Kubernetes API responds");
             let is_up = view.status.cluster(&row.name, view.at).is_some();
             self.add(metric, &[pool], u32::from(is_up));
+        }
+        if row.health != Health::Unknown {
+            let metric = ("pool_healthy", "0 if the pool or one of its members has a fault");
+            let is_healthy = row.faults.is_empty() && row.health < Health::Unknown;
+            self.add(metric, &[pool], u32::from(is_healthy));
+        }
+        if let Some(etcd) = &row.etcd {
+            let voters = etcd.voters();
+            let metric = ("pool_etcd_voters", "Voters in etcd's member list");
+            self.add(metric, &[pool], float(voters.total as u64));
+            let metric = ("pool_etcd_voters_healthy", "Voters that follow a leader");
+            self.add(metric, &[pool], float(voters.healthy as u64));
+            if let Some(it) = etcd.fullest() {
+                let metric = ("pool_etcd_database_bytes", "Size of the fullest etcd database");
+                self.add(metric, &[pool, ("kind", "used")], float(it.size.0));
+                self.add(metric, &[pool, ("kind", "quota")], float(it.quota.0));
+            }
         }
         for (role, total, ready) in [
             (

@@ -26,7 +26,7 @@ use crate::{
         name::TokenName,
     },
     ops::{
-        Backup, Create, Destroy, DisableAddons, EnableAddons, IfBlocked, Reboot, Resize,
+        Backup, Create, Destroy, DisableAddons, EnableAddons, IfBlocked, Reboot, Repair, RepairPool, Resize,
         ResizeControlPlanes, Upgrade,
     },
     plan::{Plan, Request, addons::AddonSelection, endpoint::EndpointRequest},
@@ -202,6 +202,21 @@ pub enum PlanRequest {
         #[serde(default)]
         update_os: bool,
     },
+    /// Repair etcd, the virtual IP or Flannel.
+    RepairPool {
+        pool: PoolName,
+        /// Do not remove stale etcd members.
+        #[serde(default)]
+        keep_members: bool,
+    },
+    /// Repair a member with the remedy that fits its fault.
+    RepairServer {
+        pool: PoolName,
+        server: ServerName,
+        /// Reboot a NotReady node without a drain.
+        #[serde(default)]
+        reboot: bool,
+    },
     /// Back up to the pool's configured destination.
     Backup { pool: PoolName },
     EnableAddons {
@@ -309,6 +324,8 @@ impl PlanRequest {
                 update_os,
                 servers: Vec::new(),
             }),
+            Self::RepairPool { pool, keep_members } => RepairPool { pool, keep_members }.into(),
+            Self::RepairServer { pool, server, reboot } => Repair { pool, server, reboot }.into(),
             Self::Backup { pool } => Request::Backup(Backup {
                 pool,
                 to: None,

@@ -65,6 +65,7 @@ impl Authorizer<'_> {
             | Request::RenewCerts(_)
             | Request::Upgrade(_)
             | Request::Repair(_)
+            | Request::RepairPool(_)
             | Request::Maintain(_)
             | Request::Return(_)
             | Request::DisableAddons(_) => Ok(()),

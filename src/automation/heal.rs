@@ -1,4 +1,4 @@
-//! Auto-heal: restart the kubelet, reboot, add spares, power off, and only then delete the Node.
+//! Auto-heal of NotReady nodes: apply the diagnosed remedy, reboot, add spares, power off, and only then delete the Node.
 //!
 //! For a worker, each of these actions is a separate run, so a failure to power it off does not
 //! block other changes to its pool. A failed control plane is not rebooted. It is replaced in a
@@ -9,13 +9,15 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::{
+    repair::{self, explain},
     scan::{FAILURE_BACKOFF, HISTORY, Scan},
     timers::{Condition, Timers},
     vms::NewVm,
 };
 use crate::{
     model::{
-        Automation, AutomationMode, Bytes, Capacity, ClusterStatus, Pool, Role, ServerName,
+        Automation, AutomationMode, Capacity, ClusterStatus, Pool, Role, ServerName,
+        health::{FaultKind, NodeRemedy, Remedy},
         power::{Fencing, fencing},
     },
     ops::{Repair, Replace, Request, ResizeControlPlanes, replace},
@@ -27,9 +29,6 @@ use crate::{
 /// After this many failures the cause is unlikely to be in the spares.
 const MAX_FAILED_REPLACEMENTS: usize = 3;
 
-/// With less free space the kubelet and containerd cannot write their state, even after a reboot.
-const FULL_DISK: Bytes = Bytes(100 << 20);
-
 /// Returns a verdict for each failed member, or a single one for the whole pool.
 pub(super) fn decide<'a>(
     scan: &mut Scan<'a>,
@@ -40,6 +39,11 @@ pub(super) fn decide<'a>(
         Ok(cluster) => cluster,
         Err(verdict) => return vec![(None, verdict)],
     };
+    // Nodes fail as a consequence of these faults, so they come first.
+    let pool_repair = repair::pool(scan, pool, cluster);
+    if let Some((verdict, true)) = pool_repair {
+        return vec![(None, verdict)];
+    }
     let failed_planes = scan.failed_members(pool, cluster, Role::ControlPlane);
     // One run replaces all failed control planes, so the latest failure sets its grace period.
     let latest = failed_planes
@@ -55,10 +59,13 @@ pub(super) fn decide<'a>(
         .then(|| complete_control_planes(scan, pool, cluster))
         .flatten();
     if failed.is_empty() {
-        return vec![(
-            None,
-            incomplete.unwrap_or_else(|| Verdict::idle("no node has failed")),
-        )];
+        let of_pool = incomplete.or(pool_repair.map(|(verdict, _)| verdict));
+        let mut verdicts: Vec<_> = of_pool.map(|verdict| (None, verdict)).into_iter().collect();
+        verdicts.extend(repair::nodes(scan, timers, pool, cluster));
+        if verdicts.is_empty() {
+            verdicts.push((None, Verdict::idle("no node has failed")));
+        }
+        return verdicts;
     }
     // This also resets the timers, so the last servers to boot after an outage get a full grace period.
     if let Some(outage) = scan.mass_failure(pool, cluster, &failed) {
@@ -72,7 +79,7 @@ pub(super) fn decide<'a>(
     failed
         .into_iter()
         .map(|name| {
-            let observed_at = timers.observe(Condition::NotReady(name.clone()), scan.now);
+            let observed_at = timers.observe(Condition::Unhealthy(name.clone()), scan.now);
             let reported_at = cluster.nodes[name.as_str()]
                 .not_ready_since
                 .map_or(observed_at, |at| at.min(observed_at));
@@ -214,12 +221,6 @@ struct Failure<'s, 'a> {
     reported_at: Timestamp,
 }
 
-struct Diagnosis {
-    /// Follows the server's name in a sentence.
-    symptom: &'static str,
-    restart_may_help: bool,
-}
-
 impl<'a> Failure<'_, 'a> {
     /// Returns the next remedy, or as an error what it has to wait for.
     fn decide(&self, spares: Option<BTreeSet<ServerName>>) -> Result<Verdict, Verdict> {
@@ -251,16 +252,8 @@ impl<'a> Failure<'_, 'a> {
             ));
         }
 
-        let Diagnosis {
-            symptom,
-            restart_may_help,
-        } = self.diagnose()?;
-        let explain = |remedy: &str| match &inhibitor {
-            Some(inhibitor) => {
-                format!("{name} {symptom}: {remedy} (not automatic because {inhibitor})")
-            }
-            None => format!("{name} {symptom}: {remedy}"),
-        };
+        let (symptom, remedy) = self.diagnose()?;
+        let explain = |remedy: &str| explain(&symptom, remedy, inhibitor.as_deref());
         let is_worker = !self.pool.is_control_plane(name);
         if is_worker && spares.as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(if is_auto {
@@ -273,27 +266,24 @@ impl<'a> Failure<'_, 'a> {
                 )
             });
         }
-        if let Some(repair) = self
-            .next_repair()
-            .filter(|it| restart_may_help && (is_worker || !it.reboot))
-        {
-            let remedy = if repair.reboot {
-                "reboot it"
-            } else {
-                "restart its kubelet"
+        if let Some(remedy) = remedy.and_then(|it| self.next_remedy(it)) {
+            let repair = Repair {
+                pool: self.pool.name.clone(),
+                server: name.clone(),
+                reboot: remedy == NodeRemedy::Reboot,
             };
-            return Ok(Verdict::run(is_auto, explain(remedy), repair));
+            return Ok(Verdict::run(is_auto, explain(remedy.label()), repair));
         }
         let Some(with) = spares else {
             if !is_worker {
                 let reason =
-                    format!("{name} {symptom}, and no available spare can be a control plane");
+                    format!("{symptom}, and no available spare can be a control plane");
                 return Ok(Verdict::blocked(
                     reason,
                     control_planes::spare_hint(self.pool),
                 ));
             }
-            return Ok(self.without_spares(symptom, is_auto));
+            return Ok(self.without_spares(&symptom, is_auto));
         };
         let reason = explain(&format!("replace it with {}", format::list(&with, 3)));
         Ok(Verdict::run(
@@ -312,7 +302,7 @@ impl<'a> Failure<'_, 'a> {
         let (scan, pool, name) = (self.scan, self.pool, self.name);
         let missing = replace::missing_capacity(&scan.context, pool, name);
         let shortage = format!(
-            "{name} {symptom}, and no available spare provides its {}",
+            "{symptom}, and no available spare provides its {}",
             format::size(missing)
         );
         let Some(vm) = NewVm::allowed(scan) else {
@@ -366,22 +356,16 @@ impl<'a> Failure<'_, 'a> {
         })
     }
 
-    /// Each repair is tried once, so a worker that keeps failing ends up replaced.
-    fn next_repair(&self) -> Option<Repair> {
-        let rebooted = self
-            .attempts()
-            .map(|run| {
-                !matches!(
-                    run.plan().request,
-                    Request::Repair(Repair { reboot: false, .. })
-                )
-            })
-            .max();
-        (rebooted != Some(true)).then(|| Repair {
-            pool: self.pool.name.clone(),
-            server: self.name.clone(),
-            reboot: rebooted.is_some(),
-        })
+    /// Returns the diagnosed remedy, and after that a reboot if it may help. Each is tried once, so a
+    /// node that keeps failing ends up replaced.
+    fn next_remedy(&self, diagnosed: NodeRemedy) -> Option<NodeRemedy> {
+        let is_first_repair = |run: &Run| matches!(run.plan().request, Request::Repair(Repair { reboot: false, .. }));
+        let remedy = match (self.attempts().map(is_first_repair).min(), diagnosed) {
+            (None, _) => diagnosed,
+            (Some(true), NodeRemedy::Restart | NodeRemedy::RestartNetwork | NodeRemedy::Reboot) => NodeRemedy::Reboot,
+            _ => return None,
+        };
+        (remedy != NodeRemedy::Reboot || !self.pool.is_control_plane(self.name)).then_some(remedy)
     }
 
     /// Returns why the remedy is only proposed although the mode is `auto`.
@@ -390,24 +374,14 @@ impl<'a> Failure<'_, 'a> {
             return None;
         }
         let snapshot = self.scan.snapshot;
-        let healed: BTreeSet<_> = self
-            .scan
-            .recent_runs()
-            .filter(|run| run.automation() == Some(Automation::AutoHeal))
-            .filter_map(|run| run.plan().request.heal_target())
-            .collect();
-        let limit = snapshot.fleet.settings.max_repairs_per_hour as usize;
         if !snapshot.is_enabled(self.name) {
             Some("it is not enabled".to_owned())
         } else if self.cluster.nodes[self.name.as_str()].cordoned {
             Some("it is cordoned".to_owned())
         } else if self.may_run_pods_twice() {
             Some("it has local volumes or may still run application pods".to_owned())
-        } else if healed.len() >= limit && !healed.contains(self.name) {
-            Some(format!(
-                "the limit of {} per hour is reached",
-                format::count(limit, "repair")
-            ))
+        } else if let Some(limit) = self.scan.repair_limit(self.name) {
+            Some(limit)
         } else if self.failed_replacements().count() >= MAX_FAILED_REPLACEMENTS {
             Some(format!("{MAX_FAILED_REPLACEMENTS} attempts failed"))
         } else {
@@ -438,38 +412,31 @@ impl<'a> Failure<'_, 'a> {
             })
     }
 
-    fn diagnose(&self) -> Result<Diagnosis, Verdict> {
-        let snapshot = self.scan.snapshot;
+    /// Describes the failure, starting with the server's name, and returns its remedy if that needs no
+    /// spare.
+    fn diagnose(&self) -> Result<(String, Option<NodeRemedy>), Verdict> {
+        let (snapshot, name) = (self.scan.snapshot, self.name);
         let is_current = |at| {
-            self.reported_at <= at
-                && self
-                    .scan
-                    .is_within(at, snapshot.fleet.stale_after(false) * 2)
+            self.reported_at <= at && self.scan.is_within(at, snapshot.fleet.stale_after(false) * 2)
         };
-        let status = snapshot
-            .observed
-            .servers
-            .get(self.name)
-            .filter(|it| it.last_attempt.is_some_and(is_current));
-        let (symptom, restart_may_help) = match status.map(|it| (&it.error, &it.facts)) {
-            Some((Some(_), _)) if matches!(self.power(), Fencing::Off) => ("is powered off", false),
-            Some((Some(_), _)) => ("is NotReady and SSH fails", false),
-            Some((None, Some(facts))) if facts.disk_total.0 > 0 && facts.disk_free < FULL_DISK => {
-                ("is NotReady and its disk is full", false)
-            }
-            Some((None, Some(facts))) if !facts.runs_kubelet() => ("has no running kubelet", true),
-            Some((None, Some(_))) => ("is NotReady although its kubelet is running", true),
-            _ => {
-                return Err(Verdict::waiting(
-                    format!("waiting for a probe of {}", self.name),
-                    None,
-                ));
-            }
-        };
-        Ok(Diagnosis {
-            symptom,
-            restart_may_help: restart_may_help && snapshot.is_enabled(self.name),
-        })
+        let status = snapshot.observed.servers.get(name);
+        let status = status.filter(|it| it.last_attempt.is_some_and(is_current));
+        let fault = self.scan.context.health(self.pool).node_fault(name);
+        match (status.map(|it| &it.error), fault) {
+            (Some(Some(_)), _) if matches!(self.power(), Fencing::Off) => Ok((format!("{name} is powered off"), None)),
+            (Some(Some(_)), _) => Ok((format!("{name} is NotReady and SSH fails"), None)),
+            (Some(None), Some(fault)) => Ok((
+                match fault.kind {
+                    FaultKind::NotReady => format!("{name} is {}", fault.cause),
+                    _ => fault.to_string(),
+                },
+                match fault.remedy {
+                    Remedy::Node(remedy) if snapshot.is_enabled(name) => Some(remedy),
+                    _ => None,
+                },
+            )),
+            _ => Err(Verdict::waiting(format!("waiting for a probe of {name}"), None)),
+        }
     }
 
     /// Deleting the Node lets `StatefulSet` pods start elsewhere, which is safe only once the old ones

@@ -5,6 +5,7 @@
 
 mod certificates;
 mod heal;
+mod repair;
 mod scale;
 mod scan;
 mod timers;

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::{
     model::{Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName},
-    plan::{PlanContext, Site, candidates::Candidate, placement, plan},
+    plan::{PlanContext, Site, candidates::Candidate, format, placement, plan},
     run::{RollbackCause, Run},
     store::{
         command::CommandResult,
@@ -34,6 +34,11 @@ const MASS_FAILURE_PERCENT: usize = 40;
 
 /// Servers that went down this long before a worker, such as idle spares, are unrelated to it.
 const UNRELATED_OUTAGE: SignedDuration = SignedDuration::from_mins(15);
+
+/// Returns whether too many of `total` servers have failed for the faults to be independent.
+pub(super) const fn is_mass(failed: usize, total: usize) -> bool {
+    failed > 1 && failed * 100 >= total * MASS_FAILURE_PERCENT
+}
 
 pub(super) struct Scan<'a> {
     pub snapshot: &'a Snapshot,
@@ -138,8 +143,6 @@ impl<'a> Scan<'a> {
         let counts = |name: &&ServerName| {
             !fleet.quarantined.contains_key(*name) && !fleet.maintenance_windows.contains_key(*name)
         };
-        let is_mass =
-            |down: usize, total: usize| down > 1 && down * 100 >= total * MASS_FAILURE_PERCENT;
         let failed_at = |name: &&ServerName| {
             cluster.nodes[name.as_str()]
                 .not_ready_since
@@ -239,6 +242,15 @@ impl<'a> Scan<'a> {
             ));
         }
         Ok(())
+    }
+
+    /// Describes the fleet's hourly limit if it forbids healing another server.
+    pub fn repair_limit(&self, server: &ServerName) -> Option<String> {
+        let automatic = self.recent_runs().filter(|run| run.automation() == Some(Automation::AutoHeal));
+        let healed: BTreeSet<_> = automatic.filter_map(|run| run.plan().request.heal_target()).collect();
+        let limit = self.snapshot.fleet.settings.max_repairs_per_hour as usize;
+        (healed.len() >= limit && !healed.contains(server))
+            .then(|| format!("the limit of {} per hour is reached", format::count(limit, "repair")))
     }
 
     /// Describes a recent cancellation of an automatic run, which must not simply start again.

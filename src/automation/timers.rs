@@ -8,7 +8,7 @@ use crate::model::{PoolName, ServerName};
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Condition {
-    NotReady(ServerName),
+    Unhealthy(ServerName),
     Underused(ServerName),
     NeedsCapacity(PoolName),
 }

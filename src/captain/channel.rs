@@ -4,7 +4,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{fence::FenceOutcome, prober::ProbeResult};
 use crate::{
-    model::{ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName, script_output},
+    model::{ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName, control_plane::Inspection, script_output},
     plan::StepId,
     run::{EventKind, Job},
     ssh::TransportError,
@@ -40,6 +40,11 @@ pub enum ControllerInput {
     Cluster {
         pool: PoolName,
         status: ClusterStatus,
+    },
+    /// An inspection of a pool's control plane finished.
+    Inspected {
+        pool: PoolName,
+        inspection: Inspection,
     },
     /// The watch failed on all of a pool's control planes.
     ClusterLost {

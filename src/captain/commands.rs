@@ -129,6 +129,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 )
             }
             CommandKind::Power { .. } => {
+                if !self.power.has_taken(&self.state.snapshot, key) && !self.await_inspection(key, command, now) {
+                    return Ok(());
+                }
                 self.power
                     .handle_command(&mut self.state, key, command, now)
             }
@@ -161,6 +164,25 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
     }
 
+    /// Returns whether the control planes that a power command concerns have been inspected since it
+    /// arrived, or the wait has timed out.
+    fn await_inspection(&mut self, key: &str, command: &Command, now: Timestamp) -> bool {
+        if !self.probe_waits.contains_key(key) {
+            let wait = self.start_probes(command, now);
+            self.probe_waits.insert(key.to_owned(), wait);
+        }
+        let since = self.probe_waits[key].since;
+        self.is_inspected(command, since) || CONFIRM_PROBE_TIMEOUT <= now.duration_since(since)
+    }
+
+    /// Returns whether each pool whose control planes the command concerns was inspected after `since`.
+    fn is_inspected(&self, command: &Command, since: Timestamp) -> bool {
+        pools_to_inspect(&self.state, command).iter().all(|pool| {
+            let cluster = self.state.snapshot.observed.pools.get(pool);
+            cluster.is_none_or(|it| it.inspection.as_ref().is_some_and(|it| since <= it.at))
+        })
+    }
+
     fn probe_then_execute(
         &mut self,
         key: &str,
@@ -187,6 +209,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     fn start_probes(&mut self, command: &Command, now: Timestamp) -> ProbeWait {
+        for pool in pools_to_inspect(&self.state, command) {
+            self.inspections.request(&pool);
+        }
         let listed = &self.state.snapshot.fleet.servers;
         let mut names = servers_to_probe(&self.state, command);
         if names.is_empty() && matches!(command.kind, CommandKind::Check(_)) {
@@ -214,7 +239,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         };
         let is_recent = |at: Timestamp| now.duration_since(at) < MAX_CLUSTER_STATUS_AGE;
         let cluster_is_fresh =
-            pool.is_none_or(|pool| self.last_api_attempt(pool, now).is_some_and(is_recent));
+            pool.is_none_or(|pool| self.last_api_attempt(pool, now).is_some_and(is_recent))
+                && self.is_inspected(command, wait.since);
         // Probes of healthy servers may be queued behind unreachable ones, and preflight may wait
         // for an unreachable mirror.
         let max_wait = if matches!(command.kind, CommandKind::Check(_))
@@ -395,6 +421,19 @@ fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerNam
         CommandKind::Check(servers) => servers.clone(),
         _ => Vec::new(),
     }
+}
+
+/// Returns the pools whose control planes the command probes, or whose power it reads or cuts.
+fn pools_to_inspect(state: &ControllerState, command: &Command) -> Vec<PoolName> {
+    let servers = match &command.kind {
+        CommandKind::Power { action: PowerAction::On, .. } => Vec::new(),
+        CommandKind::Power { server, .. } => vec![server.clone()],
+        _ => servers_to_probe(state, command),
+    };
+    let is_all = servers.is_empty() && matches!(command.kind, CommandKind::Check(_));
+    let pools = state.snapshot.fleet.pools.values();
+    let pools = pools.filter(|pool| is_all || servers.iter().any(|it| pool.is_control_plane(it)));
+    pools.map(|pool| pool.name.clone()).collect()
 }
 
 pub fn complete(

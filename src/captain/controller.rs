@@ -26,7 +26,7 @@ use super::{
     engine::Engine,
     external_change, fence,
     fence::FenceOutcome,
-    gateway, inventory_watch, lifecycle,
+    gateway, inspections::Inspections, inventory_watch, lifecycle,
     lifecycle::ShutdownSignals,
     logs::LogCollections,
     manual_upload::ManualUploader,
@@ -48,7 +48,7 @@ use crate::{
     k8s::ClusterApi,
     model::{
         BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
-        ScriptVerb, ServerName, ServerStatus,
+        ScriptVerb, ServerName, ServerStatus, control_plane::Inspection, health::PoolHealth,
     },
     notifications::Notifier,
     plan::Site,
@@ -58,6 +58,7 @@ use crate::{
     store::{
         FREE_TO_COMMIT, FREE_TO_START, Store, StoreError,
         heartbeat::{ControllerStatus, GatewayStatus, SuspectedPartition},
+        snapshot::Snapshot,
     },
 };
 
@@ -78,6 +79,7 @@ pub struct Controller<T, C> {
     pub(super) power: PowerControl,
     pub(super) vms: VmControl,
     watches: ClusterWatches,
+    pub(super) inspections: Inspections,
     fences: JoinSet<()>,
     /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
     deferred_fences: BTreeSet<ServerName>,
@@ -134,6 +136,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             power: PowerControl::new(Arc::clone(&options.bmcs)),
             vms: VmControl::default(),
             watches: ClusterWatches::new(),
+            inspections: Inspections::default(),
             fences: JoinSet::new(),
             deferred_fences: BTreeSet::new(),
             probe_waits: BTreeMap::new(),
@@ -272,6 +275,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 self.on_cluster_update(&pool, &status, now)?;
                 workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
+            ControllerInput::Inspected { pool, inspection } => self.on_inspected(&pool, inspection, now),
             ControllerInput::ClusterLost { pool, reason } => {
                 self.on_cluster_lost(&pool, reason, now);
             }
@@ -308,6 +312,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             .start_due(&self.state, self.options.probe_interval, now);
         self.watches
             .sync(&self.state, &self.transport, &self.cluster, &self.sender);
+        self.inspections
+            .start_due(&self.state, &self.transport, &self.sender, now);
         self.start_ready_steps();
         Ok(None)
     }
@@ -624,13 +630,16 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let previous = self.state.snapshot.observed.pools.get(pool);
         let pending_since = previous.and_then(|it| it.pending_since).unwrap_or(now);
         let status = &ClusterStatus {
+            inspection: previous.and_then(|it| it.inspection.clone()),
+            onsets: previous.map(|it| it.onsets.clone()).unwrap_or_default(),
             pending_since: (status.pending > 0).then_some(pending_since),
             last_attempt: Some(now),
             ..status.clone()
         };
-        self.cache.cluster(pool, status);
         let pools = &mut self.state.snapshot.observed.pools;
-        let Some(before) = pools.insert(pool.clone(), status.clone()) else {
+        let before = pools.insert(pool.clone(), status.clone());
+        self.publish_cluster(pool, now);
+        let Some(before) = before else {
             return Ok(());
         };
         self.record_for_open_runs(now, |run| {
@@ -647,7 +656,26 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let pools = &mut self.state.snapshot.observed.pools;
         let status = pools.entry(pool.clone()).or_default();
         (status.error, status.last_attempt) = (Some(reason), Some(now));
-        self.cache.cluster(pool, status);
+        self.publish_cluster(pool, now);
+    }
+
+    fn on_inspected(&mut self, pool: &PoolName, inspection: Inspection, now: Timestamp) {
+        self.inspections.finish(pool);
+        if let Some(status) = self.state.snapshot.observed.pools.get_mut(pool) {
+            status.inspection = Some(Arc::new(inspection));
+            self.publish_cluster(pool, now);
+        }
+    }
+
+    /// Dates the pool's new faults, and buffers its status for the store.
+    fn publish_cluster(&mut self, name: &PoolName, now: Timestamp) {
+        let Snapshot { fleet, observed, .. } = &mut self.state.snapshot;
+        let pool = fleet.pools.get(name);
+        let onsets = pool.map(|pool| PoolHealth::new(fleet, observed, pool, now).onsets());
+        if let Some(status) = observed.pools.get_mut(name) {
+            status.onsets = onsets.unwrap_or_default();
+            self.cache.cluster(name, status);
+        }
     }
 
     /// Handles a server whose epoch is higher than the store's: its claim was edited, or a second

@@ -24,6 +24,7 @@ use super::{
 use crate::{
     download::Downloader,
     model::{
+        control_plane::ControlPlaneStatus,
         RunId, Script, ScriptVerb, Server, ServerName,
         power::{Fencing, fencing},
     },
@@ -327,6 +328,9 @@ impl<T: Transport> Engine<T> {
                 Some(Transfer::Load(source)) => transfer::holder(state, &source.location),
                 _ => None,
             },
+            quorum_check: (run.plan().pool.as_ref())
+                .filter(|_| step.policy.requires_quorum)
+                .map(|pool| (pool.clone(), bind(ControlPlaneStatus::script(pool), &target))),
             env,
             target,
             control_plane,

@@ -17,6 +17,7 @@ mod engine;
 mod external_change;
 mod fence;
 pub mod gateway;
+mod inspections;
 mod inventory_watch;
 mod lifecycle;
 mod logs;

@@ -15,7 +15,9 @@ use super::{cache_writer::CacheWriter, commands::put_result, state::ControllerSt
 use crate::{
     model::{
         Diagnostic, ErrorKind, Role, ServerName,
+        etcd::Voters,
         hardware_id::Ownership,
+        health::PoolHealth,
         power::{Bmc, BmcReading, BmcStatus, Fencing, PowerAction, PowerState, fencing},
     },
     power::{BmcConnector, BmcSession},
@@ -202,6 +204,16 @@ impl PowerControl {
         Ok(())
     }
 
+    /// Returns the servers whose power a command is cutting now.
+    fn losing_power<'a>(&self, snapshot: &'a Snapshot) -> Vec<&'a ServerName> {
+        let started = self.commands.keys().filter(|key| is_started(snapshot, key));
+        let servers = started.filter_map(|key| match &snapshot.commands.get(key)?.kind {
+            CommandKind::Power { server, action, .. } if action.cuts_power() => Some(server),
+            _ => None,
+        });
+        servers.collect()
+    }
+
     fn open(&mut self, server: &ServerName, bmc: &Arc<Bmc>, stage: Stage, now: Timestamp) {
         self.busy.insert(server.clone());
         self.contacted
@@ -248,7 +260,7 @@ impl PowerControl {
             return Ok(());
         };
         let mut session = match (
-            authorize(snapshot, &server, action, typed.as_deref(), &status),
+            authorize(snapshot, &server, action, typed.as_deref(), &status, &self.losing_power(snapshot)),
             session,
         ) {
             (Ok(_), Ok(session)) if action != PowerAction::Status => session,
@@ -333,19 +345,29 @@ fn authorize<'a>(
     action: PowerAction,
     typed: Option<&str>,
     status: &'a BmcStatus,
+    losing_power: &[&ServerName],
 ) -> Result<&'a BmcReading, Diagnostic> {
     snapshot.bmc_for(server, action)?;
     let reading = status.permit(server, action)?;
     let may_be_running =
         fencing(&snapshot.fleet, &snapshot.observed, server, status.at) != Fencing::Off;
-    if action.cuts_power() && may_be_running && typed != Some(server.as_str()) {
-        return Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            format!("typed confirmation required: {server} may be running"),
-        )
-        .with_hint(format!("pass `--confirm {server}`")));
+    let pool = snapshot.fleet.pool_of(server);
+    // The pool's name confirms a loss of quorum, and so covers anything less.
+    if !action.cuts_power() || !may_be_running || pool.is_some_and(|it| typed == Some(it.name.as_str())) {
+        return Ok(reading);
     }
-    Ok(reading)
+    let loses_quorum = pool.filter(|pool| {
+        let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, status.at);
+        let remaining = health.voters_after_power_loss(server, losing_power);
+        !remaining.is_ok_and(|it| it.is_none_or(Voters::has_quorum))
+    });
+    let (name, reason) = match loses_quorum {
+        Some(pool) => (pool.name.as_str(), format!("pool {} may lose etcd quorum without {server}", pool.name)),
+        None if typed == Some(server.as_str()) => return Ok(reading),
+        None => (server.as_str(), format!("{server} may be running")),
+    };
+    let message = format!("typed confirmation required: {reason}");
+    Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(format!("pass `--confirm {name}`")))
 }
 
 fn not_ready_members(snapshot: &Snapshot) -> BTreeSet<&ServerName> {

@@ -19,6 +19,7 @@ use tokio::{
 
 use super::{
     channel::{Aborted, StepReporter},
+    inspections,
     options::Clock,
     state::ControllerState,
     transfer,
@@ -26,13 +27,13 @@ use super::{
 use crate::{
     download::Downloader,
     model::{
-        ConnectErrorKind, Diagnostic, ErrorKind, Script, ScriptVerb, Server, ServerName,
+        ConnectErrorKind, Diagnostic, ErrorKind, Pool, Script, ScriptVerb, Server, ServerName,
         drill::DrillReport,
         script::exit,
         script_output,
         script_output::{RecordTag, diagnose},
     },
-    plan::{RunsOn, Step, script, script::RunEnv},
+    plan::{RunsOn, Step, health::quorum_error, script, script::RunEnv},
     run::{BlockedPod, EventKind, Job},
     ssh::{
         ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, secrets, unit_name,
@@ -52,6 +53,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_BACKOFF_SECS: [u64; 6] = [0, 1, 2, 3, 5, 8];
 /// How often an inconclusive check runs before the step is rescheduled.
 const MAX_CHECK_ATTEMPTS: u32 = 3;
+/// How often etcd is inspected before a step refuses to stop a member. The previous member may
+/// still be catching up, or an election may be in progress.
+const MAX_QUORUM_CHECKS: u32 = 6;
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for an unreachable control plane when another one is available.
 const FAILOVER_AFTER: Duration = Duration::from_secs(15);
 /// How long ssh takes to detect a dead peer: three times `ServerAliveInterval=15`, plus a connect.
@@ -77,6 +82,8 @@ pub struct StepTask<T> {
     /// Set if the step loads a backup that a server keeps.
     pub backup_holder: Option<transfer::Holder>,
     pub downloader: Arc<dyn Downloader>,
+    /// Set if the step stops an etcd member: the pool, and the script that inspects its control plane.
+    pub quorum_check: Option<(Pool, Script)>,
     pub env: RunEnv,
     /// The server that the step changes.
     pub target: Server,
@@ -681,10 +688,45 @@ impl<T: Transport> StepTask<T> {
             .max(MIN_FOLLOW_TIME)
     }
 
+    /// Returns the event that ends the attempt, unless etcd reports that it keeps quorum without the
+    /// target. The preview may be hours old.
+    async fn require_quorum(&self) -> Result<(), EventKind> {
+        let Some((pool, script)) = &self.quorum_check else {
+            return Ok(());
+        };
+        let name = &self.target.name;
+        let mut checks = 0;
+        loop {
+            let status = inspections::inspect(&*self.transport, pool, &self.target, script).await;
+            let etcd = status.and_then(|it| it.etcd.unwrap_or_else(|| Err("it is external".to_owned())));
+            let etcd = etcd.map_err(|cause| {
+                let message = format!("cannot restart {name}: the state of etcd is unknown");
+                let error = Diagnostic::new(ErrorKind::StepFailed, message).with_cause(cause);
+                self.retry_or_fail(error.with_hint(format!("see `pooldeck pool show {}`", pool.name)))
+            })?;
+            let remaining = etcd.voters_without(pool, &[name]);
+            if remaining.has_quorum() {
+                self.reporter.line(&format!("{remaining} stay healthy without {name}"));
+                return Ok(());
+            }
+            checks += 1;
+            if checks == MAX_QUORUM_CHECKS {
+                let (step, reason) = (self.step.id, quorum_error(pool, &etcd, name, remaining));
+                return Err(EventKind::Failed { step, reason });
+            }
+            sleep(QUORUM_CHECK_INTERVAL).await;
+        }
+    }
+
     /// Runs the first check. Before a cleanup step it also probes for foreign workloads that the
     /// operator has not confirmed, because the plan may be hours old.
     async fn initial_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
         let checked = self.run_check().await?;
+        if matches!(checked, Ok(CheckOutcome::Unsatisfied(_)))
+            && let Err(event) = self.require_quorum().await
+        {
+            return Ok(Err(event));
+        }
         let Some(confirmed) = &self.step.policy.accepted_workloads else {
             return Ok(checked);
         };

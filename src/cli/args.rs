@@ -294,6 +294,9 @@ pub enum PoolCommand {
     /// Reboot a server under sample load, and report errors, latency and recovery time
     #[command(args = flags::operation(), after_help = example("pool drill web --server s03 --wait"))]
     Drill(crate::ops::Drill),
+    /// Repair etcd (compact, defragment, clear alarms, remove stale members), the virtual IP or Flannel
+    #[command(args = flags::operation(), after_help = example("pool repair web --plan-only"))]
+    Repair(crate::ops::RepairPool),
     /// Renew the control planes' certificates, even if they have expired
     #[command(args = flags::operation(), after_help = example("pool renew-certs web"))]
     RenewCerts(crate::ops::RenewCerts),
@@ -504,12 +507,12 @@ pub enum ServerCommand {
         #[command(flatten)]
         note: NoteArgs,
     },
-    /// Restart the kubelet of a NotReady node, or reboot a worker
+    /// Repair a node with the remedy that fits its fault, then test it
     #[command(args = flags::operation(), after_help = example("server repair s03"))]
     Repair {
         /// Server name
         name: ServerName,
-        /// Reboot the server without a drain
+        /// Reboot a NotReady node without a drain, instead of the diagnosed remedy
         #[arg(long)]
         reboot: bool,
     },

@@ -51,6 +51,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::Reconfigure(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Reboot(args) => operation::run(ctx, &Request::Reboot(args.clone())),
         PoolCommand::Drill(args) => operation::run(ctx, &args.clone().into()),
+        PoolCommand::Repair(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::RenewCerts(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Destroy {
             name,
@@ -316,8 +317,11 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         )
     };
     let capacity = pool.capacity();
-    let mut lines = vec![
-        format!("{name}  {}", row.state),
+    let mut lines = vec![format!("{name}  {}", row.state)];
+    for fault in status.faults_of(row) {
+        lines.extend([field("Fault", fault), field("Remedy", fault.hint())]);
+    }
+    lines.extend([
         field("Environment", or_dash(pool.env.as_ref())),
         field("Desired", pool.desired.format_desired()),
         field(
@@ -334,6 +338,7 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
             "API endpoint",
             format!("{} ({})", pool.api(), pool.endpoint.label()),
         ),
+        field("etcd", row.describe_etcd(pool)),
         field("CNI", pool.cni),
         field("Pod CIDR", pool.pod_cidr),
         field("Service CIDR", pool.service_cidr),
@@ -341,7 +346,7 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         field("Usage label", pool.usage_label()),
         field("Last backup", backup_text(&row.backup, now)),
         field("Backups", BackupSettings::describe(pool.backups.as_ref())),
-    ];
+    ]);
     for row in addons::rows(&status.snapshot, pool, now) {
         let settings = row.installed.settings.iter();
         let settings: Vec<_> = settings

@@ -44,7 +44,7 @@ pub fn power(ctx: &mut CliContext<'_>, name: &ServerName, action: PowerAction) -
         let typed = if preview.risk.is_some() || ctx.flags.confirm.is_some() {
             Some(confirm::name(
                 ctx,
-                name.as_str(),
+                &preview.confirm,
                 preview.risk.as_deref().unwrap_or(&preview.title),
             )?)
         } else {

@@ -169,6 +169,7 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     }
     lines.extend(describe_bmc(&status.snapshot, name, now).map(|it| field("BMC", it)));
     lines.extend(node_line(&status, row, now));
+    lines.extend(row.fault.as_ref().map(|it| field("Fault", &it.cause)));
     lines.extend(row.describe_warm().map(|it| field("Warm for", it)));
     let [cpu, memory, disk] = [row.usage.cpu, row.usage.memory, row.usage.disk].map(percent);
     lines.push(field(

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use crate::{
-    model::{Fleet, NodeStatus, Observed, Role, scheduling::Taint},
+    model::{
+        control_plane::Inspection,Fleet, NodeStatus, Observed, Role, scheduling::Taint},
     plan::{Plan, PlanError, Request, Site, plan},
 };
 
@@ -67,6 +68,13 @@ impl Projection {
             for node in cluster.nodes.values_mut() {
                 node.version.clone_from(&pool.version);
             }
+        }
+        if !self.fleet.pools.contains_key(&pool.name) {
+            cluster.broken_webhooks = Some(Vec::new());
+        }
+        let inspected = cluster.inspection.as_ref().and_then(|it| it.result.as_ref().ok());
+        if inspected.is_none_or(|it| !it.covers(&pool)) {
+            cluster.inspection = Some(Inspection::healthy(&pool, now));
         }
         self.fleet.pools.insert(pool.name.clone(), pool);
     }

@@ -72,7 +72,7 @@ pub(super) fn replace(
 }
 
 /// Lists from the API server's cache, so that polling does not load etcd.
-async fn list<K>(client: &Client, parameters: ListParams) -> Option<Vec<K>>
+pub(super) async fn list<K>(client: &Client, parameters: ListParams) -> Option<Vec<K>>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
 {

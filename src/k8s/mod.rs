@@ -7,12 +7,14 @@ mod pods;
 mod requests;
 mod serving_requests;
 pub mod snapshot;
+mod system_pods;
 mod templates;
 mod usage;
 mod volumes;
 mod warnings;
 pub mod watch;
 mod watch_cache;
+mod webhooks;
 
 use std::future::Future;
 

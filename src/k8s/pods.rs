@@ -10,6 +10,7 @@ use k8s_openapi::api::{
 use super::{
     constraints,
     pdb::{CachedPdb, blocking_pdbs},
+    system_pods::PodReadiness,
     usage::PodDetails,
     volumes,
     volumes::CachedVolume,
@@ -36,6 +37,7 @@ pub(super) struct CachedPod {
     /// pods outside a `StatefulSet`.
     pub eviction: Option<Box<EvictionInfo>>,
     pub details: PodDetails,
+    pub readiness: PodReadiness,
 }
 
 /// What determines whether a pod can be evicted and what it would lose.
@@ -84,6 +86,7 @@ pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
         )),
         eviction: eviction_info(pod, phase == Some("Pending")).filter(|_| !finished),
         details: PodDetails::of(pod),
+        readiness: PodReadiness::of(pod),
     }
 }
 

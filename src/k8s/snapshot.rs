@@ -14,13 +14,14 @@ use super::{
     constraints, pdb,
     pdb::CachedPdb,
     pods::{CachedPod, drain_impact, summarize_daemon_set, summarize_pod},
-    requests,
+    requests, system_pods,
+    warnings::WarningCache,
     templates::TemplateTable,
     volumes::{CachedVolume, summarize_volume},
 };
 use crate::model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
-    cluster_health::{Pressure, PressureKind, WarningEvent},
+    cluster_health::{Pressure, PressureKind},
     scheduling::{self, PodTemplate},
 };
 
@@ -85,6 +86,11 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .filter(|ready| ready.status == "False")
             .and_then(|ready| ready.message.as_ref())
             .is_some_and(|message| message.contains("NetworkPluginNotReady")),
+        internal_ip: status.and_then(|status| {
+            let mut addresses = status.addresses.iter().flatten();
+            addresses.find(|it| it.type_ == "InternalIP")?.address.parse().ok()
+        }),
+        pod_cidr: spec.and_then(|spec| spec.pod_cidr.as_ref()?.parse().ok()),
         ..NodeStatus::default()
     }
 }
@@ -152,10 +158,10 @@ pub fn from_objects(
     ))
 }
 
-/// `None` for `warnings` means that they could not be listed.
+/// `None` for `warnings` means that they are not watched.
 pub(super) fn build_status(
     objects: CachedObjects<'_>,
-    warnings: Option<Vec<WarningEvent>>,
+    warnings: Option<&WarningCache>,
     observed_at: Timestamp,
 ) -> ClusterStatus {
     let CachedObjects {
@@ -168,11 +174,12 @@ pub(super) fn build_status(
     let mut status = ClusterStatus {
         last_seen: Some(observed_at),
         nodes: nodes.clone(),
-        warnings,
+        warnings: warnings.and_then(|it| it.recent(observed_at)),
         budgets: budgets.map(pdb::active),
         volumes_known: volumes.is_some(),
         ..ClusterStatus::default()
     };
+    system_pods::find_problems(&mut status, objects, warnings, observed_at);
     let mut table = TemplateTable::new(objects);
     for pod in pods.values().filter(|pod| !pod.finished) {
         // The API lists a pod as running for up to a minute after its node is deleted.

@@ -54,6 +54,12 @@ impl WarningCache {
         }
     }
 
+    /// Returns the latest warning with this reason for each pod, by `namespace/name`.
+    pub(super) fn of_pods(&self, reason: &str) -> impl Iterator<Item = (&str, &WarningEvent)> {
+        let matching = self.current.values().filter(move |it| it.reason == reason);
+        matching.filter_map(|it| Some((it.object.strip_prefix("pod ")?, it)))
+    }
+
     /// The latest warnings of the past hour, newest first; `None` until the first list is complete.
     pub(super) fn recent(&self, now: Timestamp) -> Option<Vec<WarningEvent>> {
         if !self.synced {
@@ -113,10 +119,17 @@ fn to_warning(event: &Event) -> Option<WarningEvent> {
     Some(WarningEvent {
         reason: sanitize(event.reason.as_deref().unwrap_or_default()),
         object: sanitize(&format!("{kind} {qualified_name}")),
-        message: sanitize(event.message.as_deref().unwrap_or_default()),
+        message: sanitize(shorten(event.message.as_deref().unwrap_or_default())),
         count: u64::try_from(count).unwrap_or(1),
         last: times.into_iter().flatten().max()?,
     })
+}
+
+/// Drops the start of a sandbox error, up to the sandbox's ID, which would fill the message before its
+/// cause begins.
+fn shorten(message: &str) -> &str {
+    let cause = message.split_once("for sandbox \"").and_then(|(_, rest)| rest.split_once("\": "));
+    cause.map_or(message, |(_, cause)| cause)
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::{
     ClusterApi, addons, pdb, pods, snapshot, usage, volumes, warnings::WarningCache,
     watch_cache::WatchCache,
+    webhooks,
 };
 use crate::{
     model::{ClusterStatus, Pool, Server, endpoint::API_PORT},
@@ -168,6 +169,9 @@ pub async fn stream_snapshots(
     let mut warnings = WarningCache::default();
     let (mut addon_polls, mut addons) = (addons::poll(client.clone()), None);
     let (mut usage_polls, mut usage_poll) = (usage::poll(&client, pool), None);
+    // Without this result, the first snapshot would show the pool's health as unknown.
+    let mut broken_webhooks = webhooks::observe(&client).await;
+    let mut webhook_polls = webhooks::poll(client.clone());
     let mut snapshot_timer = interval(SNAPSHOT_INTERVAL);
     snapshot_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut ping_timer = interval(PING_INTERVAL);
@@ -198,6 +202,11 @@ pub async fn stream_snapshots(
             }
             Some(polled) = addon_polls.next() => {
                 changed |= addons::replace(&mut addons, polled);
+                Ok(None)
+            }
+            Some(polled) = webhook_polls.next() => {
+                changed |= polled != broken_webhooks;
+                broken_webhooks = polled;
                 Ok(None)
             }
             poll = usage_polls.next() => {
@@ -236,10 +245,11 @@ pub async fn stream_snapshots(
                     volumes: volumes.items(),
                     daemon_sets: daemon_sets.items(),
                 },
-                warnings.recent(observed_at),
+                Some(&warnings),
                 observed_at,
             );
             status.addons.clone_from(&addons);
+            status.broken_webhooks.clone_from(&broken_webhooks);
             let poll = usage_poll.take();
             status.usage = poll.map(|it| Box::new(it.into_sample(pods, &status.nodes)));
             on_update(status);

@@ -74,6 +74,39 @@ pub struct WarningEvent {
     pub last: Timestamp,
 }
 
+/// An admission webhook that fails closed and whose Service has no ready endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokenWebhook {
+    /// The object that defines it, as kubectl names it: `validatingwebhookconfiguration site-policy`.
+    pub configuration: String,
+    pub name: String,
+    /// `namespace/name`.
+    pub service: String,
+    /// Its rules match the creation of pods. Its selectors may still exempt some.
+    pub rejects_pods: bool,
+}
+
+/// The credentials with which a pool member's kubelet logs in to the API server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum KubeletCertificate {
+    NoKubeconfig,
+    /// The kubeconfig names a certificate file that is missing or has no certificate.
+    Missing,
+    Expires(Timestamp),
+}
+
+impl KubeletCertificate {
+    /// Parses the probe's value: `no-kubeconfig`, `missing`, or as for [`Certificate::parse`].
+    pub fn parse(text: &str) -> Option<Self> {
+        match text {
+            "no-kubeconfig" => Some(Self::NoKubeconfig),
+            "missing" => Some(Self::Missing),
+            _ => Certificate::parse(text).map(|it| Self::Expires(it.expires)),
+        }
+    }
+}
+
 /// How long before its expiry a certificate is reported and renewed.
 pub const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
 

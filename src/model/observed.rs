@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::Arc,
 };
 
@@ -13,7 +14,9 @@ use super::{
     backup::BackupStatus,
     capacity::{Bytes, Capacity},
     claim::Claim,
-    cluster_health::{Certificate, Pressure, PressureKind, WarningEvent},
+    cluster_health::{BrokenWebhook, Certificate, KubeletCertificate, Pressure, PressureKind, WarningEvent},
+    control_plane::Inspection,
+    health::FaultOnset,
     cni::Cni,
     connect::ConnectError,
     discovery::Discovery,
@@ -121,6 +124,12 @@ impl Observed {
         })
     }
 
+    /// Returns the facts of a server whose last probe succeeded.
+    pub fn current_facts(&self, server: &ServerName) -> Option<&Facts> {
+        let status = self.servers.get(server).filter(|it| it.error.is_none());
+        status?.facts.as_ref()
+    }
+
     pub fn reachable_cluster(&self, pool: &PoolName) -> Option<&ClusterStatus> {
         let cluster = self.pools.get(pool);
         cluster.filter(|it| it.error.is_none() && it.last_seen.is_some())
@@ -198,7 +207,7 @@ pub struct Facts {
     /// cgroup version: 1, 2, or 0 if unknown.
     pub cgroup: u8,
     /// The server-side address of the SSH connection.
-    pub ssh_address: Option<std::net::IpAddr>,
+    pub ssh_address: Option<IpAddr>,
     /// Interface addresses in CIDR notation (`10.0.0.5/24`).
     pub addresses: Vec<String>,
     /// Route destinations.
@@ -243,6 +252,12 @@ pub struct Facts {
     pub external_ca: bool,
     /// Only reported by control planes.
     pub backup: BackupStatus,
+    /// Only reported by claimed servers, and not if the kubeconfig embeds the certificate.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kubelet_certificate: Option<KubeletCertificate>,
+    /// When `server repair` last restarted the kubelet without success during this boot.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restart_failed: Option<Timestamp>,
 }
 
 impl Facts {
@@ -268,6 +283,12 @@ impl Facts {
                     .is_ok_and(|net| pool.pod_cidr.contains(&net))
             });
         }
+    }
+
+    /// Returns [`Self::addresses`] without their prefix lengths.
+    pub fn interface_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let addresses = self.addresses.iter();
+        addresses.filter_map(|cidr| cidr.split('/').next()?.parse().ok())
     }
 
     pub fn has_admin_kubeconfig(&self) -> bool {
@@ -361,6 +382,17 @@ pub struct ClusterStatus {
     pub volumes_known: bool,
     /// `None` until the first poll, and after a failed one.
     pub addons: Option<Arc<AddonObservations>>,
+    /// Why CoreDNS does not work.
+    pub dns_problem: Option<String>,
+    /// No `DaemonSet` belongs to a CNI that pooldeck recognizes.
+    pub lacks_cni_daemon_set: bool,
+    /// `None` if they could not be checked.
+    pub broken_webhooks: Option<Vec<BrokenWebhook>>,
+    /// Set by the captain, over SSH, even while the API server is unreachable. Read it through
+    /// [`PoolHealth`](super::health::PoolHealth), which ignores an outdated one.
+    pub inspection: Option<Arc<Inspection>>,
+    /// One entry for each current fault. Set by the captain.
+    pub onsets: Vec<FaultOnset>,
     /// Set on one update per sample interval. The captain moves it to the usage history, so a
     /// snapshot never has it.
     #[serde(skip)]
@@ -435,6 +467,17 @@ pub struct NodeStatus {
     pub startup_taint: bool,
     /// The kubelet works, but the node is NotReady because no CNI is configured.
     pub lacks_cni: bool,
+    /// The first `InternalIP` in `status.addresses`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub internal_ip: Option<IpAddr>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub pod_cidr: Option<ipnet::Ipv4Net>,
+    /// Why pods get no network: the CNI or kube-proxy pod does not work, or sandboxes keep failing.
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_problem: Option<String>,
+    /// Why kube-controller-manager or kube-scheduler does not work on this control plane.
+    #[serde(skip_serializing_if = "is_default")]
+    pub control_plane_problem: Option<String>,
 }
 
 impl NodeStatus {

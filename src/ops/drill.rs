@@ -102,7 +102,7 @@ impl Operation for Drill {
             format!("both nodes pull {}", drill_image(&pool.repos)),
         ];
         if pool.is_control_plane(target) {
-            reboot::account_for_quorum(&mut draft, pool, target)?;
+            reboot::require_ready_control_planes(&draft, target)?;
         }
         let protected = pool
             .protected

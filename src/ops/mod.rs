@@ -17,6 +17,7 @@ pub mod reboot;
 pub mod reconfigure;
 pub mod renew_certs;
 pub mod repair;
+pub mod repair_pool;
 pub mod replace;
 pub mod resize;
 pub mod resize_control_planes;
@@ -113,6 +114,7 @@ operations! {
     upgrade::Upgrade,
     reconfigure::Reconfigure,
     repair::Repair,
+    repair_pool::RepairPool,
     replace::Replace,
     set_sources::SetSources,
     move_server::Move,

@@ -10,7 +10,7 @@ use super::{IfBlocked, Operation, Request};
 use crate::{
     model::{Pool, PoolName, Role, ServerName},
     plan::{
-        PlanContext, PlanError, WarningKind, builder,
+        PlanContext, PlanError, builder,
         command::CommandLine,
         draft::Draft,
         env::{self, Env},
@@ -87,7 +87,7 @@ impl Operation for Reboot {
         }
         removal::note_if_blocked(summary, IfBlocked::Wait);
         if let Some(first) = control_planes.first() {
-            account_for_quorum(&mut draft, pool, first)?;
+            require_ready_control_planes(&draft, first)?;
         }
         let protected = pool
             .protected
@@ -219,30 +219,12 @@ fn is_control_plane(pool: &Pool, name: &ServerName) -> bool {
         .any(|(member, _)| member == name)
 }
 
-/// Records that one control plane is down at a time. Fails if another is down already.
-pub(super) fn account_for_quorum(
-    draft: &mut Draft,
-    pool: &Pool,
-    first: &ServerName,
-) -> Result<(), PlanError> {
+/// Fails if another control plane is down already. `reboot.sh` waits for all of them.
+pub(super) fn require_ready_control_planes(draft: &Draft, first: &ServerName) -> Result<(), PlanError> {
     let (ready, total) = draft.summary.quorum.before;
-    if ready < total {
-        let reason =
-            format!("only {ready} of {total} control planes are Ready, so etcd quorum is at risk");
-        return Err(PlanError::cannot(
-            "reboot",
-            first,
-            reason,
-            "repair the other control planes first",
-        ));
+    if ready == total {
+        return Ok(());
     }
-    draft.summary.quorum.lowest = (ready.saturating_sub(1), total);
-    if total == 1 {
-        let message = format!(
-            "API downtime while {first}, the only control plane, reboots; pods on workers keep running"
-        );
-        draft.summary.warn(WarningKind::Disruption, first, message);
-        draft.require_name(&pool.name, "the Kubernetes API will be down".to_owned());
-    }
-    Ok(())
+    let reason = format!("only {ready} of {total} control planes are Ready, so etcd quorum is at risk");
+    Err(PlanError::cannot("reboot", first, reason, "repair the other control planes first"))
 }

@@ -1,93 +1,77 @@
-//! `server repair`: restarts the kubelet of a NotReady node, or reboots a worker without a drain.
+//! `server repair`: applies the remedy for a node's fault, and then tests the node.
 
 use serde::{Deserialize, Serialize};
 
 use super::Operation;
 use crate::{
-    model::{PoolName, ServerName},
+    model::{
+        Pool, PoolName, ServerName,
+        health::{FaultKind, NodeRemedy, Remedy},
+    },
     plan::{
-        Action, PlanContext, PlanError, WarningKind, builder::StepBuilder, command::CommandLine,
-        draft::Draft, env,
+        Action, PlanContext, PlanError, UndoRule, WarningKind,
+        builder::StepBuilder,
+        command::CommandLine,
+        draft::Draft,
+        env::{self, Env},
     },
 };
 
-/// Tries to make a NotReady worker Ready again in place.
+/// Repairs a pool member in place.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Repair {
     pub pool: PoolName,
     pub server: ServerName,
-    /// Reboot instead of restarting containerd and the kubelet.
+    /// Reboot a NotReady node, whatever remedy its fault has.
     pub reboot: bool,
 }
 
 impl Operation for Repair {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let (pool, name) = (context.pool(&self.pool)?, &self.server);
-        // The etcd member of a NotReady control plane may still be needed for quorum.
-        if self.reboot || !pool.is_control_plane(name) {
-            context.require_worker(if self.reboot { "reboot" } else { "repair" }, pool, name)?;
-        }
-        let reject =
-            |reason: &str, hint: &str| Err(PlanError::cannot("repair", name, reason, hint));
-        if !context.is_down(pool, name)? {
-            return reject(
-                "its kubelet is healthy",
-                &format!(
-                    "to drain and reboot it, run `pooldeck pool reboot {} --server {name}`",
-                    pool.name
-                ),
-            );
-        }
-        if !context.server(name)?.enabled {
-            return reject(
-                "it is not enabled in the inventory",
-                "set `pooldeck_use: true` for it",
-            );
-        }
-        if let Some(error) = context
-            .observed
-            .servers
-            .get(name)
-            .and_then(|it| it.error.as_ref())
-        {
-            return reject(
-                &format!("no SSH connection ({})", error.kind.label()),
-                &format!(
-                    "run `pooldeck server power {name} cycle` or `pooldeck server replace {name}`"
-                ),
-            );
+        self.require_access(context, pool)?;
+        let (cause, remedy) = self.diagnose(context, pool)?;
+
+        // The test needs a CoreDNS replica on another node.
+        let is_testable = pool.members.len() > 1 && !context.observed.awaits_cni(pool);
+        let test = is_testable.then(|| (Action::VerifyNode, env::smoke_test(pool, name)));
+        let mut builder = StepBuilder::default();
+        builder.chain(name, &[], self.steps(context, pool, remedy).into_iter().chain(test));
+        for step in &mut builder.steps {
+            step.policy.undo = UndoRule::Never;
         }
 
-        let mut builder = StepBuilder::default();
-        let mut variables = env::node_name(name);
-        variables.extend(env::env([("UNLESS_READY", "1".to_owned())]));
-        builder.add(
-            if self.reboot {
-                Action::Reboot
-            } else {
-                Action::RestartKubelet
-            },
-            name,
-            &[],
-            variables,
-        );
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         draft.policy.must_be_enabled.insert(name.clone());
+        draft.policy.awaits_cni = context.observed.awaits_cni(pool);
         draft.baseline(context, pool);
-        draft.note_rollback("nothing is changed if the node is Ready by then");
-        if self.reboot {
-            draft.summary.title = format!("repair {name} in {}: reboot", pool.name);
-            draft.summary.warn(
-                WarningKind::Disruption,
-                name,
-                format!("pods on {name} stop without a drain, because the node is NotReady"),
-            );
+        draft.note_rollback(if is_testable {
+            "the repair succeeds only if the node passes a network smoke test"
         } else {
-            draft.summary.title = format!("repair {name} in {}: restart kubelet", pool.name);
-            draft
-                .summary
-                .cautions
-                .push("restarts containerd and the kubelet; containers keep running".to_owned());
+            "the node is not tested, because that needs a CNI and a second node"
+        });
+        let summary = &mut draft.summary;
+        summary.title = format!("repair {name} in {}: {}", pool.name, remedy.label());
+        summary.cautions.push(format!("{name}: {cause}"));
+        let (is_disruptive, effect) = match remedy {
+            NodeRemedy::Restart | NodeRemedy::RenewCertificate => {
+                (false, "restarts the kubelet; containers keep running".to_owned())
+            }
+            NodeRemedy::RestartNetwork | NodeRemedy::Register => (
+                false,
+                "recreates its CNI and kube-proxy pods; other pods restart only if its pod CIDR has changed".to_owned(),
+            ),
+            NodeRemedy::Rejoin => (true, format!("pods on {name} stop without a drain, and lose their emptyDir data")),
+            NodeRemedy::Reboot => (true, format!("pods on {name} stop without a drain, because the node is NotReady")),
+        };
+        if is_disruptive {
+            summary.warn(WarningKind::Disruption, name, effect);
+        } else {
+            summary.cautions.push(effect);
+        }
+        if remedy == NodeRemedy::Register {
+            let caution = "restores the inventory's labels, but not labels or taints that were set by hand";
+            summary.cautions.push(caution.to_owned());
         }
         Ok(draft)
     }
@@ -106,5 +90,88 @@ impl Operation for Repair {
 
     fn activity(&self) -> &'static str {
         "healing"
+    }
+}
+
+impl Repair {
+    fn reject(&self, reason: &str, hint: &str) -> PlanError {
+        PlanError::cannot("repair", &self.server, reason, hint)
+    }
+
+    fn require_access(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<(), PlanError> {
+        let name = &self.server;
+        let is_enabled = context.server(name)?.enabled;
+        let error = context.observed.servers.get(name).and_then(|it| it.error.as_ref());
+        if !pool.members.contains_key(name) {
+            let reason = format!("it is not a member of pool \"{}\"", pool.name);
+            Err(self.reject(&reason, &format!("see `pooldeck pool show {}`", pool.name)))
+        } else if !is_enabled {
+            Err(self.reject("it is not enabled in the inventory", "set `pooldeck_use: true` for it"))
+        } else if let Some(error) = error {
+            Err(self.reject(
+                &format!("no SSH connection ({})", error.kind.label()),
+                &format!("run `pooldeck server power {name} cycle` or `pooldeck server replace {name}`"),
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the cause of the node's fault and the remedy to apply.
+    fn diagnose(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<(String, NodeRemedy), PlanError> {
+        let name = &self.server;
+        let drain_first = format!(
+            "to drain and reboot it, run `pooldeck pool reboot {} --server {name}`",
+            pool.name
+        );
+        let Some(fault) = context.health(pool).node_fault(name) else {
+            context.cluster(pool)?;
+            return Err(self.reject("no fault is observed on it", &drain_first));
+        };
+        match fault.remedy {
+            _ if self.reboot && fault.kind == FaultKind::NotReady => Ok((fault.cause, NodeRemedy::Reboot)),
+            _ if self.reboot => Err(self.reject(
+                &format!("a reboot without a drain is not the remedy: {}", fault.cause),
+                &fault.hint(),
+            )),
+            Remedy::Node(remedy) => Ok((fault.cause, remedy)),
+            _ => Err(self.reject(&fault.cause, &fault.hint())),
+        }
+    }
+
+    fn steps(&self, context: &PlanContext<'_>, pool: &Pool, remedy: NodeRemedy) -> Vec<(Action, Env)> {
+        let (name, member) = (&self.server, &pool.members[&self.server]);
+        let is_control_plane = pool.is_control_plane(name);
+        let node = |extra: Env| env::node_name(name).into_iter().chain(extra).collect::<Env>();
+        let flag = |key, is_set: bool| env::env([(key, if is_set { "1" } else { "" }.to_owned())]);
+
+        let own_member = env::etcd_members(&[member.address]).filter(|_| is_control_plane);
+        let restart = (Action::RestartKubelet, node(own_member.into_iter().collect()));
+        let mut registered = node(flag("AWAITS_NETWORK", true));
+        // An adopted control plane may run workloads, so it gets no taint.
+        registered.extend(flag("MARK_ROLE", is_control_plane && !pool.adopted));
+        let register = (Action::RestartKubelet, registered);
+        let network = (Action::RestartNetwork, node(env::env([("CNI", pool.cni.to_string())])));
+        let mut labels = env::await_ready(pool, name, member, context.fleet.servers.get(name));
+        // During an unfinished upgrade, the node's version is not the pool's.
+        let version = context.facts(name).and_then(|it| it.kubelet.clone());
+        labels.extend(version.into_iter().flat_map(|it| env::env([("VERSION", it)])));
+        let label = (Action::AwaitReady, labels);
+
+        match remedy {
+            NodeRemedy::Restart => vec![restart],
+            NodeRemedy::RenewCertificate => vec![(Action::RenewKubeletCert, Env::new()), restart],
+            NodeRemedy::RestartNetwork => vec![network],
+            NodeRemedy::Register if context.observed.awaits_cni(pool) => vec![register, label],
+            NodeRemedy::Register => vec![register, network, label],
+            NodeRemedy::Rejoin => {
+                let join = env::join(name, member, &[], &pool.repos, !context.observed.awaits_cni(pool));
+                vec![(Action::Rejoin, join), network, label]
+            }
+            NodeRemedy::Reboot => {
+                let reboot = (Action::Reboot, node(flag("UNLESS_READY", true)));
+                [reboot].into_iter().chain(is_control_plane.then_some(restart)).collect()
+            }
+        }
     }
 }

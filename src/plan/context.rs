@@ -14,6 +14,7 @@ use crate::model::{
     ClusterStatus, ConnectError, Endpoint, Facts, Fleet, NodeStatus, Observed, Pool, PoolName,
     PreflightFinding, Role, Server, ServerName, ServerState, ServerStatus,
     error::{Diagnostic, ErrorKind},
+    health::PoolHealth,
 };
 
 /// Everything an operation may read while planning.
@@ -62,6 +63,10 @@ impl<'a> PlanContext<'a> {
     /// Returns the result of the server's last successful probe.
     pub fn facts(&self, name: &ServerName) -> Option<&'a Facts> {
         self.observed.servers.get(name)?.facts.as_ref()
+    }
+
+    pub const fn health(&self, pool: &'a Pool) -> PoolHealth<'a> {
+        PoolHealth::new(self.fleet, self.observed, pool, self.now)
     }
 
     pub fn zone(&self, name: &ServerName) -> Option<&'a str> {

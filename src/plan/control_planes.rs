@@ -267,6 +267,7 @@ impl ControlPlaneChange<'_> {
     fn partition(&self, context: &PlanContext<'_>) -> Result<Partition, PlanError> {
         let pool = self.pool;
         context.require_quorum(pool)?;
+        super::health::require_no_extra_member(context, pool)?;
         if let Some(name) = self.remove.iter().find(|name| !pool.is_control_plane(name)) {
             let reason = format!("it is not a control plane of pool \"{}\"", pool.name);
             return Err(PlanError::cannot(

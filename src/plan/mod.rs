@@ -20,6 +20,7 @@ pub mod env;
 pub mod error;
 pub(crate) mod flannel;
 pub mod format;
+pub mod health;
 pub(crate) mod kubeadm;
 pub mod lint;
 pub mod placement;
@@ -85,6 +86,8 @@ pub fn plan(
     };
     let mut draft = request.operation().plan(&context)?;
     availability::check_host_keys(&draft, &context)?;
+    health::check_quorum(&mut draft, &context)?;
+    health::account_for_faults(&mut draft, &context)?;
     availability::warn_unavailable(&mut draft, &context);
     preflight::add_cautions(&mut draft, &context);
     if site.forwarded_agent {

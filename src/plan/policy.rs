@@ -106,6 +106,9 @@ pub struct StepPolicy {
     /// The step fails unless the target's BMC still reports it off.
     #[serde(default, skip_serializing_if = "is_default")]
     pub requires_power_off: bool,
+    /// The step fails unless etcd reports, just before it starts, that it keeps quorum without the target.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requires_quorum: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub transfer: Option<Box<Transfer>>,
     #[serde(skip_serializing_if = "is_default")]

@@ -171,29 +171,11 @@ impl<'a> Rollout<'a> {
             summary.unknown = pods::unknown(context, pool, &self.batches().concat());
             removal::note_if_blocked(summary, IfBlocked::Wait);
         }
-        self.account_for_quorum(draft);
         if draft.steps.iter().any(super::Step::evicts) {
             let protected = pool
                 .protected
                 .then(|| format!("{} is protected", pool.name));
             removal::require_name_if_risky(draft, pool, protected);
-        }
-    }
-
-    fn account_for_quorum(&self, draft: &mut Draft) {
-        let Some(first) = self.control_planes.iter().flatten().next() else {
-            return;
-        };
-        let (ready, total) = draft.summary.quorum.before;
-        draft.summary.quorum.lowest = (ready.saturating_sub(1), total);
-        // etcd needs a majority, so two members cannot lose one either.
-        if total < 3 {
-            let message = format!(
-                "API downtime while etcd or the API server on {first} restarts; pods on workers keep running"
-            );
-            draft.summary.warn(WarningKind::Disruption, first, message);
-            let reason = "the Kubernetes API may be down".to_owned();
-            draft.require_name(&self.pool.name, reason);
         }
     }
 }

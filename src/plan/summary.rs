@@ -22,6 +22,10 @@ pub struct PlanSummary {
     /// Requested worker capacity. A zero component is unconstrained.
     pub desired: Capacity,
     pub quorum: Quorum,
+    /// The run stops etcd members, and etcd's own member list shows that it keeps quorum meanwhile.
+    pub keeps_quorum: bool,
+    /// A fault of the pool may keep evicted pods from starting, even where they fit.
+    pub pods_may_not_start: bool,
     /// Failures that the control planes tolerate after the run, such as `1 control-plane failure`.
     pub survives: Vec<String>,
     /// Losses, outages and blockers, other than those of individual pods.

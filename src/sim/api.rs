@@ -93,6 +93,7 @@ pub(super) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatu
         warnings: Some(warnings(cluster, heartbeat.unwrap_or(now))),
         budgets: Some(cluster.all_budgets(now)),
         volumes_known: true,
+        broken_webhooks: Some(cluster.broken_webhooks.clone()),
         addons: Some(Arc::new(
             cluster.observe_addons(heartbeat.unwrap_or(now), now),
         )),
@@ -194,6 +195,7 @@ fn nodes(
             tainted: node.startup_taint,
             startup_taint: node.startup_taint,
             lacks_cni: cluster.lacks_cni(node, now),
+            network_problem: node.network_problem.clone(),
             ..NodeStatus::default()
         };
         (name.clone(), status)

@@ -10,6 +10,8 @@ use super::{drill::SimDrill, host::SimHost};
 use crate::model::{
     Bytes, Capacity, ServerName,
     blocked_pod::BlockCause,
+    cluster_health::BrokenWebhook,
+    etcd::EtcdAlarm,
     pods::{BudgetStatus, EvictablePods, NamedPod},
     scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
 };
@@ -19,6 +21,9 @@ use crate::model::{
 const NODE_MONITOR_GRACE: SignedDuration = SignedDuration::from_secs(40);
 /// A running kubelet recreates its deleted Node after this long (measured on kubeadm 1.33).
 const REREGISTER_DELAY: SignedDuration = SignedDuration::from_secs(8);
+
+/// The size of a compacted etcd database.
+pub const ETCD_SIZE: Bytes = Bytes(40 << 20);
 
 /// A Node object.
 #[derive(Debug, Clone, Default)]
@@ -40,6 +45,8 @@ pub struct SimNode {
     pub last_heartbeat: Timestamp,
     pub ready: bool,
     pub control_plane: bool,
+    /// Fault injection: why its pods get no network.
+    pub network_problem: Option<String>,
 }
 
 /// A pod's controller, which determines what an eviction does.
@@ -104,6 +111,13 @@ pub struct SimCluster {
     pub is_hand_built: bool,
     /// etcd members: `true` for voters, `false` for learners.
     pub etcd: BTreeMap<ServerName, bool>,
+    /// Fault injection: the peer hosts, by member ID, of voters that no server runs.
+    pub stale_members: BTreeMap<u64, String>,
+    /// Fault injection: etcd rejects writes.
+    pub etcd_alarm: Option<EtcdAlarm>,
+    pub etcd_size: Bytes,
+    /// Fault injection: they are reported, but reject nothing.
+    pub broken_webhooks: Vec<BrokenWebhook>,
     pub nodes: BTreeMap<String, SimNode>,
     pub pods: Vec<SimPod>,
     /// PDBs, as `minAvailable` by workload.
@@ -141,6 +155,10 @@ impl SimCluster {
             cni: None,
             addons: super::addons::SimAddons::default(),
             etcd: BTreeMap::from([(control_plane, true)]),
+            stale_members: BTreeMap::new(),
+            etcd_alarm: None,
+            etcd_size: ETCD_SIZE,
+            broken_webhooks: Vec::new(),
             nodes: BTreeMap::new(),
             pods: Vec::new(),
             budgets: BTreeMap::new(),
@@ -168,7 +186,7 @@ impl SimCluster {
             let machine = machines.get(name);
             machine.is_some_and(|it| it.disk.etcd && it.serves_in(id, now))
         };
-        voters().filter(|(name, _)| alive(name)).count() * 2 > voters().count()
+        voters().filter(|(name, _)| alive(name)).count() * 2 > voters().count() + self.stale_members.len()
     }
 
     /// Returns whether the node's kubelet reports that it has no network.

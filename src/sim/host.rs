@@ -219,6 +219,8 @@ pub struct BootState {
     pub restarting_until: Timestamp,
     /// Whether kubelet is running.
     pub kubelet: bool,
+    /// `/run/pooldeck/restart-failed`.
+    pub restart_failed: Option<Timestamp>,
     pub units: BTreeMap<UnitName, SimUnit>,
     /// `/var/lib/pooldeck/lock`.
     pub lock: Arc<Mutex<()>>,
@@ -343,6 +345,7 @@ impl BootState {
             cpu_times: CpuTimes::default(),
             restarting_until: Timestamp::MIN,
             kubelet: false,
+            restart_failed: None,
             units: BTreeMap::new(),
             lock: Arc::new(Mutex::new(())),
         }

@@ -10,6 +10,7 @@ mod drill;
 pub mod fault;
 pub mod fleet;
 pub mod host;
+mod inspection;
 mod load;
 mod pool_usage;
 pub mod populate;

@@ -29,6 +29,7 @@ pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeO
     usage_lines(&mut lines, machine, now, world.clock.start());
     network_lines(&mut lines, machine);
     workload_lines(&mut lines, machine);
+    kubelet_lines(&mut lines, machine);
     lines.0.push_str("pooldeck-probe-end\n");
     ProbeOutput {
         text: lines.0,
@@ -78,6 +79,18 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
 fn stamp(text: &str) -> Option<&str> {
     let (_, rest) = text.lines().next()?.split_once('(')?;
     rest.split_once(')').map(|(stamp, _)| stamp)
+}
+
+fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
+    let disk = &machine.disk;
+    if disk.claim.is_some() && disk.kubernetes.is_none() {
+        lines.out("kubelet_certificate", "no-kubeconfig");
+    } else if disk.certificates.kubelet_expired {
+        lines.out("kubelet_certificate", "20000101000000 kubelet-client-current.pem");
+    }
+    if let Some(at) = machine.boot.restart_failed {
+        lines.out("restart_failed", at);
+    }
 }
 
 fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {

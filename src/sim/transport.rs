@@ -6,10 +6,10 @@ use std::{sync::Arc, time::Duration};
 use secrecy::SecretString;
 
 use super::{
-    fault::Disconnect, host::SimUnit, probe, simulator::Simulator, steps, steps::ScriptCall,
+    fault::Disconnect, host::SimUnit, inspection, probe, simulator::Simulator, steps, steps::ScriptCall,
 };
 use crate::{
-    model::{BootId, ConnectErrorKind, Script, Server, ServerName, script::exit},
+    model::{BootId, ConnectErrorKind, Script, Server, ServerName, control_plane::ControlPlaneStatus, script::exit},
     ssh,
     ssh::{ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState},
 };
@@ -221,10 +221,20 @@ impl Transport for Simulator {
         Self::respond(server, &session, ())
     }
 
-    /// Part of the preceding probe, so it has no latency or faults of its own.
-    async fn preflight(&self, server: &Server, _: &Script) -> Result<ScriptOutput, TransportError> {
-        self.machine(&server.name, |machine| steps::preflight::output(machine))
-            .ok_or_else(|| transport_error(server, ConnectErrorKind::Unreachable))
+    /// These scripts follow a successful probe, so they have no latency or faults of their own.
+    async fn preflight(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
+        let output = if script.name == ControlPlaneStatus::SCRIPT {
+            self.with(|world| {
+                let host = world.machines.get(&server.name)?;
+                (host.is_up(world.now()) && host.faults.connect_error.is_none()).then(|| ScriptOutput {
+                    code: exit::OK,
+                    output: inspection::output(world, &server.name, script),
+                })
+            })
+        } else {
+            self.machine(&server.name, |machine| steps::preflight::output(machine))
+        };
+        output.ok_or_else(|| transport_error(server, ConnectErrorKind::Unreachable))
     }
 
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {

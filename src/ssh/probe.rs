@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use crate::model::{
     BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId, Usage,
-    cluster_health::Certificate, hardware_id::HardwareId, usage::CpuTimes,
+    cluster_health::{Certificate, KubeletCertificate}, hardware_id::HardwareId, usage::CpuTimes,
 };
 
 const BEGIN: &str = "pooldeck-probe-1";
@@ -95,6 +95,8 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
             .collect(),
         external_ca: values.first("external_ca") == "1",
         backup: BackupStatus::parse(values.first("backup")),
+        kubelet_certificate: KubeletCertificate::parse(values.first("kubelet_certificate")),
+        restart_failed: values.first("restart_failed").parse().ok(),
     };
     let usage = Usage {
         cpu: None,

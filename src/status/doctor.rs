@@ -114,14 +114,15 @@ pub fn not_observed(error: &Diagnostic) -> Alert {
 /// Excludes routine outages and capacity warnings, which `pooldeck alert list` covers.
 fn is_finding(alert: &Alert) -> bool {
     use ConnectErrorKind::{HostKeyChanged, HostKeyUnknown, MachineIdMismatch};
-    use ServerCondition::{ConnectFailed, NeedsCleanup, NodeMissing, NotListed};
+    use ServerCondition::{ConnectFailed, NeedsCleanup, NotListed};
 
     alert.acknowledged.is_none()
         && match &alert.kind {
-            AlertKind::Quorum
+            AlertKind::Fault(_)
+            | AlertKind::ApiUnreachable
+            | AlertKind::Quorum
             | AlertKind::Server(
-                NodeMissing
-                | NotListed
+                NotListed
                 | NeedsCleanup
                 | ConnectFailed(HostKeyUnknown | HostKeyChanged | MachineIdMismatch),
             ) => true,

@@ -8,6 +8,7 @@ pub mod automation;
 pub mod backups;
 mod certificates;
 pub mod doctor;
+mod downtime;
 pub mod drill;
 pub mod failover;
 pub mod fleet_map;
@@ -45,7 +46,7 @@ pub use self::{
 use crate::{
     model::{
         Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, PreflightFinding, RunId,
-        ServerName, ServerState, ServerStatus, usage::Utilization,
+        ServerName, ServerState, ServerStatus, health::Fault, usage::Utilization,
     },
     plan::{Action, RunsOn},
     run::{Direction, Estimate, Run, StepState, StepTimings},
@@ -188,6 +189,12 @@ impl FleetStatus {
 
     pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {
         self.pools.iter().find(|row| row.name == *name)
+    }
+
+    /// Returns the faults of a pool, and then those of its members.
+    pub fn faults_of<'a>(&'a self, pool: &'a PoolRow) -> impl Iterator<Item = &'a Fault> {
+        let of_members = self.servers.iter().filter_map(|row| row.fault.as_ref());
+        pool.faults.iter().chain(of_members.filter(|it| it.pool == pool.name))
     }
 
     /// Returns a pool's cluster status, unless its API server is unreachable or the data is stale.

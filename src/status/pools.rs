@@ -5,10 +5,12 @@ use std::{collections::BTreeSet, fmt};
 use jiff::Timestamp;
 use semver::Version;
 
-use super::{Health, ServerCondition, ServerRow, runs::open_run_of, servers::is_recent};
+use super::{Health, ServerCondition, ServerRow, downtime, runs::open_run_of, servers::is_recent};
 use crate::{
     model::{
         BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role, release,
+        etcd::EtcdStatus,
+        health::{Fault, FaultKind, PoolHealth},
         usage::{Ratio, Utilization},
     },
     plan::Request,
@@ -55,6 +57,8 @@ pub enum PoolState {
     /// A member is unhealthy or pods have been Pending for a minute.
     Degraded,
     ApiUnreachable,
+    /// The most severe fault of the pool itself.
+    Fault(FaultKind),
     /// Created with `--cni none`, and the operator has yet to install one.
     AwaitingCni,
     /// A finished change has not been observed yet.
@@ -86,6 +90,9 @@ impl PoolState {
             Self::Unknown => (Health::Unknown, "unknown"),
             Self::Degraded => (Health::Degraded, "degraded"),
             Self::ApiUnreachable => (Health::Down, "no API"),
+            Self::Fault(FaultKind::HealthUnknown) => (Health::Unknown, "unknown"),
+            Self::Fault(kind) if kind.is_outage() => (Health::Down, kind.label()),
+            Self::Fault(_) => (Health::Degraded, "degraded"),
             Self::AwaitingCni => (Health::Changing, "waiting for a CNI"),
             Self::Changing => (Health::Changing, "changing"),
             Self::Growing => (Health::Changing, "growing"),
@@ -114,6 +121,10 @@ pub struct PoolRow {
     pub env: Option<String>,
     pub health: Health,
     pub state: PoolState,
+    /// Faults that concern no single server, most severe first.
+    pub faults: Vec<Fault>,
+    /// `None` if etcd is external or its state is unknown.
+    pub etcd: Option<EtcdStatus>,
     /// The members' kubelet versions, oldest first, or the pool's recorded one if none is known.
     pub versions: Vec<Version>,
     /// `None` while the API server is unreachable.
@@ -140,16 +151,35 @@ impl PoolRow {
         labels.join(", ")
     }
 
-    /// Describes the remaining etcd fault tolerance when some control planes are NotReady.
+    /// Describes the etcd voters or control planes that are down.
     pub fn quorum_warning(&self) -> Option<String> {
+        let voters = self.etcd.as_ref().map(EtcdStatus::voters);
+        if let Some(voters) = voters.filter(|it| it.healthy < it.total) {
+            // A lost quorum is a fault of its own.
+            return Some(match voters.tolerance()? {
+                0 => format!("{voters} are healthy: one more failure loses quorum"),
+                more => format!("{voters} are healthy: quorum tolerates {more} more down"),
+            });
+        }
         let (ready, all) = (self.control_planes_ready?, self.control_planes);
-        // Without quorum the API server is down, which is reported separately.
-        let tolerance = ready.checked_sub(all / 2 + 1)?;
-        let consequence = match tolerance {
-            0 => "one more failure loses etcd quorum".to_owned(),
-            _ => format!("etcd quorum tolerates {tolerance} more down"),
+        (all / 2 < ready && ready < all).then(|| format!("{ready} of {all} control planes are Ready"))
+    }
+
+    /// Describes etcd on one line: `3 of 3 voters healthy, leader s01, 12% of its 2 GiB quota`.
+    pub fn describe_etcd(&self, pool: &Pool) -> String {
+        let Some(etcd) = &self.etcd else {
+            return if pool.external_etcd { "external" } else { "unknown" }.to_owned();
         };
-        (ready < all).then(|| format!("{ready} of {all} control planes are Ready: {consequence}"))
+        let voters = etcd.voters();
+        let mut parts = vec![format!("{} of {} voters healthy", voters.healthy, voters.total)];
+        let leader = etcd.members.iter().find(|it| it.is_leader());
+        parts.push(leader.map_or_else(
+            || "no leader".to_owned(),
+            |it| format!("leader {}", it.server(pool).map_or(it.host.as_str(), |name| name.as_str())),
+        ));
+        parts.extend(etcd.fullest().map(|it| format!("{}% of its {} quota", it.percent_of_quota(), it.quota)));
+        parts.extend(etcd.alarms.iter().flatten().map(|it| format!("{it} alarm")));
+        parts.join(", ")
     }
 
     pub(super) fn new(
@@ -185,13 +215,23 @@ impl PoolRow {
         let partitioned = api_unreachable
             && control_planes.clone().count() > 0
             && control_planes.into_iter().all(|row| row.partitioned);
+        let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+        let faults = if partitioned { Vec::new() } else { downtime::pool_faults(snapshot, pool, now) };
         let state = pool_state(run, cluster, &members, partitioned, now);
+        let state = match faults.first().map(|it| PoolState::Fault(it.kind)) {
+            // A run's own state is more useful than anything but an outage.
+            Some(fault) if fault.health() > state.health() && (run.is_none() || fault.health() == Health::Down) => fault,
+            _ if state == PoolState::Ok && !health.is_fully_checked() => PoolState::Unknown,
+            _ => state,
+        };
         let (cpus, memory) = resource_totals(pool, recent, &members);
         Self {
             name: pool.name.clone(),
             env: pool.env.clone(),
             health: state.health(),
             state,
+            faults,
+            etcd: health.etcd().ok().flatten().cloned(),
             versions: kubelet_versions(pool, cluster),
             control_planes_ready: ready(Role::ControlPlane),
             control_planes: pool.with_role(Role::ControlPlane).count(),

@@ -5,9 +5,11 @@ use jiff::Timestamp;
 use super::{FleetStatus, format, runbook};
 use crate::{
     model::{
-        AutomationMode, Diagnostic, NodeStatus, Pool, Role, ServerName,
+        AutomationMode, Diagnostic, Pool, Role, ServerName,
+        etcd::Voters,
         hardware_id::Ownership,
-        power::{BmcStatus, Fencing, PowerAction, PowerState, fencing},
+        health::PoolHealth,
+        power::{BmcStatus, Fencing, PowerAction, fencing},
     },
     store::snapshot::Snapshot,
 };
@@ -37,8 +39,10 @@ pub struct PowerPreview {
     /// For example `Power off s03`.
     pub title: String,
     pub warnings: Vec<String>,
-    /// Why the operator must type the server's name, if that is required.
+    /// Why the operator must type [`Self::confirm`], if that is required.
     pub risk: Option<String>,
+    /// The server's name, or the pool's if it may lose etcd quorum.
+    pub confirm: String,
 }
 
 impl PowerPreview {
@@ -56,7 +60,7 @@ impl PowerPreview {
         status.snapshot.bmc_for(name, action)?;
         let interrupts = action.cuts_power() && fencing(fleet, observed, name, now) != Fencing::Off;
         let mut warnings = Vec::new();
-        let mut risk = None;
+        let (mut risk, mut confirm) = (None, name.to_string());
         if interrupts {
             risk = Some(format!("{name} loses power immediately"));
             warnings.push(format!(
@@ -70,6 +74,19 @@ impl PowerPreview {
             );
             if let Some(pool) = fleet.pool_of(name) {
                 warnings.extend(member_warnings(status, pool, name, now));
+                let health = PoolHealth::new(fleet, observed, pool, now);
+                let remaining = health.voters_after_power_loss(name, &[]);
+                let pool = &pool.name;
+                let warning = match remaining {
+                    Ok(None) => None,
+                    Ok(Some(it)) if it.has_quorum() => Some(format!("pool {pool} keeps etcd quorum with {it}")),
+                    Ok(Some(it)) => Some(format!("pool {pool} loses etcd quorum and its API: {it} remain")),
+                    Err(cause) => Some(format!("pool {pool} may lose etcd quorum: {cause}")),
+                };
+                if !remaining.is_ok_and(|it| it.is_none_or(Voters::has_quorum)) {
+                    (risk, confirm) = (warning.clone(), pool.to_string());
+                }
+                warnings.extend(warning);
             }
         } else if matches!(action, PowerAction::On | PowerAction::Cycle) {
             if let Some(warning) = runbook::replaced_control_plane(&status.snapshot, name) {
@@ -86,6 +103,7 @@ impl PowerPreview {
             title: format!("Power {action} {name}"),
             warnings,
             risk,
+            confirm,
         })
     }
 }
@@ -112,39 +130,6 @@ fn member_warnings(
         && !status.snapshot.fleet.maintenance_windows.contains_key(name)
     {
         warnings.push(format!("auto-heal replaces {name} once it has been NotReady for {:#}; maintenance prevents that", settings.heal_after));
-    }
-    let voters: Vec<_> = pool
-        .with_role(Role::ControlPlane)
-        .map(|(name, _)| name)
-        .collect();
-    if voters.contains(&name) {
-        // A Node stays Ready for most of a minute after its server has failed.
-        let is_up = |name: &ServerName| {
-            let Snapshot {
-                fleet, observed, ..
-            } = &status.snapshot;
-            let ssh = observed.servers.get(name);
-            let off_since = BmcStatus::of(fleet, observed, name)
-                .filter(|it| {
-                    it.reading
-                        .as_ref()
-                        .is_ok_and(|it| it.power == PowerState::Off)
-                })
-                .map(|it| it.at);
-            ssh.is_some_and(|it| it.error.is_none() && it.last_seen > off_since)
-                && node(name).is_some_and(NodeStatus::is_kubelet_up)
-        };
-        let left = voters.iter().filter(|it| **it != name && is_up(it)).count();
-        let (pool, all) = (&pool.name, voters.len());
-        warnings.push(if cluster.is_none() && all > 1 {
-            format!("pool {pool} may lose etcd quorum: the state of its control planes is unknown")
-        } else if left > all / 2 {
-            format!("pool {pool} keeps etcd quorum with {left} of {all} control planes")
-        } else {
-            format!(
-                "pool {pool} loses etcd quorum and its API: {left} of {all} control planes remain"
-            )
-        });
     }
     warnings
 }

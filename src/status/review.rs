@@ -73,7 +73,7 @@ pub struct PlanReview {
     /// Worst first: `Down` for losses and unschedulable pods, `Degraded` for disruptions, blockers
     /// and cautions, `Unknown` for what could not be assessed.
     pub risks: Vec<Finding>,
-    /// Checks that are known to pass, each of about 34 characters or less.
+    /// Checks that passed on observed state, each of about 34 characters or less.
     pub checks: Vec<Finding>,
     pub workloads: WorkloadTable,
     pub changes: Vec<Change>,
@@ -233,6 +233,7 @@ fn checks(plan: &Plan) -> Vec<Finding> {
             .filter(|it| it.blocked_by.is_empty());
         match unblocked.map(WorkloadImpact::rescheduled).sum::<u32>() {
             0 => {}
+            _ if summary.pods_may_not_start => {}
             1 => texts.push("1 pod reschedules".to_owned()),
             count => texts.push(format!("{count} pods reschedule")),
         }
@@ -249,11 +250,9 @@ fn checks(plan: &Plan) -> Vec<Finding> {
             texts.push("Headroom for one worker failure".to_owned());
         }
     }
-    let (healthy, total) = summary.quorum.lowest;
-    if healthy < summary.quorum.before.0 && healthy > total / 2 {
+    if summary.keeps_quorum {
         texts.push("etcd keeps quorum".to_owned());
     }
-    texts.extend(summary.survives.iter().map(|it| format!("Survives {it}")));
     let health = Health::Ok;
     texts
         .into_iter()
@@ -332,6 +331,7 @@ fn details(plan: &Plan) -> Vec<String> {
                 .map(|(reason, names)| format!("{}: {reason}", names.join(", "))),
         );
     }
+    details.extend(summary.survives.iter().map(|it| format!("afterwards, the API survives {it}")));
     details.extend_from_slice(&summary.notes);
     if !summary.incoming.is_empty() {
         let excluded = summary.excluded.iter();

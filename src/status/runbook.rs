@@ -3,7 +3,7 @@
 use super::{FleetStatus, ServerCondition};
 use crate::{
     model::{
-        ConnectErrorKind, STARTUP_TAINT, Server, ServerName, ServerState,
+        ConnectErrorKind, Server, ServerName, ServerState,
         cluster_health::PressureKind,
         power::{BmcStatus, Fencing, fencing},
     },
@@ -24,7 +24,10 @@ pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<String> {
     }
     status
         .server(name)
-        .map_or_else(Vec::new, |row| for_state(&row.state, name))
+        .map_or_else(Vec::new, |row| match &row.fault {
+            Some(fault) => vec![fault.hint()],
+            None => for_state(&row.state, name),
+        })
 }
 
 /// Warns against starting a control plane that a restore has replaced, until it is cleaned.
@@ -176,8 +179,6 @@ pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
 /// Returns the first thing to try for a reachable server in this condition.
 pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> String {
     let step = match condition {
-        ServerCondition::NotReady => "check `journalctl -u kubelet`",
-        ServerCondition::NodeMissing => "check `systemctl status kubelet`",
         ServerCondition::Cordoned => "run `kubectl uncordon` unless this is intended",
         ServerCondition::NotCordoned => "run `kubectl cordon`, or end the maintenance",
         ServerCondition::NotListed => "add it back to the inventory, or remove it from its pool",
@@ -186,9 +187,6 @@ pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> St
         ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",
         ServerCondition::Pressure(PressureKind::Pid) => "check `ps -eLf` for a process leak",
         ServerCondition::Pressure(PressureKind::Network) => "check the CNI pod on the node",
-        ServerCondition::Untested => {
-            &format!("if pods work there, run `kubectl taint node {name} {STARTUP_TAINT}-`")
-        }
         _ => return format!("see `pooldeck server show {name}`"),
     };
     step.to_owned()

@@ -4,25 +4,27 @@ use std::{collections::HashMap, fmt};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::Health;
+use super::{
+    Health,
+    downtime::{is_changing, is_rebooting, just_ended},
+};
 use crate::{
     model::{
         Capacity, ConnectErrorKind, Maintenance, NodeStatus, PoolName, Role, RunId, ServerName,
         ServerState,
         cluster_health::PressureKind,
+        health::{Fault, FaultKind, PoolHealth},
         server_state,
         usage::{MAX_AGE, Utilization},
     },
     plan::{Action, warm},
-    run::{Direction, StepProgress, StepState},
+    run::{Direction, StepState},
     steps::NodeEffect,
     store::{failover::HostRole, snapshot::Snapshot},
 };
 
 /// Time for a change to a Node to reach the store through the cluster watch.
 const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(10);
-/// Time for probes and the cluster watch to reconnect and observe the result of a step.
-const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
 
 /// Returns whether a measurement taken at `observed` may still be shown as a number.
 pub fn is_recent(observed: Timestamp, now: Timestamp) -> bool {
@@ -66,13 +68,10 @@ pub enum ServerCondition {
     ConnectFailed(ConnectErrorKind),
     /// Unreachable over SSH and NotReady.
     Down,
-    /// A pool member without a Node object.
-    NodeMissing,
-    NotReady,
+    /// A pool member with this fault.
+    Fault(FaultKind),
     /// NotReady only because the operator has yet to install a CNI.
     AwaitingCni,
-    /// Has the startup taint, as after its Node was deleted and registered again.
-    Untested,
     Pressure(PressureKind),
     /// Cordoned outside a maintenance window.
     Cordoned,
@@ -116,10 +115,8 @@ impl ServerCondition {
             Self::ApiUnreachable => (Health::Unknown, "no API"),
             Self::ConnectFailed(kind) => (Health::Degraded, kind.label()),
             Self::Down => (Health::Down, "down"),
-            Self::NodeMissing => (Health::Degraded, "no node"),
-            Self::NotReady => (Health::Degraded, "NotReady"),
+            Self::Fault(kind) => (Health::Degraded, kind.label()),
             Self::AwaitingCni => (Health::Changing, "no CNI"),
-            Self::Untested => (Health::Degraded, "untested"),
             Self::Pressure(kind) => (Health::Degraded, kind.label()),
             Self::Cordoned => (Health::Degraded, "cordoned"),
             Self::NotCordoned => (Health::Degraded, "not cordoned"),
@@ -142,7 +139,9 @@ pub struct ServerRow {
     pub role: Option<Role>,
     pub health: Health,
     pub condition: ServerCondition,
-    /// When the connection error, NotReady condition or node pressure began.
+    /// The cause and remedy of [`ServerCondition::Fault`].
+    pub fault: Option<Fault>,
+    /// When the connection error, fault or node pressure began.
     pub since: Option<Timestamp>,
     /// Availability for planning.
     pub state: ServerState,
@@ -194,6 +193,9 @@ impl ServerRow {
         let warm_for = facts
             .filter(|_| state == ServerState::Spare)
             .and_then(|facts| warm::pools(fleet, name, facts));
+        let fault = pool.and_then(|pool| PoolHealth::new(fleet, &snapshot.observed, pool, now).node_fault(name));
+        let fault = fault.filter(|it| it.is_persistent(now));
+        let fault_kind = fault.as_ref().map(|it| it.kind);
         let condition = match &state {
             ServerState::Disabled => match snapshot.host_role(name) {
                 Some(HostRole::Captain) => ServerCondition::CaptainHost,
@@ -204,13 +206,13 @@ impl ServerRow {
             _ if partitioned => ServerCondition::Partitioned,
             ServerState::Busy(_) => match (activity, pool) {
                 (Some(activity), _) if error.is_none() => activity,
-                (_, Some(pool)) => member_condition(snapshot, &pool.name, name, now),
+                (_, Some(pool)) => member_condition(snapshot, &pool.name, name, fault_kind, now),
                 (_, None) => connect_failed.unwrap_or(ServerCondition::Queued),
             },
             ServerState::Member(pool) if in_maintenance => {
                 maintenance_condition(snapshot, pool, name)
             }
-            ServerState::Member(pool) => member_condition(snapshot, pool, name, now),
+            ServerState::Member(pool) => member_condition(snapshot, pool, name, fault_kind, now),
             ServerState::Unknown(_) => connect_failed.unwrap_or(ServerCondition::PendingProbe),
             ServerState::InUse(_) => ServerCondition::InUse,
             ServerState::Foreign(_) => ServerCondition::Foreign,
@@ -230,9 +232,10 @@ impl ServerRow {
         } else {
             condition
         };
+        let fault = fault.filter(|it| condition == ServerCondition::Fault(it.kind));
         let node_since = || {
             let node = node(snapshot, &pool?.name, name)?;
-            if condition == ServerCondition::NotReady {
+            if condition == ServerCondition::Fault(FaultKind::NotReady) {
                 return node.not_ready_since;
             }
             let mut pressures = node.pressures.iter();
@@ -247,7 +250,8 @@ impl ServerRow {
             role: member.map(|member| member.role),
             health: condition.health(),
             condition,
-            since: error.map(|error| error.since).or_else(node_since),
+            since: error.map(|error| error.since).or_else(node_since).or(fault.as_ref().and_then(|it| it.since)),
+            fault,
             state,
             warm_for: warm_for.unwrap_or_default(),
             capacity: facts
@@ -308,7 +312,8 @@ fn is_planned(
 ) -> bool {
     match condition {
         ServerCondition::Cordoned => is_cordoned_by_run(snapshot, name, now),
-        ServerCondition::Down | ServerCondition::NotReady => is_rebooting(snapshot, name, now),
+        ServerCondition::Down | ServerCondition::Fault(FaultKind::NotReady) => is_rebooting(snapshot, name, now),
+        ServerCondition::Fault(_) => is_changing(snapshot, name, now),
         ServerCondition::ConnectFailed(kind) => {
             kind.is_offline() && is_rebooting(snapshot, name, now)
         }
@@ -338,31 +343,6 @@ fn is_cordoned_by_run(snapshot: &Snapshot, name: &ServerName, now: Timestamp) ->
     held
 }
 
-/// Returns whether a run is rebooting the server or has only just verified its reboot.
-pub(super) fn is_rebooting(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
-    snapshot
-        .runs
-        .values()
-        .filter(|run| run.is_open() || now.duration_since(run.last_event_at) < SETTLE_TIME)
-        .any(|run| {
-            run.steps_on(name)
-                .filter(|(step, progress)| step.effect() == NodeEffect::Reboots && progress.changes)
-                .any(|(_, progress)| match progress.state {
-                    StepState::Running => true,
-                    // A paused step has no deadline, so it could hide an outage indefinitely.
-                    StepState::Retrying { .. } => run.paused.is_none(),
-                    StepState::Verified => just_ended(progress, now),
-                    _ => false,
-                })
-        })
-}
-
-fn just_ended(progress: &StepProgress, now: Timestamp) -> bool {
-    progress
-        .ended_at
-        .is_some_and(|at| now.duration_since(at) < SETTLE_TIME)
-}
-
 fn node<'a>(snapshot: &'a Snapshot, pool: &PoolName, name: &ServerName) -> Option<&'a NodeStatus> {
     snapshot.observed.pools.get(pool)?.nodes.get(name.as_str())
 }
@@ -371,6 +351,7 @@ fn member_condition(
     snapshot: &Snapshot,
     pool: &PoolName,
     name: &ServerName,
+    fault: Option<FaultKind>,
     now: Timestamp,
 ) -> ServerCondition {
     use ServerCondition as C;
@@ -396,12 +377,10 @@ fn member_condition(
     }
     let pressure = node.and_then(|node| node.pressures.iter().min_by_key(|it| it.kind.label()));
     let condition = match (node, pressure) {
-        (None, _) if watched_at.is_some() => C::NodeMissing,
+        _ if let Some(kind) = fault => C::Fault(kind),
         (Some(node), _) if node.lacks_cni && snapshot.observed.awaits_cni(&fleet.pools[pool]) => {
             C::AwaitingCni
         }
-        (Some(node), _) if !node.ready => C::NotReady,
-        (Some(node), _) if node.startup_taint => C::Untested,
         (_, Some(pressure)) => C::Pressure(pressure.kind),
         (Some(node), _) if node.cordoned => C::Cordoned,
         _ if !snapshot.is_listed(name) => C::NotListed,
@@ -414,13 +393,9 @@ fn member_condition(
             && watched_at.is_none_or(|at| at.duration_since(released) <= WATCH_DELAY)
     });
     match condition {
-        C::Ok | C::NodeMissing | C::NotReady | C::AwaitingCni | C::Untested | C::Cordoned
-            if api_unreachable =>
-        {
-            C::ApiUnreachable
-        }
-        C::NodeMissing if watch_lags => C::Joining,
-        C::NotReady | C::Untested | C::Cordoned if watch_lags => C::Changing,
+        C::Ok | C::AwaitingCni | C::Cordoned if api_unreachable => C::ApiUnreachable,
+        C::Fault(FaultKind::NodeMissing) if watch_lags => C::Joining,
+        C::Fault(FaultKind::NotReady | FaultKind::Untested) | C::Cordoned if watch_lags => C::Changing,
         other => other,
     }
 }

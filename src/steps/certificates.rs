@@ -1,12 +1,13 @@
 //! Steps that renew certificates. They have no undo, because renewed certificates are always kept.
 
-use super::{Action, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, Outage, Phase, RunsOn, StepSpec, Undo};
 
 pub(super) const RENEW_CERTS: StepSpec = StepSpec {
     description: "Renew the control plane's certificates and restart the static pods that use them",
     label: "renewing",
     hint: "check `kubeadm certs check-expiration` and `journalctl -u kubelet` on the server",
     timeout_s: 600,
+    outage: Outage::ApiServer,
     variables: &["NODE", "KUBEADM"],
     ..StepSpec::new(
         script!("renew-certs"),
@@ -23,6 +24,7 @@ pub(super) const VERIFY_CERTS: StepSpec = StepSpec {
     // The script gives up after seven minutes.
     timeout_s: 600,
     waits_only: true,
+    outage: Outage::ApiServer,
     after: &[Action::RenewCerts],
     variables: &["NODE_IP"],
     ..StepSpec::new(

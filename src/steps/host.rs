@@ -1,6 +1,6 @@
 //! Steps that service the operating system of a node.
 
-use super::{Action, NodeEffect, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, NodeEffect, Outage, Phase, RunsOn, StepSpec, Undo};
 
 pub(super) const UPDATE_OS: StepSpec = StepSpec {
     description: "Upgrade OS packages, except Kubernetes and containerd",
@@ -16,25 +16,12 @@ pub(super) const UPDATE_OS: StepSpec = StepSpec {
     )
 };
 
-pub(super) const RESTART_KUBELET: StepSpec = StepSpec {
-    description: "Restart containerd and the kubelet, and wait until the node is Ready",
-    label: "restarting",
-    hint: "check `journalctl -u containerd -u kubelet` on the server",
-    timeout_s: 360,
-    variables: &["NODE"],
-    ..StepSpec::new(
-        script!("restart-kubelet"),
-        RunsOn::Target,
-        Undo::NotNeeded,
-        Phase::Ready,
-    )
-};
-
 pub(super) const REBOOT: StepSpec = StepSpec {
     description: "Reboot the server and wait until its node is Ready with a new boot ID",
     label: "rebooting",
     hint: "check the server's console and `journalctl -b -u kubelet`",
     effect: NodeEffect::Reboots,
+    outage: Outage::Etcd,
     // Excludes the time during which the server is unreachable.
     timeout_s: 900,
     after: &[Action::Drain, Action::UpdateOs],

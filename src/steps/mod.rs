@@ -21,6 +21,7 @@ mod drill;
 mod host;
 mod node;
 mod provision;
+mod repair;
 mod rollout;
 mod sources;
 mod spec;
@@ -30,7 +31,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     node::DRAIN_SECONDS,
-    spec::{AppliesTo, NodeEffect, Phase, RunsOn, ScriptFile, StepSpec, Undo},
+    spec::{AppliesTo, NodeEffect, Outage, Phase, RunsOn, ScriptFile, StepSpec, Undo},
 };
 
 macro_rules! registry {
@@ -84,7 +85,13 @@ registry! {
     ReconfigureKubelet => rollout::RECONFIGURE_KUBELET,
     RetestNode => rollout::RETEST_NODE,
     VerifyRollout => rollout::VERIFY_ROLLOUT,
-    RestartKubelet => host::RESTART_KUBELET,
+    RestartKubelet => repair::RESTART_KUBELET,
+    RestartNetwork => repair::RESTART_NETWORK,
+    Rejoin => repair::REJOIN,
+    VerifyNode => repair::VERIFY_NODE,
+    RemoveStaleMember => repair::REMOVE_STALE_MEMBER,
+    DefragmentEtcd => repair::DEFRAGMENT_ETCD,
+    ClearEtcdAlarms => repair::CLEAR_ETCD_ALARMS,
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
     StartDrill => drill::START_DRILL,
@@ -148,6 +155,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("fetch-state"),
     script!("upload-manual"),
     script!("upload-state"),
+    script!("inspect-control-plane"),
     script!("kubeconfig"),
     script!("access"),
     script!("cleanup-lib"),

@@ -1,6 +1,6 @@
 //! Steps that upgrade or reconfigure a running cluster.
 
-use super::{Action, AppliesTo, Phase, RunsOn, StepSpec, Undo, node};
+use super::{Action, AppliesTo, Outage, Phase, RunsOn, StepSpec, Undo, node};
 
 /// kubeadm waits up to five minutes for each of the four static pods.
 const STATIC_PODS_SECONDS: u32 = 1800;
@@ -38,6 +38,7 @@ pub(super) const UPGRADE_CONTROL_PLANE: StepSpec = StepSpec {
     label: "upgrading",
     hint: "check `journalctl -u kubelet` and /var/log/pods on the server",
     timeout_s: STATIC_PODS_SECONDS,
+    outage: Outage::Etcd,
     after: &[Action::PrepareUpgrade, Action::Drain],
     variables: &["ETCD", "NODE", "NODE_IP"],
     ..StepSpec::new(
@@ -53,6 +54,8 @@ pub(super) const UPGRADE_KUBELET: StepSpec = StepSpec {
     label: "upgrading",
     hint: "check `journalctl -u kubelet` on the server",
     timeout_s: 1800,
+    // A new kubelet may recreate the static pods.
+    outage: Outage::Etcd,
     after: &[
         Action::PrepareUpgrade,
         Action::Drain,
@@ -86,6 +89,7 @@ pub(super) const RECONFIGURE_CONTROL_PLANE: StepSpec = StepSpec {
     label: "updating",
     hint: "check `cluster_configuration` and /var/log/pods on the server",
     timeout_s: STATIC_PODS_SECONDS,
+    outage: Outage::Etcd,
     after: &[Action::CheckControlPlane],
     variables: &["ETCD", "NODE", "NODE_IP"],
     ..StepSpec::new(

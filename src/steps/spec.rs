@@ -20,6 +20,7 @@ pub struct StepSpec {
     pub undo: Undo,
     pub phase: Phase,
     pub effect: NodeEffect,
+    pub outage: Outage,
     /// Whether `apply` needs a join token from a control plane.
     pub needs_token: bool,
     /// Time limit of `apply`, in seconds. At least ten times the duration measured in the lab.
@@ -48,6 +49,7 @@ impl StepSpec {
             undo,
             phase,
             effect: NodeEffect::None,
+            outage: Outage::None,
             needs_token: false,
             timeout_s: 60,
             max_parallel: None,
@@ -106,6 +108,15 @@ pub enum NodeEffect {
     LeavesEtcd,
     /// Restarts the host. The script's unit is lost, so only the check decides the result.
     Reboots,
+}
+
+/// What a step interrupts if its target is a control plane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outage {
+    None,
+    ApiServer,
+    /// The etcd member, and with it the API server. The planner adds the quorum check to such a step.
+    Etcd,
 }
 
 /// The servers that a step may target.

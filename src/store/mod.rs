@@ -46,7 +46,7 @@ use crate::{
 pub type Revision = u64;
 
 /// Increment it when tables, keys or JSON records change incompatibly.
-const FORMAT_VERSION: u32 = 8;
+const FORMAT_VERSION: u32 = 9;
 
 /// A value and its revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

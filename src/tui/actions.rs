@@ -32,7 +32,7 @@ use crate::{
         release::{self, Release},
     },
     ops::{
-        Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, Reconfigure, RenewCerts,
+        Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, Reconfigure, RenewCerts, RepairPool,
         ResizeControlPlanes, Return, SetEndpoint, SetSources, Upgrade,
     },
     plan::endpoint::EndpointRequest,
@@ -247,6 +247,8 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         format!("Renew certificates of {name}"),
         Review::new(RenewCerts { pool: name.clone() }),
     ));
+    let repair = RepairPool { pool: name.clone(), keep_members: false };
+    actions.push(Action::new(format!("Repair {name}"), Review::new(repair)));
     actions.extend(automation::settings(pool));
     actions.extend([control_planes(pool), endpoint(pool)]);
     actions.push(Action::new(
@@ -710,7 +712,7 @@ fn repairs(status: &FleetStatus, row: &ServerRow) -> Vec<Action> {
 
 fn power(ctx: &Context, name: &ServerName, action: PowerAction) -> Option<Action> {
     let preview = PowerPreview::new(&ctx.status, name, action, ctx.now).ok()?;
-    let typed = preview.risk.is_some().then(|| name.to_string());
+    let typed = preview.risk.is_some().then_some(preview.confirm);
     let command = CommandKind::Power {
         server: name.clone(),
         action,

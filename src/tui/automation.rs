@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     model::{
+        health::{FaultKind, NodeRemedy, Remedy},
         AutomationSettings, Bytes, Capacity, Diagnostic, Pool, Role,
         automation::{parse_duration, parse_memory_limit},
     },
@@ -148,22 +149,15 @@ pub fn for_server(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     let is_quarantined = ctx.status.snapshot.fleet.quarantined.contains_key(name);
     if let Some(pool) = &row.pool {
         let is_worker = row.role == Some(Role::Worker);
-        if row.condition == ServerCondition::NotReady {
-            let repair = |reboot| {
-                Review::new(Repair {
-                    pool: pool.clone(),
-                    server: name.clone(),
-                    reboot,
-                })
-            };
-            actions.push(Action::new(
-                format!("Restart the kubelet of {name}"),
-                repair(false),
-            ));
-            actions.extend(
-                is_worker
-                    .then(|| Action::new(format!("Reboot {name} without drain"), repair(true))),
-            );
+        let repair = |reboot| Review::new(Repair { pool: pool.clone(), server: name.clone(), reboot });
+        let remedy = row.fault.as_ref().map(|it| &it.remedy);
+        if let Some(Remedy::Node(remedy)) = remedy {
+            actions.push(Action::new(format!("Repair {name}: {}", remedy.label()), repair(false)));
+        }
+        if row.condition == ServerCondition::Fault(FaultKind::NotReady)
+            && remedy != Some(&Remedy::Node(NodeRemedy::Reboot))
+        {
+            actions.push(Action::new(format!("Reboot {name} without drain"), repair(true)));
         }
         let replace = Replace::new(pool.clone(), name.clone());
         actions.push(Action::new(
@@ -174,7 +168,7 @@ pub fn for_server(ctx: &Context, row: &ServerRow) -> Vec<Action> {
             && !is_quarantined
             && matches!(
                 row.condition,
-                ServerCondition::NotReady | ServerCondition::Down
+                ServerCondition::Fault(FaultKind::NotReady) | ServerCondition::Down
             )
         {
             actions.push(Action::new(

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::{DesiredJson, automation::AutomationJson, server::ServerJson};
 use crate::{
     model::{
+        etcd::EtcdStatus, health::{Fault, FaultKind},
         BackupFailure, BackupStatus, Cni, Pool, Repos, StoredBackup, cluster_health::WarningEvent,
         usage::Ratio,
     },
@@ -154,6 +155,10 @@ pub struct PoolDetailJson {
     /// Whether the cluster was created outside pooldeck.
     adopted: bool,
     external_etcd: bool,
+    /// `null` if etcd is external or its state is unknown.
+    etcd: Option<EtcdJson>,
+    /// The faults of the pool, and then those of its members.
+    faults: Vec<FaultJson>,
     protected: bool,
     /// The label by which `pool usage --by label` groups.
     usage_label: String,
@@ -193,6 +198,8 @@ impl PoolDetailJson {
             endpoint: pool.api().to_string(),
             adopted: pool.adopted,
             external_etcd: pool.external_etcd,
+            etcd: row.etcd.as_ref().map(|it| EtcdJson::new(it, pool)),
+            faults: status.faults_of(row).map(Into::into).collect(),
             usage_label: pool.usage_label().to_owned(),
             protected: pool.protected,
             automation: AutomationJson::new(&status.snapshot, pool, now),
@@ -219,6 +226,71 @@ impl PoolDetailJson {
                 .filter(|it| it.error.is_none())
                 .and_then(|it| it.warnings.clone()),
             runs: status.runs_of(&pool.name).map(|run| run.id().0).collect(),
+        }
+    }
+}
+
+/// An observed problem.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct FaultJson {
+    kind: FaultKind,
+    /// `null` if it concerns the whole pool.
+    server: Option<String>,
+    cause: String,
+    remedy: String,
+    since: Option<Timestamp>,
+}
+
+impl From<&Fault> for FaultJson {
+    fn from(fault: &Fault) -> Self {
+        Self {
+            kind: fault.kind,
+            server: fault.server.as_ref().map(ToString::to_string),
+            cause: fault.cause.clone(),
+            remedy: fault.hint(),
+            since: fault.since,
+        }
+    }
+}
+
+/// etcd's own report of its state.
+#[derive(Serialize, JsonSchema)]
+struct EtcdJson {
+    members: Vec<EtcdMemberJson>,
+    /// `NOSPACE` or `CORRUPT`; `null` if they could not be read.
+    alarms: Option<Vec<String>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct EtcdMemberJson {
+    /// In hex, as etcdctl prints it.
+    id: String,
+    /// The host of its peer URL.
+    host: String,
+    /// `null` if it is not one of the pool's control planes.
+    server: Option<String>,
+    healthy: bool,
+    leader: bool,
+    learner: bool,
+    size_bytes: Option<u64>,
+    quota_bytes: Option<u64>,
+}
+
+impl EtcdJson {
+    fn new(etcd: &EtcdStatus, pool: &Pool) -> Self {
+        let members = etcd.members.iter().map(|it| EtcdMemberJson {
+            id: format!("{:x}", it.id),
+            host: it.host.clone(),
+            server: it.server(pool).map(ToString::to_string),
+            healthy: it.is_healthy(),
+            leader: it.is_leader(),
+            learner: it.is_learner,
+            size_bytes: it.status.as_ref().ok().map(|it| it.size.0),
+            quota_bytes: it.status.as_ref().ok().map(|it| it.quota.0),
+        });
+        Self {
+            members: members.collect(),
+            alarms: (etcd.alarms.as_ref()).map(|all| all.iter().map(ToString::to_string).collect()),
         }
     }
 }

@@ -39,7 +39,7 @@ impl PowerJson {
             server: name.to_string(),
             action,
             applied,
-            confirm: preview.risk.is_some().then(|| name.to_string()),
+            confirm: preview.risk.is_some().then_some(preview.confirm),
             warnings: preview.warnings,
             bmc: BmcJson::new(snapshot, name),
         }

@@ -83,6 +83,7 @@ pub struct ServerJson {
     os: Option<String>,
     /// Time of the last successful probe.
     last_seen: Option<Timestamp>,
+    fault: Option<super::pool::FaultJson>,
     /// When `state` began.
     since: Option<Timestamp>,
     maintenance: Option<Note>,
@@ -104,6 +105,7 @@ impl From<&ServerRow> for ServerJson {
             zone: row.zone.clone(),
             os: (!row.os.is_empty()).then(|| row.os.clone()),
             last_seen: row.last_seen,
+            fault: row.fault.as_ref().map(Into::into),
             since: row.since,
             maintenance: row.maintenance.as_ref().map(|it| it.note.clone()),
         }

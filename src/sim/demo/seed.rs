@@ -11,7 +11,7 @@ use crate::{
         Server, ServerStatus,
     },
     sim::{
-        api,
+        api, inspection,
         fleet::SimFleet,
         load::{LoadCurve, share},
         probe, proxmox,
@@ -71,7 +71,8 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
         for (name, pool) in &fleet.pools {
             if let Some(id) = world.cluster_of(name.as_str()) {
                 cache.extend(past_pool_usage::entries(world, pool, &world.clusters[&id])?);
-                let status = api::status(&world.clusters[&id], world.now());
+                let mut status = api::status(&world.clusters[&id], world.now());
+                status.inspection = inspection::of(world, pool);
                 cache.insert(cache_key::pool(name), Some(json(&status)?));
                 observed.pools.insert(name.clone(), status);
             }

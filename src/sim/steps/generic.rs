@@ -46,12 +46,6 @@ pub async fn run(shell: &Shell, spec: &StepSpec) -> Result<(), ScriptExit> {
     })
 }
 
-pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
-    shell.sleep(1_500).await;
-    shell.machine(|host| host.boot.kubelet = host.disk.kubelet);
-    wait_until_healthy(shell, 60, "not Ready 1 min after the restart").await
-}
-
 /// The first attempt reboots the host. Later attempts only wait for it.
 async fn reboot(shell: &Shell) -> Result<(), ScriptExit> {
     let key = step_key(&shell.call);
@@ -92,24 +86,18 @@ fn step_key(call: &ScriptCall) -> [String; 3] {
     ["POOLDECK_FLEET", "POOLDECK_RUN", "POOLDECK_STEP"].map(|name| call.env(name).to_owned())
 }
 
-/// Returns whether the host is a Ready node and, if `POOLDECK_ETCD` is set, all control planes serve.
+/// Returns whether the host is a Ready node.
+pub fn is_ready(world: &SimState, call: &ScriptCall) -> bool {
+    world.cluster_of(call.env("POOLDECK_POOL")).is_some_and(|id| {
+        let node = world.clusters[&id].nodes.get(call.server.as_str());
+        // A Node stays Ready for a while after its kubelet stops, so check the host too.
+        let host = world.machines.get(&call.server);
+        host.is_some_and(|it| it.is_alive_in(id, world.now())) && node.is_some_and(|it| it.ready)
+    })
+}
+
+/// Returns whether the host is a Ready node and all control planes in `POOLDECK_ETCD` serve.
 fn is_healthy(world: &SimState, call: &ScriptCall) -> bool {
-    let Some(id) = world.cluster_of(call.env("POOLDECK_POOL")) else {
-        return false;
-    };
-    let cluster = &world.clusters[&id];
-    // A Node stays Ready for a while after its kubelet stops, so check the host too.
-    world
-        .machines
-        .get(&call.server)
-        .is_some_and(|host| host.is_alive_in(id, world.now()))
-        && cluster
-            .nodes
-            .get(call.server.as_str())
-            .is_some_and(|node| node.ready)
-        && (call.env("POOLDECK_ETCD").is_empty()
-            || cluster
-                .etcd
-                .keys()
-                .all(|member| world.api_on(member) == Some(id)))
+    let mut addresses = call.env("POOLDECK_ETCD").split_whitespace();
+    is_ready(world, call) && addresses.all(|address| world.api_at(address).is_some())
 }

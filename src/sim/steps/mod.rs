@@ -19,6 +19,7 @@ mod network;
 mod node;
 pub mod preflight;
 mod recovery;
+mod repair;
 mod restore;
 mod rollout;
 mod shell;
@@ -322,6 +323,7 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
             kubeadm::is_initialized(machine, call, world.api_on(&call.server).is_some())
         }
         Action::Join => kubeadm::is_joined(machine, call),
+        Action::RestartKubelet => repair::is_up(world, call),
         Action::StopKubelet => kubeadm::is_stopped(machine),
         Action::Reset => kubeadm::is_reset(machine),
         Action::Clean => kubeadm::is_cleaned(machine),
@@ -371,6 +373,9 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (ScriptKind::UploadState, Apply) => return host::store_backup(shell).await,
         _ => return Err(shell.call.unsupported()),
     };
+    if action.runs_on() == RunsOn::ControlPlane {
+        shell.world(|world| etcd::accepts_writes(world, &shell.call))?;
+    }
     match (action, verb) {
         (Action::Claim, Apply) => host::claim(shell).await,
         (Action::Claim, Undo) => host::unclaim(shell).await,
@@ -401,7 +406,11 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Init, Apply) => kubeadm::init(shell).await,
         (Action::Join, Apply) => kubeadm::join(shell).await,
         (Action::Init | Action::Join, Undo) | (Action::Reset, Apply) => kubeadm::reset(shell).await,
-        (Action::RestartKubelet, Apply) => generic::restart_kubelet(shell).await,
+        (Action::RestartKubelet, Apply) => repair::restart_kubelet(shell).await,
+        (
+            Action::RestartNetwork | Action::RemoveStaleMember | Action::DefragmentEtcd | Action::ClearEtcdAlarms,
+            Apply,
+        ) => repair::apply(shell, action).await,
         (Action::StopKubelet, Apply) => kubeadm::stop_kubelet(shell).await,
         (Action::Clean, Apply) => kubeadm::clean(shell).await,
         (Action::VerifyClean, Apply) => kubeadm::verify_clean(shell).await,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Health, PoolRow, ServerCondition, ServerRow};
 use crate::{
-    model::{Note, PoolName, RunId, ServerName, addon::AddonName},
+    model::{Note, PoolName, RunId, ServerName, addon::AddonName, health::FaultKind},
     store::{
         metadata::{AlertId, Severity},
         snapshot::Snapshot,
@@ -78,6 +78,9 @@ pub enum AlertKind {
     #[strum(to_string = "{0}-waiting")]
     Waiting(ServerName),
 
+    /// A fault of a pool or of one of its members.
+    #[strum(to_string = "{0}")]
+    Fault(FaultKind),
     ApiUnreachable,
     Quorum,
     PodsPending,
@@ -101,7 +104,6 @@ pub enum AlertKind {
     Server(ServerCondition),
     MaintenanceExpired,
     HardwareMismatch,
-    NodeAddress,
     Bmc,
     Proxmox,
     Vm,
@@ -136,7 +138,8 @@ impl AlertKind {
             | Self::Stalled
             | Self::DrainBlocked(_)
             | Self::Waiting(_) => Area::Runs,
-            Self::ApiUnreachable
+            Self::Fault(_)
+            | Self::ApiUnreachable
             | Self::Quorum
             | Self::PodsPending
             | Self::HealProposed
@@ -156,7 +159,6 @@ impl AlertKind {
             Self::Server(_)
             | Self::MaintenanceExpired
             | Self::HardwareMismatch
-            | Self::NodeAddress
             | Self::Bmc
             | Self::Proxmox
             | Self::Vm

@@ -5,12 +5,11 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
-        BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, release, usage::Utilization,
+        BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, health::{FaultKind, PoolHealth}, release, usage::Utilization,
     },
     plan::{Request, control_planes},
     status::{
-        Health, PoolRow, backups, certificate_expiries, format, runs::open_run_of,
-        servers::is_rebooting,
+        Health, PoolRow, PoolState, backups, certificate_expiries, downtime, format, runs::open_run_of,
     },
     store::snapshot::Snapshot,
 };
@@ -22,7 +21,10 @@ const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
 pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Alert> {
     let pool = &snapshot.fleet.pools[&row.name];
     let request = open_run_of(snapshot, &row.name).map(|run| &run.plan().request);
-    let mut alerts = Vec::new();
+    let mut alerts: Vec<_> = row.faults.iter().map(|fault| {
+        let alert = alert(pool, AlertKind::Fault(fault.kind), fault.cause.clone(), &fault.hint());
+        alert.with_health(PoolState::Fault(fault.kind).health()).since(fault.since)
+    }).collect();
     if request.is_none() {
         alerts.extend(below_desired(pool));
         alerts.extend(incomplete_control_planes(pool, row));
@@ -34,19 +36,13 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         Some(Request::Create(_) | Request::Adopt(_) | Request::Destroy(_))
     ) && let Some(cluster) = snapshot.observed.pools.get(&row.name)
     {
-        let mut expected_up = pool
-            .with_role(Role::ControlPlane)
-            .filter(|(name, _)| !is_rebooting(snapshot, name, now))
-            .map(|(name, _)| cluster.nodes.get(name.as_str()));
         if !row.api_unreachable {
-            if expected_up.any(|node| node.is_none_or(|node| !node.is_kubelet_up())) {
-                alerts.extend(quorum(pool, row));
-            }
+            alerts.extend(quorum(snapshot, pool, row, cluster, now));
             if !snapshot.observed.awaits_cni(pool) {
                 alerts.extend(pending_pods(pool, cluster, now));
             }
             alerts.extend(memory_overuse(snapshot, pool, row, now));
-        } else if !row.partitioned && expected_up.next().is_some() {
+        } else if !row.partitioned && !downtime::is_api_down(snapshot, pool, now) {
             alerts.extend(api_unreachable(snapshot, pool, cluster, now));
         }
     }
@@ -87,10 +83,19 @@ fn api_unreachable(
     )
 }
 
-fn quorum(pool: &Pool, row: &PoolRow) -> Option<Alert> {
+/// Reports a control plane that is down, unless a run has stopped it.
+fn quorum(snapshot: &Snapshot, pool: &Pool, row: &PoolRow, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {
     let message = row.quorum_warning()?;
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    let mut control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+    control_planes.find(|name| {
+        let is_down = cluster.nodes.get(name.as_str()).is_none_or(|node| !node.is_kubelet_up());
+        let fault = health.node_fault(name).filter(|it| it.is_persistent(now));
+        is_down && !downtime::is_rebooting(snapshot, name, now)
+            || fault.is_some_and(|it| it.kind == FaultKind::EtcdMember) && !downtime::is_changing(snapshot, name, now)
+    })?;
     let hint = format!(
-        "repair the NotReady node, or run `pooldeck server replace NAME`; see `pooldeck pool show {}`",
+        "repair or replace the failed control plane; see `pooldeck pool show {}`",
         pool.name
     );
     Some(alert(pool, AlertKind::Quorum, message, &hint))

@@ -19,8 +19,8 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     let Some(outcome) = &run.outcome else {
         return blockers(run);
     };
-    // A failed repair leaves nothing behind, and the worker has an alert of its own.
-    if matches!(run.plan().request, Request::Repair(_)) || failed_only_in_addons(run) {
+    // A failed repair leaves nothing behind, and the fault has an alert of its own.
+    if matches!(run.plan().request, Request::Repair(_) | Request::RepairPool(_)) || failed_only_in_addons(run) {
         return Vec::new();
     }
     let (kind, error) = match outcome {

@@ -1,14 +1,13 @@
 //! Server alerts. Disabled servers and servers in maintenance raise none.
 
-use std::net::IpAddr;
-
 use jiff::Timestamp;
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
-        ConnectErrorKind, ErrorKind, Facts, PoolName, Role, ServerName, ServerState,
+        ConnectErrorKind, ErrorKind, PoolName, Role, ServerName, ServerState,
         hardware_id::Ownership,
+        health::Fault,
         power::{BmcStatus, PowerAction},
     },
     status::{Health, ServerCondition, ServerRow, automation, format, runbook},
@@ -22,7 +21,6 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
     let alerts = [
         unhealthy(snapshot, row, now),
         quarantined(snapshot, row),
-        changed_address(snapshot, row),
         unusable_bmc(snapshot, row),
     ];
     alerts.into_iter().flatten().collect()
@@ -33,14 +31,15 @@ fn alert(row: &ServerRow, kind: AlertKind, message: &str, hint: &str) -> Alert {
 }
 
 fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Alert> {
-    let kind = AlertKind::Server(match row.condition {
+    let kind = match row.condition {
+        ServerCondition::Fault(kind) => AlertKind::Fault(kind),
         // A host in a reboot loop alternates between timeouts and refusals. Use one alert ID, so
         // that an acknowledgement covers both.
         ServerCondition::ConnectFailed(kind) if kind.is_offline() => {
-            ServerCondition::ConnectFailed(ConnectErrorKind::Unreachable)
+            AlertKind::Server(ServerCondition::ConnectFailed(ConnectErrorKind::Unreachable))
         }
-        condition => condition,
-    });
+        condition => AlertKind::Server(condition),
+    };
     Some(match (&row.state, &row.maintenance) {
         (ServerState::Disabled, _) => return None,
         _ if row.condition == ServerCondition::Quarantined => return None,
@@ -109,6 +108,9 @@ fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<S
 
 /// For example `SSH unreachable for 4m (pool web)`.
 fn describe_failure(row: &ServerRow, now: Timestamp) -> String {
+    if let Some(fault) = &row.fault {
+        return format!("{} (pool {})", fault.cause, fault.pool);
+    }
     let failure = match row.condition {
         ServerCondition::Down => "NotReady and SSH unreachable",
         ServerCondition::ConnectFailed(kind) => match kind {
@@ -121,9 +123,7 @@ fn describe_failure(row: &ServerRow, now: Timestamp) -> String {
             ConnectErrorKind::MachineIdMismatch => "machine ID mismatch",
             other => other.label(),
         },
-        ServerCondition::NodeMissing => "Node object is missing",
         ServerCondition::NotCordoned => "not cordoned during maintenance",
-        ServerCondition::Untested => "takes no pods because it has the startup taint",
         ServerCondition::NotListed => "not listed in the inventory",
         other => other.label(),
     };
@@ -147,7 +147,7 @@ fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a Poo
 
 fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> String {
     let name = &row.name;
-    if let Some(hint) = runbook::power_on(snapshot, name) {
+    if let Some(hint) = runbook::power_on(snapshot, name).or(row.fault.as_ref().map(Fault::hint)) {
         return hint;
     }
     if let Some(pool) = removable_from(snapshot, row)
@@ -184,22 +184,6 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> String {
     }
 }
 
-/// A node that lost its address looks healthy, but pods on other nodes cannot reach it.
-fn changed_address(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
-    let (name, pool) = (&row.name, row.pool.as_ref()?);
-    let address = snapshot.fleet.pools[pool].members.get(name)?.address;
-    let observed = snapshot.observed.servers.get(name)?;
-    if observed.error.is_some() || !lacks_address(observed.facts.as_ref()?, address) {
-        return None;
-    }
-    let alternative = removable_from(snapshot, row).map_or_else(String::new, |pool| {
-        format!(", or run `pooldeck pool resize {pool} --remove {name}` and add it again")
-    });
-    let message = format!("no longer has its node address {address}");
-    let hint = format!("assign that address statically{alternative}");
-    Some(alert(row, AlertKind::NodeAddress, &message, &hint))
-}
-
 /// Reports a BMC that could not fence its server.
 fn unusable_bmc(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
     let status = BmcStatus::of(&snapshot.fleet, &snapshot.observed, &row.name)?;
@@ -216,11 +200,6 @@ fn unusable_bmc(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
     let hint = error.hint.as_deref().unwrap_or_default();
     (!is_inconclusive && snapshot.is_enabled(&row.name))
         .then(|| alert(row, AlertKind::Bmc, &error.summary(), hint))
-}
-
-fn lacks_address(facts: &Facts, address: IpAddr) -> bool {
-    let parse = |cidr: &String| cidr.split('/').next()?.parse::<IpAddr>().ok();
-    !facts.addresses.is_empty() && facts.addresses.iter().all(|it| parse(it) != Some(address))
 }
 
 /// Compares the probed hardware with the inventory, which reveals faults such as a dead DIMM.

@@ -246,6 +246,8 @@ impl TestFleet {
                 nodes: after.members.iter().map(node).collect(),
                 budgets: Some(BTreeMap::new()),
                 volumes_known: true,
+                broken_webhooks: Some(Vec::new()),
+                inspection: Some(pooldeck::model::control_plane::Inspection::healthy(&after, now())),
                 templates: Arc::new(vec![deployment("shop/app", resources(500, 1))]),
                 ..ClusterStatus::default()
             };

@@ -232,7 +232,11 @@ impl TestSite {
             let pools = snapshot.fleet.pools.keys();
             let is_observed = |pool: &&PoolName| {
                 let observed = snapshot.observed.pools.get(*pool);
-                observed.is_some_and(|it| !needs_api || it.error.is_none())
+                observed.is_some_and(|it| {
+                    let record = &snapshot.fleet.pools[*pool];
+                    let is_inspected = it.inspection.as_ref().is_some_and(|it| it.result.as_ref().map_or(true, |it| it.covers(record)));
+                    !needs_api || it.error.is_none() && is_inspected
+                })
             };
             let all = snapshot.observed.servers.len() == snapshot.fleet.servers.len();
             (pools.clone().all(|pool| is_observed(&pool)) && all).then(|| snapshot.clone())

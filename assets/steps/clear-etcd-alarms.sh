@@ -1,0 +1,50 @@
+# shellcheck shell=sh
+# Clears etcd's NOSPACE alarms and proves that etcd accepts writes. Runs on a control plane whose member is healthy.
+# A CORRUPT alarm is never cleared, because the members' data would still differ.
+# POOLDECK_ETCD: the members whose databases must be below POOLDECK_PERCENT of POOLDECK_QUOTA (bytes).
+# Facts: granting a lease is a write that the quota applies to, and the lease expires by itself.
+marker=etcd-writable-$POOLDECK_RUN
+
+# Prints `MEMBER_ID ALARM` for each alarm.
+alarms() {
+    response=$(etcd 127.0.0.1 /v3/maintenance/alarm '{"action":"GET"}' 2>&1) || { say "$response"; return 1; }
+    say "$response" | tr '{' '\n' | sed -n 's/.*"memberID": *"\([0-9]*\)", *"alarm": *"\([A-Z]*\)".*/\1 \2/p; t
+        s/.*"alarm": *"\([A-Z]*\)".*/0 \1/p'
+}
+# Prints each member whose database is still too large.
+oversized() {
+    for address in $POOLDECK_ETCD; do
+        size=$(etcd_status_field dbSize "$address")
+        [ $((${size:-0} * 100)) -lt $((POOLDECK_QUOTA * POOLDECK_PERCENT)) ] || say "$address: $((size * 100 / POOLDECK_QUOTA))% of the quota"
+    done
+}
+
+check() {
+    active=$(alarms) || inconclusive "$active"
+    [ -z "$active" ] || { unsatisfied "etcd has the alarm ${active##* }"; return; }
+    has_marker "$marker" || unsatisfied 'this run has not tested a write'
+}
+
+apply() {
+    require_our_cluster
+    hint="delete objects that are not needed, or raise etcd's \`quota-backend-bytes\` in \`cluster_configuration\` and run \`pooldeck pool reconfigure $POOLDECK_POOL\`"
+    active=$(alarms) || retry_later "cannot read etcd's alarms
+$active"
+    for member in $(say "$active" | sed -n 's/ NOSPACE$//p'); do
+        response=$(etcd 127.0.0.1 /v3/maintenance/alarm "{\"action\":\"DEACTIVATE\",\"memberID\":\"$member\",\"alarm\":\"NOSPACE\"}" 2>&1) ||
+            retry_later "failed to clear the NOSPACE alarm
+$response"
+        say 'cleared a NOSPACE alarm'
+    done
+    large=$(oversized)
+    response=$(etcd 127.0.0.1 /v3/lease/grant '{"TTL":"5"}' 2>&1) || {
+        [ -n "$large" ] || retry_later "etcd still rejects writes
+$response" 'check the logs of the etcd pods'
+        fail "etcd still rejects writes, because its data does not fit its quota
+$large" 'raise `--quota-backend-bytes` in /etc/kubernetes/manifests/etcd.yaml on one control plane after another, then repeat the repair'
+    }
+    [ -z "$large" ] || fail "etcd accepts writes, but its database is still nearly full
+$large" "$hint"
+    clear_marker 'etcd-writable-.*'
+    set_marker "$marker"
+}

@@ -1,0 +1,334 @@
+//! The health model: derives the faults of a pool and its nodes from observations.
+//!
+//! Status, alerts, previews, repairs and auto-heal all read these faults, so they agree on what is
+//! wrong and on its remedy.
+
+mod cluster;
+mod node;
+
+use std::fmt;
+
+use jiff::{SignedDuration, Timestamp};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ClusterStatus, Fleet, Observed, Pool, PoolName, Role, ServerName,
+    control_plane::ControlPlaneStatus,
+    etcd::{EtcdMember, EtcdStatus, Voters},
+    power::{Fencing, fencing},
+};
+
+/// How often the captain inspects a healthy control plane.
+pub const INSPECTION_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+/// The share of its quota at which etcd's size is a fault. It leaves time for a repair.
+pub const ETCD_SIZE_WARNING_PERCENT: u64 = 80;
+/// An older inspection counts as unknown. This allows for two missed ones.
+const MAX_INSPECTION_AGE: SignedDuration = SignedDuration::from_mins(2);
+
+/// What is wrong. `Display` gives the second half of its alert's ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum FaultKind {
+    /// etcd has no leader.
+    EtcdQuorum,
+    EtcdAlarm,
+    /// etcd has a member that is not one of the pool's control planes.
+    EtcdExtraMember,
+    /// etcd's database is close to its quota.
+    EtcdSize,
+    /// The virtual IP or external load balancer does not lead to an API server.
+    ApiEndpoint,
+    /// Several control planes hold the virtual IP.
+    VipConflict,
+    CniMissing,
+    #[serde(rename = "coredns")]
+    #[strum(to_string = "coredns")]
+    CoreDns,
+    /// An admission webhook fails closed and has no backend.
+    Webhook,
+    /// A check cannot run.
+    HealthUnknown,
+
+    /// The kubelet has no kubeconfig, as after `kubeadm reset`.
+    NotJoined,
+    KubeletCertificate,
+    NodeAddress,
+    NodeMissing,
+    NotReady,
+    /// A control plane's etcd member is down, missing or a learner.
+    EtcdMember,
+    ApiServer,
+    /// kube-scheduler or kube-controller-manager is not running.
+    ControlPlanePod,
+    PodNetwork,
+    /// The node still has the startup taint, as after its Node was deleted and registered again.
+    Untested,
+}
+
+impl FaultKind {
+    /// Returns a short label for tables.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::EtcdQuorum => "no quorum",
+            Self::EtcdAlarm => "etcd alarm",
+            Self::EtcdExtraMember => "extra member",
+            Self::EtcdSize => "etcd size",
+            Self::ApiEndpoint => "no endpoint",
+            Self::VipConflict => "VIP conflict",
+            Self::CniMissing => "no CNI",
+            Self::CoreDns => "no DNS",
+            Self::Webhook => "webhook down",
+            Self::HealthUnknown => "unknown",
+            Self::NotJoined => "not joined",
+            Self::KubeletCertificate => "certificate",
+            Self::NodeAddress => "wrong address",
+            Self::NodeMissing => "no node",
+            Self::NotReady => "NotReady",
+            Self::EtcdMember => "etcd down",
+            Self::ApiServer => "API down",
+            Self::ControlPlanePod => "pod down",
+            Self::PodNetwork => "no network",
+            Self::Untested => "untested",
+        }
+    }
+
+    /// Returns whether the fault stops the whole cluster from accepting changes. Nodes then fail as a
+    /// consequence, and repairing them does not help.
+    pub const fn is_outage(self) -> bool {
+        matches!(self, Self::EtcdQuorum | Self::EtcdAlarm | Self::ApiEndpoint)
+    }
+
+    /// Returns how long the fault must last before it is reported, because a healthy cluster shows
+    /// it briefly: during an election, a failover or the restart of a pod.
+    const fn grace(self) -> SignedDuration {
+        SignedDuration::from_secs(match self {
+            Self::EtcdQuorum | Self::EtcdMember | Self::ApiServer | Self::ApiEndpoint => 15,
+            Self::Webhook => 20,
+            Self::VipConflict
+            | Self::CniMissing
+            | Self::CoreDns
+            | Self::ControlPlanePod
+            | Self::PodNetwork => 30,
+            Self::HealthUnknown => 45,
+            Self::EtcdAlarm
+            | Self::EtcdExtraMember
+            | Self::EtcdSize
+            | Self::NotJoined
+            | Self::KubeletCertificate
+            | Self::NodeAddress
+            | Self::NodeMissing
+            | Self::NotReady
+            | Self::Untested => 0,
+        })
+    }
+}
+
+/// What `server repair` does to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeRemedy {
+    /// Restarts containerd and the kubelet.
+    Restart,
+    /// Also recreates the node's CNI and kube-proxy pods.
+    RestartNetwork,
+    RenewCertificate,
+    /// Registers the Node again, and restores its labels and pod network.
+    Register,
+    /// Runs `kubeadm join` again.
+    Rejoin,
+    Reboot,
+}
+
+impl NodeRemedy {
+    /// Describes the remedy as an imperative whose object is the node.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Restart => "restart its kubelet",
+            Self::RestartNetwork => "restart its pod network",
+            Self::RenewCertificate => "renew its kubelet certificate",
+            Self::Register => "register its Node again",
+            Self::Rejoin => "join it again",
+            Self::Reboot => "reboot it",
+        }
+    }
+}
+
+/// How a fault is fixed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Remedy {
+    /// `server repair` fixes it.
+    Node(NodeRemedy),
+    /// `pool repair` fixes it, by doing what the text says.
+    Pool(&'static str),
+    /// The operator must do what the text says.
+    Manual(String),
+}
+
+/// An observed problem with its cause and remedy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fault {
+    pub kind: FaultKind,
+    pub pool: PoolName,
+    /// `None` if it concerns the whole pool.
+    pub server: Option<ServerName>,
+    /// What was observed. For display only.
+    pub cause: String,
+    pub remedy: Remedy,
+    /// When the captain first observed it. `None` until its next update.
+    pub since: Option<Timestamp>,
+}
+
+impl Fault {
+    /// Returns the operator's next action.
+    pub fn hint(&self) -> String {
+        match (&self.remedy, &self.server) {
+            (Remedy::Node(remedy), Some(server)) => {
+                format!("run `pooldeck server repair {server}` to {}", remedy.label())
+            }
+            (Remedy::Pool(effect), _) => {
+                format!("run `pooldeck pool repair {}` to {effect}", self.pool)
+            }
+            (Remedy::Manual(text), _) => text.clone(),
+            (Remedy::Node(remedy), None) => remedy.label().to_owned(),
+        }
+    }
+
+    /// Returns whether the fault has lasted long enough to be reported.
+    pub fn is_persistent(&self, now: Timestamp) -> bool {
+        let age = self.since.map(|since| now.duration_since(since).abs());
+        self.kind.grace() <= age.unwrap_or_default()
+    }
+}
+
+/// Gives the cause, after the server's name if there is one.
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.server {
+            Some(server) => write!(f, "{server}: {}", self.cause),
+            None => f.write_str(&self.cause),
+        }
+    }
+}
+
+/// When the captain first observed a fault that still exists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FaultOnset {
+    pub kind: FaultKind,
+    pub server: Option<ServerName>,
+    pub since: Timestamp,
+}
+
+/// The observations of one pool, from which its faults are derived.
+#[derive(Clone, Copy)]
+pub struct PoolHealth<'a> {
+    fleet: &'a Fleet,
+    observed: &'a Observed,
+    pool: &'a Pool,
+    now: Timestamp,
+}
+
+impl<'a> PoolHealth<'a> {
+    pub const fn new(fleet: &'a Fleet, observed: &'a Observed, pool: &'a Pool, now: Timestamp) -> Self {
+        Self { fleet, observed, pool, now }
+    }
+
+    /// Returns the faults of the pool, most severe first, and then those of its members. Includes
+    /// those that are not [persistent](Fault::is_persistent) yet.
+    pub fn faults(&self) -> Vec<Fault> {
+        let mut faults = self.pool_faults();
+        faults.extend(self.pool.members.keys().filter_map(|name| self.node_fault(name)));
+        faults
+    }
+
+    /// Returns the value of [`ClusterStatus::onsets`] that includes the current faults.
+    pub fn onsets(&self) -> Vec<FaultOnset> {
+        let onset = |fault: Fault| FaultOnset {
+            kind: fault.kind,
+            server: fault.server,
+            since: fault.since.unwrap_or(self.now),
+        };
+        self.faults().into_iter().map(onset).collect()
+    }
+
+    /// Returns the latest inspection of the control plane.
+    ///
+    /// # Errors
+    /// Why there is none that is recent and covers the pool's current control planes.
+    pub fn control_plane(&self) -> Result<&'a ControlPlaneStatus, &'a str> {
+        let cluster = self.observed.pools.get(&self.pool.name);
+        let inspection = cluster.and_then(|it| it.inspection.as_deref());
+        let recent = inspection.filter(|it| self.now.duration_since(it.at).abs() < MAX_INSPECTION_AGE);
+        match recent.map(|it| &it.result) {
+            Some(Ok(status)) if status.covers(self.pool) => Ok(status),
+            Some(Err(error)) => Err(error),
+            _ => Err("the control planes have not been inspected recently"),
+        }
+    }
+
+    /// Returns the observed state of etcd, or `None` if it is external.
+    ///
+    /// # Errors
+    /// Why it is unknown.
+    pub fn etcd(&self) -> Result<Option<&'a EtcdStatus>, &'a str> {
+        if self.pool.external_etcd {
+            return Ok(None);
+        }
+        let etcd = self.control_plane()?.etcd.as_ref();
+        etcd.map(|it| it.as_ref().map_err(String::as_str)).transpose()
+    }
+
+    /// Counts the voters that remain if the control plane `server` loses power, while those in
+    /// `also_down` and those that a BMC reports off are down too. `None` if
+    /// that does not affect quorum: it is a worker, etcd is external, or quorum is already lost.
+    ///
+    /// # Errors
+    /// Why etcd's state is unknown.
+    pub fn voters_after_power_loss(
+        &self,
+        server: &ServerName,
+        also_down: &[&ServerName],
+    ) -> Result<Option<Voters>, &'a str> {
+        if !self.pool.is_control_plane(server) {
+            return Ok(None);
+        }
+        let is_off = |name: &&ServerName| fencing(self.fleet, self.observed, name, self.now) == Fencing::Off;
+        let control_planes = self.pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+        let down: Vec<_> = control_planes.filter(is_off).chain(also_down.iter().copied()).chain([server]).collect();
+        let etcd = self.etcd()?.filter(|it| it.voters().has_quorum());
+        Ok(etcd.map(|it| it.voters_without(self.pool, &down)))
+    }
+
+    /// Returns the server that left the pool without cleanup and has this member's address. Its
+    /// cleanup removes the member.
+    pub fn former_control_plane(&self, member: &EtcdMember) -> Option<&'a ServerName> {
+        let host = member.host.parse().ok()?;
+        let cleanups = self.fleet.pending_cleanups.iter();
+        let mut former = cleanups.filter(|(_, it)| it.pool == self.pool.name).map(|(name, _)| name);
+        former.find(|name| {
+            let facts = self.observed.servers.get(*name).and_then(|it| it.facts.as_ref());
+            facts.is_some_and(|it| it.interface_addresses().any(|address| address == host))
+        })
+    }
+
+    fn cluster(&self) -> Option<&'a ClusterStatus> {
+        self.observed.reachable_cluster(&self.pool.name)
+    }
+
+    fn fault(&self, kind: FaultKind, server: Option<&ServerName>, cause: String, remedy: Remedy) -> Fault {
+        let cluster = self.observed.pools.get(&self.pool.name);
+        let mut onsets = cluster.into_iter().flat_map(|it| &it.onsets);
+        let onset = onsets.find(|it| it.kind == kind && it.server.as_ref() == server);
+        Fault {
+            kind,
+            pool: self.pool.name.clone(),
+            server: server.cloned(),
+            cause,
+            remedy,
+            since: onset.map(|it| it.since),
+        }
+    }
+}
+
+/// A fault's kind, cause and remedy.
+type Diagnosis = (FaultKind, String, Remedy);
