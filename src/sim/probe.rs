@@ -36,6 +36,20 @@ pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeO
     }
 }
 
+/// Returns a server's response to `assets/transport/sample.sh`.
+pub fn sample(world: &mut SimState, server: &ServerName, now: Timestamp) -> String {
+    let Some(machine) = world.machines.get_mut(server) else {
+        return String::new();
+    };
+    let mut lines = ProbeWriter(String::new());
+    usage_lines(&mut lines, machine, now, world.clock.start());
+    let listeners = machine.foreign.listeners.iter();
+    let ports: Vec<_> = listeners.filter(|it| it.starts_with("tcp ")).collect();
+    let (kubelet, address) = (machine.boot.kubelet, machine.hardware.address);
+    lines.out("fingerprint", format_args!("{kubelet}/{address} {ports:?}"));
+    lines.0.replace('\n', ";")
+}
+
 struct ProbeWriter(String);
 
 impl ProbeWriter {
@@ -47,21 +61,17 @@ impl ProbeWriter {
 
 fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     let hardware = &machine.hardware;
-    let up = now.duration_since(machine.boot.since).as_secs();
     lines.out("hostname", &hardware.name);
     lines.out("machine_id", &hardware.machine);
-    lines.out("boot_id", &machine.boot.id);
     lines.out("product_serial", hardware.serial());
     lines.out("kernel", "6.1.0-31-amd64");
     lines.out("arch", "x86_64");
     lines.out("cores", hardware.capacity.cores);
     lines.out("sockets", hardware.sockets);
-    lines.out("memory", hardware.capacity.memory.0);
     lines.out("swap", 0);
     lines.out("disk_total", hardware.disk.0);
     lines.out("disk_free", machine.disk.free.0);
     lines.out("os", "debian12");
-    lines.out("uptime", up);
     let clock = now.as_millisecond() + millis(machine.clock_ahead);
     lines.out(
         "clock",
@@ -202,6 +212,9 @@ fn usage_lines(lines: &mut ProbeWriter, machine: &mut SimHost, now: Timestamp, s
         "load1",
         format_args!("{:.2}", cpu * f64::from(capacity.cores)),
     );
+    lines.out("boot_id", &machine.boot.id);
+    lines.out("uptime", uptime / 1000);
+    lines.out("memory", capacity.memory.0);
     lines.out("memory_available", share(capacity.memory.0, 1.0 - memory));
 }
 

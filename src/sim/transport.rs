@@ -227,6 +227,14 @@ impl Transport for Simulator {
             .ok_or_else(|| transport_error(server, ConnectErrorKind::Unreachable))
     }
 
+    async fn sample(&self, server: &Server, _: bool) -> Result<String, TransportError> {
+        match self.connect(server, false).await {
+            // A sample does not use sudo.
+            Err(error) if error.kind != ConnectErrorKind::SudoRefused => Err(error),
+            _ => Ok(self.with(|world| probe::sample(world, &server.name, self.clock.now()))),
+        }
+    }
+
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         let session = self.connect(server, false).await?;
         let text = self.with(|world| probe::text(world, &server.name, self.clock.now()));

@@ -21,7 +21,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{TransportError, error, pinned_keys, spawn};
+use super::{TransportError, error, pinned_keys, sampler::Sampler, spawn};
 use crate::model::{ConnectErrorKind, Diagnostic, ErrorKind, Server, SshAccess, SshOption};
 
 /// Covers authentication too. `ConnectTimeout` only covers the TCP connection and banner.
@@ -56,6 +56,8 @@ pub(super) struct SshConnection {
     pub(super) session: Arc<Session>,
     /// Host key fingerprint (`SHA256:…`).
     pub(super) host_key: Option<String>,
+    /// Kept here between samples, so that it ends with the connection.
+    sampler: Mutex<Option<Sampler>>,
     log: Arc<StderrLog>,
     socket: PathBuf,
     _process: Child,
@@ -114,10 +116,17 @@ impl SshConnection {
         Ok(Self {
             session: Arc::new(Session::resume_mux(socket.clone().into_boxed_path(), None)),
             host_key: log.host_key(),
+            sampler: Mutex::default(),
             log,
             socket,
             _process: process,
         })
+    }
+
+    /// Stores `sampler` and returns the previous one.
+    pub(super) fn replace_sampler(&self, sampler: Option<Sampler>) -> Option<Sampler> {
+        let mut slot = self.sampler.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut slot, sampler)
     }
 
     /// Returns whether the ssh process is still running.

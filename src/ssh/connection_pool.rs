@@ -25,10 +25,13 @@ use super::{
     TransportError,
     connection::{MAX_PROXIED_LOGINS, SshConnection, uses_proxy},
     error,
+    sampler::Sampler,
 };
 use crate::model::{ConnectErrorKind, Server, ServerName, SshAccess};
 
-/// Per connection. sshd's `MaxSessions` defaults to 10.
+/// Per server. With `MaxSessions 1`, each step, probe and API watch needs its own connection.
+pub(super) const MAX_CONNECTIONS: usize = 16;
+/// Per connection, in addition to the sampler. sshd's `MaxSessions` defaults to 10.
 const MAX_SESSIONS: usize = 8;
 /// Concurrent logins. Each costs about 50 ms of CPU on both sides.
 const MAX_LOGINS: usize = 64;
@@ -145,6 +148,24 @@ impl ConnectionPool {
     ) -> Result<Arc<SshConnection>, TransportError> {
         let server = &self.with_current_access(server);
         self.get_or_connect(&self.host(server, 0), server).await
+    }
+
+    /// Takes the server's sampler from its connection, unless the connection settings have changed.
+    pub(super) async fn take_sampler(
+        &self,
+        server: &Server,
+    ) -> Option<(Arc<SshConnection>, Sampler)> {
+        let access = self.with_current_access(server).access;
+        for index in 0..MAX_CONNECTIONS {
+            let host = self.locked().get(&(server.name.clone(), index)).cloned();
+            if let Some(host) = host.filter(|host| host.access == access)
+                && let Some(connection) = host.connection.lock().await.clone()
+                && let Some(sampler) = connection.replace_sampler(None)
+            {
+                return Some((connection, sampler));
+            }
+        }
+        None
     }
 
     /// Closes the server's connection and clears its last error.

@@ -15,6 +15,7 @@ pub mod port_forward;
 pub mod probe;
 pub mod relay;
 mod remote_command;
+mod sampler;
 pub mod scripts;
 pub mod secrets;
 mod shell;
@@ -151,6 +152,16 @@ pub trait Transport: Send + Sync + 'static {
         units: &[UnitName],
     ) -> impl Future<Output = Result<(), TransportError>> + Send;
 
+    /// Measures CPU and memory usage without privileges. Parse the output with
+    /// [`probe::parse_sample`].
+    ///
+    /// The fingerprint in it may be ten seconds old unless `refresh` is set.
+    fn sample(
+        &self,
+        server: &Server,
+        refresh: bool,
+    ) -> impl Future<Output = Result<String, TransportError>> + Send;
+
     /// Runs the probe script. Parse the output with [`probe::parse`].
     fn probe(
         &self,
@@ -169,6 +180,11 @@ pub trait Transport: Send + Sync + 'static {
     /// Applies new connection settings, including for steps that are retrying with an older copy of
     /// `server`.
     fn update_access(&self, server: &Server) {
+        let _ = server;
+    }
+
+    /// Closes the connections to a server that has left the fleet.
+    fn disconnect(&self, server: &ServerName) {
         let _ = server;
     }
 

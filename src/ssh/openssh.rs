@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
-    connection_pool::ConnectionPool,
+    connection_pool::{ConnectionPool, MAX_CONNECTIONS},
     error,
     host_keys::UntrustedHostKeys,
     remote_command::{RemoteCommand, SessionError, new_marker},
@@ -23,8 +23,6 @@ const SCRIPT_TIMEOUT_SECS: u64 = 30;
 const TRANSFER_TIMEOUT_SECS: u64 = 3600;
 /// Extra time allowed for login and a slow network.
 const NETWORK_GRACE_SECS: u64 = 45;
-/// Per server. With `MaxSessions 1`, each step, probe and API watch needs its own connection.
-const MAX_CONNECTIONS: usize = 16;
 /// Longer output is truncated from the start.
 const MAX_OUTPUT_BYTES: usize = 64 * 1024;
 /// Size limit for probe output and fetched secrets.
@@ -57,13 +55,26 @@ impl OpenSsh {
         })
     }
 
-    /// Starts a shell that runs `fragments`, reconnecting if necessary.
-    ///
-    /// Uses the first connection from `index` on which sshd's `MaxSessions` allows another session.
+    /// Like [`Self::start_shell`], with sudo if the server's settings ask for it.
     pub(super) async fn start_command<'a>(
         &self,
         server: &'a Server,
+        index: usize,
+        variables: &[(&str, &str)],
+        fragments: &[&str],
+    ) -> Result<RemoteCommand<'a>, TransportError> {
+        self.start_shell(server, index, true, variables, fragments)
+            .await
+    }
+
+    /// Starts a shell that runs `fragments`, reconnecting if necessary.
+    ///
+    /// Uses the first connection from `index` on which sshd's `MaxSessions` allows another session.
+    async fn start_shell<'a>(
+        &self,
+        server: &'a Server,
         mut index: usize,
+        privileged: bool,
         variables: &[(&str, &str)],
         fragments: &[&str],
     ) -> Result<RemoteCommand<'a>, TransportError> {
@@ -74,7 +85,8 @@ impl OpenSsh {
         // Retry: an idle connection may have died unnoticed.
         let mut delays = [50, 100, 200, 400].map(Duration::from_millis).into_iter();
         while index < MAX_CONNECTIONS {
-            let permit = self.connections.acquire(server, index).await?;
+            let mut permit = self.connections.acquire(server, index).await?;
+            permit.sudo &= privileged;
             match RemoteCommand::start(server, permit, marker.clone(), &message).await {
                 Ok(command) => return Ok(command),
                 Err(SessionError::SessionLimit) => {
@@ -153,6 +165,51 @@ impl OpenSsh {
             max_bytes,
         )
         .await
+    }
+
+    /// Requests a sample from the server's sampler, starting one if necessary.
+    async fn request_sample(
+        &self,
+        server: &Server,
+        refresh: bool,
+    ) -> Result<String, TransportError> {
+        if let Some((connection, mut sampler)) = self.connections.take_sampler(server).await
+            && let Some(sample) = sampler.sample(refresh).await
+        {
+            connection.replace_sampler(Some(sampler));
+            return Ok(sample);
+        }
+        let mut command = self
+            .start_shell(server, 0, false, &[], &[shell::SAMPLE])
+            .await?;
+        command.skip_banner().await?;
+        if let Some((connection, mut sampler)) = command.into_sampler()
+            && let Some(sample) = sampler.sample(refresh).await
+        {
+            connection.replace_sampler(Some(sampler));
+            return Ok(sample);
+        }
+        let cause = "the session ended before the first usage sample";
+        Err(error::transport_error(
+            server,
+            ConnectErrorKind::Disconnected,
+            cause,
+        ))
+    }
+
+    /// Adds the key that the server presented to a `HostKeyUnknown` error.
+    async fn with_presented_key<T>(
+        &self,
+        server: &Server,
+        result: Result<T, TransportError>,
+    ) -> Result<T, TransportError> {
+        match result {
+            Err(error) if error.kind == ConnectErrorKind::HostKeyUnknown => {
+                let config = self.config.clone();
+                Err(self.untrusted_keys.annotate(server, config, error).await)
+            }
+            result => result,
+        }
     }
 
     /// Assembles the script text.
@@ -337,26 +394,27 @@ impl Transport for OpenSsh {
             .map(drop)
     }
 
+    async fn sample(&self, server: &Server, refresh: bool) -> Result<String, TransportError> {
+        let result = Self::with_timeout(server, self.request_sample(server, refresh)).await;
+        self.with_presented_key(server, result).await
+    }
+
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         let script = Script::new("probe", ScriptVerb::Check);
         let result = self
             .execute_script(server, &script, false, MAX_FETCH_BYTES)
             .await;
-        let (_, output, _, host_key) = match result {
-            Err(error) if error.kind == ConnectErrorKind::HostKeyUnknown => {
-                return Err(self
-                    .untrusted_keys
-                    .annotate(server, self.config.clone(), error)
-                    .await);
-            }
-            result => result?,
-        };
+        let (_, output, _, host_key) = self.with_presented_key(server, result).await?;
         let text = String::from_utf8_lossy(&output).into_owned();
         Ok(ProbeOutput { text, host_key })
     }
 
     fn update_access(&self, server: &Server) {
         self.connections.update_access(server);
+    }
+
+    fn disconnect(&self, server: &ServerName) {
+        self.connections.reset(server);
     }
 
     fn clear_host_key_error(&self, server: &ServerName) {

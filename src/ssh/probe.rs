@@ -1,4 +1,5 @@
-//! Parses the output of `assets/steps/probe.sh`: `key=value` lines between two markers.
+//! Parses the output of `assets/steps/probe.sh`: `key=value` lines between two markers. Usage
+//! samples have the same keys.
 //!
 //! The output is untrusted, so its size is bounded and control characters are removed.
 
@@ -46,7 +47,6 @@ impl From<ProbeError> for Diagnostic {
 pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
     let values = parse_values(text)?;
     let memory = Bytes(values.number("memory"));
-    let available: u64 = values.number("memory_available");
     let facts = Facts {
         hostname: values.text("hostname"),
         machine: values
@@ -96,14 +96,30 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         external_ca: values.first("external_ca") == "1",
         backup: BackupStatus::parse(values.first("backup")),
     };
-    let usage = Usage {
-        cpu: None,
-        cpu_times: CpuTimes::parse(values.first("cpu_times")),
-        load: values.float("load1").max(0.0),
-        memory: (available > 0 && memory.0 > 0).then(|| Bytes(memory.0.saturating_sub(available))),
-        uptime: whole_seconds(values.first("uptime")),
-    };
-    Ok((facts, usage))
+    Ok((facts, values.usage()))
+}
+
+/// One response of `assets/transport/sample.sh`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Sample {
+    pub usage: Usage,
+    pub boot: Option<BootId>,
+    /// An opaque value that changes with the kubelet's PID, the IPv4 addresses and the listening
+    /// TCP ports.
+    pub fingerprint: String,
+}
+
+/// Parses `key=value` pairs separated by semicolons. Missing or malformed values become empty, zero
+/// or `None`.
+pub fn parse_sample(text: &str) -> Sample {
+    let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
+    let pairs = pairs.take(MAX_VALUES_PER_KEY);
+    let values = ProbeValues(pairs.map(|(key, value)| (key, sanitize(value))).collect());
+    Sample {
+        usage: values.usage(),
+        boot: values.optional("boot_id").map(BootId),
+        fingerprint: values.text("fingerprint"),
+    }
 }
 
 /// Key-value pairs in output order. There are few enough for linear search.
@@ -180,6 +196,18 @@ impl ProbeValues<'_> {
             }
         }
         all
+    }
+
+    fn usage(&self) -> Usage {
+        let (total, available): (u64, u64) =
+            (self.number("memory"), self.number("memory_available"));
+        Usage {
+            cpu: None,
+            cpu_times: CpuTimes::parse(self.first("cpu_times")),
+            load: self.float("load1").max(0.0),
+            memory: (available > 0 && total > 0).then(|| Bytes(total.saturating_sub(available))),
+            uptime: whole_seconds(self.first("uptime")),
+        }
     }
 
     fn claim(&self) -> Option<Claim> {
@@ -275,6 +303,22 @@ mod tests {
     }
 
     #[test]
+    fn parses_usage_sample() {
+        let sample =
+            parse_sample("boot_id=b;uptime=7.5;memory=10;memory_available=4;fingerprint=9/1 2");
+        assert_eq!(
+            (sample.usage.uptime, sample.usage.memory),
+            (7, Some(Bytes(6)))
+        );
+        assert_eq!(sample.boot, Some(BootId("b".to_owned())));
+        assert_eq!(sample.fingerprint, "9/1 2");
+        assert_eq!(
+            parse_sample("boot_id=;memory=x;;=;load1=NaN"),
+            Sample::default()
+        );
+    }
+
+    #[test]
     fn rejects_output_without_markers() {
         let now = Timestamp::UNIX_EPOCH;
         assert_eq!(parse("hello\n", now), Err(ProbeError::NoOutput));
@@ -313,6 +357,7 @@ mod tests {
             let text = String::from_utf8_lossy(&bytes).into_owned();
             let framed = format!("{text}\npooldeck-probe-1\n{text}\npooldeck-probe-end\n{text}");
             drop(parse(&text, Timestamp::UNIX_EPOCH));
+            drop(parse_sample(&text));
             prop_assert!(parse(&framed, Timestamp::MAX).is_ok());
         }
 

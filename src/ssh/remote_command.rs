@@ -17,7 +17,8 @@ use tokio::{
 };
 
 use super::{
-    Stream, TransportError, connection::SshConnection, connection_pool::SessionPermit, error, shell,
+    Stream, TransportError, connection::SshConnection, connection_pool::SessionPermit, error,
+    sampler::Sampler, shell,
 };
 use crate::model::{ConnectErrorKind, Diagnostic, ErrorKind, Server};
 
@@ -35,8 +36,11 @@ pub(super) struct RemoteCommand<'a> {
     marker: String,
     output: BufReader<ChildStdout>,
     stderr: JoinHandle<String>,
-    open: Option<OpenSession>,
+    open: SessionGuard,
 }
+
+/// Closes the session when it is dropped.
+struct SessionGuard(Option<OpenSession>);
 
 /// The handles that keep the SSH session open.
 struct OpenSession {
@@ -93,11 +97,11 @@ impl<'a> RemoteCommand<'a> {
             marker,
             output: BufReader::new(output),
             stderr: tokio::spawn(read_stderr_tail(stderr)),
-            open: Some(OpenSession {
+            open: SessionGuard(Some(OpenSession {
                 permit,
                 stdin,
                 child,
-            }),
+            })),
         })
     }
 
@@ -169,7 +173,7 @@ impl<'a> RemoteCommand<'a> {
 
     /// Returns only errors of `source`. The exit code tells why the remote end stopped reading.
     async fn send(&mut self, source: &mut (dyn io::Read + Send)) -> io::Result<()> {
-        let Some(open) = &mut self.open else {
+        let Some(open) = &mut self.open.0 else {
             return Ok(());
         };
         let mut chunk = vec![0; CHUNK_BYTES];
@@ -226,12 +230,24 @@ impl<'a> RemoteCommand<'a> {
 
     /// Copies between `stream` and the command's stdin and stdout until either side closes.
     pub(super) async fn pipe(mut self, mut stream: TcpStream) {
-        let Some(open) = &mut self.open else { return };
+        let Some(open) = &mut self.open.0 else { return };
         let (mut reader, mut writer) = stream.split();
         tokio::select! {
             _ = tokio::io::copy(&mut reader, &mut open.stdin) => (),
             _ = tokio::io::copy_buf(&mut self.output, &mut writer) => (),
         }
+    }
+
+    /// Converts a command that runs `sample.sh`, and releases its permit.
+    pub(super) fn into_sampler(mut self) -> Option<(Arc<SshConnection>, Sampler)> {
+        let OpenSession { stdin, child, .. } = self.open.0.take()?;
+        let sampler = Sampler {
+            marker: self.marker,
+            stdin,
+            output: self.output,
+            _child: child,
+        };
+        Some((self.connection, sampler))
     }
 
     /// Determines why the output is incomplete.
@@ -250,10 +266,10 @@ impl<'a> RemoteCommand<'a> {
     }
 }
 
-impl Drop for RemoteCommand<'_> {
+impl Drop for SessionGuard {
     /// Closes stdin. The permit is held until the session ends, because sshd counts it until then.
     fn drop(&mut self) {
-        let (Some(open), Ok(runtime)) = (self.open.take(), Handle::try_current()) else {
+        let (Some(open), Ok(runtime)) = (self.0.take(), Handle::try_current()) else {
             return;
         };
         runtime.spawn(async move {
@@ -291,7 +307,11 @@ fn parse_exit_code(output: &[u8], marker: &str) -> Option<(i32, usize)> {
     Some((code.parse().ok()?, at))
 }
 
-async fn bounded_line(reader: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> bool {
+/// Reads one line, truncated to 16 KiB. Returns false at EOF.
+pub(super) async fn bounded_line(
+    reader: &mut (impl AsyncBufRead + Unpin),
+    line: &mut Vec<u8>,
+) -> bool {
     let mut read_any = false;
     loop {
         let chunk = match reader.fill_buf().await {

@@ -12,6 +12,8 @@ pub(super) const START: &str = include_str!("../../assets/transport/start.sh");
 pub(super) const FOLLOW: &str = include_str!("../../assets/transport/follow.sh");
 /// Connects the session to a TCP port.
 pub(super) const RELAY: &str = include_str!("../../assets/transport/relay.sh");
+/// Prints a usage sample for each line on stdin.
+pub(super) const SAMPLE: &str = include_str!("../../assets/transport/sample.sh");
 /// Stops and removes units.
 pub(super) const REMOVE: &str = include_str!("../../assets/transport/remove.sh");
 /// The wrapper that runs inside a unit.

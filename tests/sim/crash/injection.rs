@@ -268,6 +268,10 @@ impl Transport for CrashingTransport {
     ) -> Result<ScriptOutput, TransportError> {
         self.transport.preflight(server, script).await
     }
+    async fn sample(&self, server: &Server, refresh: bool) -> Result<String, TransportError> {
+        self.transport.sample(server, refresh).await
+    }
+
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.transport.probe(server).await
     }

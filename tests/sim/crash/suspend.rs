@@ -121,6 +121,11 @@ impl Transport for SuspendingTransport {
     ) -> Result<ScriptOutput, TransportError> {
         self.sim.preflight(server, script).await
     }
+    async fn sample(&self, server: &Server, refresh: bool) -> Result<String, TransportError> {
+        self.wait_until_resumed().await;
+        self.sim.sample(server, refresh).await
+    }
+
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.wait_until_resumed().await;
         self.sim.probe(server).await

@@ -99,6 +99,9 @@ impl Transport for DelayingTransport {
     ) -> Result<ScriptOutput, TransportError> {
         self.sim.preflight(server, script).await
     }
+    async fn sample(&self, server: &Server, refresh: bool) -> Result<String, TransportError> {
+        self.sim.sample(server, refresh).await
+    }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.sim.probe(server).await
     }

@@ -121,6 +121,12 @@ impl Transport for CheckedTransport {
     ) -> Result<ScriptOutput, TransportError> {
         self.sim.preflight(server, script).await
     }
+    async fn sample(&self, server: &Server, refresh: bool) -> Result<String, TransportError> {
+        self.wait_until_resumed().await;
+        let text = self.sim.sample(server, refresh).await;
+        self.wait_until_resumed().await;
+        text
+    }
     async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError> {
         self.wait_until_resumed().await;
         let text = self.sim.probe(server).await;

@@ -2,6 +2,7 @@
 
 mod bastion;
 mod host_keys;
+mod sampler;
 pub mod sshd;
 
 use std::{fs, sync::Arc};

@@ -76,7 +76,8 @@ impl TestSshd {
         fs::write(self.dir.path().join("known_hosts"), line).unwrap();
     }
 
-    pub fn transport(&self, scripts: fn(&str) -> Option<&'static str>) -> OpenSsh {
+    /// Writes the client configuration and returns its path.
+    pub fn client_config(&self) -> PathBuf {
         let dir = self.dir.path();
         let config = dir.join("ssh_config");
         let text = format!(
@@ -84,9 +85,13 @@ impl TestSshd {
             dir.display()
         );
         fs::write(&config, text).unwrap();
+        config
+    }
+
+    pub fn transport(&self, scripts: fn(&str) -> Option<&'static str>) -> OpenSsh {
         OpenSsh::new(SshOptions {
-            config: Some(config),
-            unit_dir: dir.join("run").display().to_string(),
+            config: Some(self.client_config()),
+            unit_dir: self.path("run").display().to_string(),
             scripts,
         })
         .unwrap()
@@ -140,15 +145,15 @@ impl TestSshd {
         }
     }
 
-    /// Returns the names of the processes running in SSH sessions.
-    pub fn remote_processes(&self) -> Vec<String> {
+    /// Returns the PIDs and names of the processes running in SSH sessions.
+    pub fn remote_processes(&self) -> Vec<(u32, String)> {
         let mut pending = vec![self.sshd.id()];
         let mut found = Vec::new();
         while let Some(parent) = pending.pop() {
             for child in children(parent) {
                 let name = fs::read_to_string(format!("/proc/{child}/comm")).unwrap_or_default();
                 if !name.starts_with("sshd") {
-                    found.push(name.trim().to_owned());
+                    found.push((child, name.trim().to_owned()));
                 }
                 pending.push(child);
             }

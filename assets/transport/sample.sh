@@ -1,0 +1,47 @@
+# shellcheck shell=sh disable=SC2154
+# Prints one line of CPU and memory usage for each line on stdin, and exits at end of file. Needs no privileges.
+# Input: MARK. Output: `MARK KEY=VALUE;...`, with the keys of probe.sh and a `fingerprint`.
+# The fingerprint changes with the kubelet's PID, the IPv4 addresses and the listening TCP ports. Only the last two
+# start processes, so they are read every ten seconds, or when the input line is not empty.
+export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+exec 2>/dev/null
+
+# /proc/net would need no process, but it also lists every pod route, and dash reads files one byte at a time.
+# kube-ipvs0 has one address for each Service. The queue lengths that ss prints change with traffic.
+network_checksum() {
+    { ip -4 -brief addr show scope global; ss -Hltn; } </dev/null |
+        awk '$1 == "LISTEN" { print $4; next } $1 != "kube-ipvs0" { $2 = ""; print }' | cksum
+}
+
+# The paths are those of cgroup v2 and v1.
+read_kubelet_pid() {
+    kubelet=
+    for root in /sys/fs/cgroup /sys/fs/cgroup/systemd; do
+        read -r kubelet <"$root/system.slice/kubelet.service/cgroup.procs" && return
+    done
+}
+
+read_memory() {
+    total='' available=''
+    while read -r name kibibytes _; do
+        case $name in
+            MemTotal:) total=$((kibibytes * 1024)) ;;
+            MemAvailable:) available=$((kibibytes * 1024)) && break ;;
+        esac
+    done </proc/meminfo
+}
+
+read -r boot </proc/sys/kernel/random/boot_id
+network_due=0
+while read -r refresh; do
+    read -r uptime _ </proc/uptime
+    read -r _ ticks </proc/stat
+    read -r load _ </proc/loadavg
+    read_memory
+    read_kubelet_pid
+    if [ -n "$refresh" ] || [ "${uptime%.*}" -ge "$network_due" ]; then
+        network=$(network_checksum) network_due=$((${uptime%.*} + 10))
+    fi
+    printf '%s boot_id=%s;uptime=%s;cpu_times=%s;load1=%s;memory=%s;memory_available=%s;fingerprint=%s\n' \
+        "$MARK" "$boot" "$uptime" "$ticks" "$load" "$total" "$available" "$kubelet/$network"
+done
