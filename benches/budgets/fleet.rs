@@ -175,6 +175,7 @@ fn server_status(
     ServerStatus {
         last_attempt: Some(now),
         last_seen: reachable.then_some(now),
+        facts_at: reachable.then_some(now),
         error,
         facts: reachable.then(|| Facts {
             hostname: name.to_string(),

@@ -441,16 +441,13 @@ impl<'a> Failure<'_, 'a> {
     fn diagnose(&self) -> Result<Diagnosis, Verdict> {
         let snapshot = self.scan.snapshot;
         let is_current = |at| {
-            self.reported_at <= at
-                && self
-                    .scan
-                    .is_within(at, snapshot.fleet.stale_after(false) * 2)
+            self.reported_at <= at && self.scan.is_within(at, snapshot.fleet.stale_after() * 2)
         };
         let status = snapshot
             .observed
             .servers
             .get(self.name)
-            .filter(|it| it.last_attempt.is_some_and(is_current));
+            .filter(|it| it.probed_at().is_some_and(is_current));
         let (symptom, restart_may_help) = match status.map(|it| (&it.error, &it.facts)) {
             Some((Some(_), _)) if matches!(self.power(), Fencing::Off) => ("is powered off", false),
             Some((Some(_), _)) => ("is NotReady and SSH fails", false),

@@ -16,7 +16,7 @@ use crate::{
     backup::{self, storage::Storage},
     model::{
         BackupFailure, BackupSettings, BackupTarget, Diagnostic, ErrorKind, Pool, PoolName, Role,
-        RunId, ScheduleStatus, Script, ScriptVerb, Server, StoredBackup,
+        RunId, ScheduleStatus, Script, ScriptVerb, Server, ServerName, StoredBackup,
     },
     plan::{self, RunsOn},
     ssh::{Transport, UnitName, upload::run_upload},
@@ -48,21 +48,22 @@ impl BackupSchedule {
         }
     }
 
-    /// Collects finished backups and starts those that are due.
+    /// Collects finished backups and starts those that are due. Returns the control planes of the
+    /// pools that have a new backup.
     pub fn tick<T: Transport>(
         &mut self,
         state: &ControllerState,
         transport: &Arc<T>,
         holder: &str,
         now: Timestamp,
-    ) {
+    ) -> Vec<ServerName> {
         let snapshot = &state.snapshot;
         self.status.retain(|name, status| {
             let pool = snapshot.fleet.pools.get(name);
             pool.and_then(|it| it.backups.as_ref())
                 .is_some_and(|it| it.target == status.target)
         });
-        self.collect(now);
+        let backed_up = self.collect(now);
         for pool in snapshot.fleet.pools.values() {
             let Some(settings) = &pool.backups else {
                 continue;
@@ -97,15 +98,23 @@ impl BackupSchedule {
             let subject = (pool.name.clone(), settings.target.clone());
             self.running.insert(self.tasks.spawn(task).id(), subject);
         }
+        let pools = backed_up
+            .iter()
+            .filter_map(|name| snapshot.fleet.pools.get(name));
+        let control_planes = pools.flat_map(|pool| pool.with_role(Role::ControlPlane));
+        control_planes.map(|(name, _)| name.clone()).collect()
     }
 
-    fn collect(&mut self, now: Timestamp) {
+    /// Records the finished backups, and returns the pools whose backup was stored.
+    fn collect(&mut self, now: Timestamp) -> Vec<PoolName> {
+        let mut backed_up = Vec::new();
         while let Some(joined) = self.tasks.try_join_next_with_id() {
             let (id, (stored, error)) = joined.unwrap_or_else(|panic| {
                 let error = Diagnostic::new(ErrorKind::Internal, "the backup task panicked");
                 (panic.id(), (None, Some(error)))
             });
             let status = self.running.remove(&id).and_then(|(pool, target)| {
+                backed_up.extend(stored.is_some().then(|| pool.clone()));
                 self.status.get_mut(&pool).filter(|it| it.target == target)
             });
             let Some(status) = status else { continue };
@@ -117,6 +126,7 @@ impl BackupSchedule {
                 error,
             });
         }
+        backed_up
     }
 }
 

@@ -31,10 +31,10 @@ pub enum ControllerInput {
         step: StepId,
         text: String,
     },
-    /// A probe finished.
+    /// A sample finished, with the probe that followed it.
     Probed {
         server: ServerName,
-        result: Result<ProbeResult, TransportError>,
+        result: Result<Box<ProbeResult>, TransportError>,
     },
     /// A new snapshot of a cluster.
     Cluster {

@@ -147,7 +147,12 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             CommandKind::Forget(server) => {
                 let (result, mut commit) = self.state.forget(server)?;
                 put_result(&self.state, &mut commit, key, command, result)?;
-                self.state.commit(commit)
+                self.state.commit(commit)?;
+                // Pin the new machine ID without waiting for the next periodic probe.
+                if let Some(server) = self.state.snapshot.fleet.servers.get(server) {
+                    self.prober.probe_now(&self.state, server, now);
+                }
+                Ok(())
             }
             CommandKind::Protect { pool, on, typed } => metadata::set_protection(
                 &mut self.state,

@@ -237,7 +237,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 self.state.refresh()?;
                 if self.accepts_events(run, &events, now) {
                     self.state.record(run, &events, now)?;
-                    self.probe_retried_targets(run, &events, now);
+                    self.sample_retried_targets(run, &events, now);
                     // The task may have exited already.
                     ack.send(()).ok();
                 }
@@ -346,14 +346,20 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             identity,
             now,
         );
-        self.pool_backups
-            .tick(&self.state, &self.transport, &self.options.holder, now);
+        let backed_up =
+            self.pool_backups
+                .tick(&self.state, &self.transport, &self.options.holder, now);
+        self.prober.expire(&backed_up);
         if !self.is_suspended() {
             self.serving_certificates
                 .tick(&self.state, &self.transport, &self.options.holder, now);
         }
-        self.manuals
+        let uploaded = self
+            .manuals
             .tick(&self.state, &self.transport, &self.options, now);
+        self.prober.expire(&uploaded);
+        self.prober.expire_run_targets(&self.state, now);
+        self.prober.prune(&self.state);
         self.usage
             .sample_totals(&self.state.snapshot, &mut self.cache, now);
         let heartbeat = self.heartbeat(now);
@@ -544,10 +550,14 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     fn on_probe_result(
         &mut self,
         server: &ServerName,
-        result: Result<ProbeResult, TransportError>,
+        result: Result<Box<ProbeResult>, TransportError>,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let sent = self.prober.finish(server).unwrap_or(now);
+        let sent = self
+            .prober
+            .finish(server, result.as_deref().ok())
+            .unwrap_or(now);
+        let is_sample_only = result.as_ref().is_ok_and(|it| it.is_sample_only());
         let snapshot = &mut self.state.snapshot;
         let pinned = snapshot.fleet.machines.get(server);
         let before = snapshot.observed.servers.remove(server);
@@ -559,7 +569,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             },
         );
         self.cache.server(server, &status);
-        let healthy = status.error.is_none();
+        // Only a probe shows that sudo works and that the machine is the same.
+        let healthy = status.error.is_none() && !is_sample_only;
         let facts = status.facts.as_ref();
         let (capacity, machine) = (
             facts.map(|facts| facts.capacity),
@@ -602,7 +613,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let mut stale_probe = false;
         for waiting in self.probe_waits.values_mut() {
             // A probe sent before the command arrived may predate the change that prompted it.
-            if waiting.since <= sent {
+            if waiting.since <= sent && !is_sample_only {
                 waiting.unprobed.remove(server);
             } else {
                 stale_probe |= waiting.unprobed.contains(server);
@@ -633,6 +644,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let Some(before) = pools.insert(pool.clone(), status.clone()) else {
             return Ok(());
         };
+        if let Some(pool) = self.state.snapshot.fleet.pools.get(pool) {
+            self.prober
+                .expire_changed_nodes(pool.members.keys(), &before, status);
+        }
         self.record_for_open_runs(now, |run| {
             let same_pool = run.plan().pool.as_ref().is_some_and(|it| it.name == *pool);
             if same_pool {
@@ -765,8 +780,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         })
     }
 
-    /// Probes the target of each retried step immediately, to detect a reboot.
-    fn probe_retried_targets(&mut self, run: RunId, events: &[EventKind], now: Timestamp) {
+    /// Samples the target of each retried step immediately, to detect a reboot.
+    fn sample_retried_targets(&mut self, run: RunId, events: &[EventKind], now: Timestamp) {
         let Some(run) = self.state.snapshot.runs.get(&run) else {
             return;
         };
@@ -775,7 +790,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 && let Some(step) = run.plan().step(*step)
                 && let Some(server) = self.state.snapshot.fleet.servers.get(&step.target)
             {
-                self.prober.probe_now(&self.state, server, now);
+                self.prober.sample_now(&self.state, server, now);
             }
         }
     }

@@ -49,18 +49,20 @@ struct DesiredManual<'a> {
 }
 
 impl ManualUploader {
-    /// Starts the uploads and removals that are due.
+    /// Starts the uploads and removals that are due. Returns the servers on which one has finished.
     pub fn tick<T: Transport>(
         &mut self,
         state: &ControllerState,
         transport: &Arc<T>,
         options: &ControllerOptions,
         now: Timestamp,
-    ) {
+    ) -> Vec<ServerName> {
+        let mut changed = Vec::new();
         while let Some(done) = self.tasks.try_join_next() {
             if let Ok((server, version, succeeded)) = done {
                 self.in_flight.remove(&server);
                 if succeeded {
+                    changed.push(server.clone());
                     self.uploaded.insert(server, version);
                 }
             }
@@ -126,6 +128,7 @@ impl ManualUploader {
                 self.spawn_upload(state, transport, server, (script, version), now);
             }
         }
+        changed
     }
 
     fn spawn_upload<T: Transport>(

@@ -67,7 +67,7 @@ pub struct ControllerOptions {
     pub forwarded_agent: bool,
     /// How often to poll for commands and ready steps.
     pub tick_interval: Duration,
-    /// Minimum time between two probes of a server.
+    /// Minimum time between two usage samples of a server.
     pub probe_interval: Duration,
     pub idle_after: Duration,
     /// How long a server may be unreachable before its step fails. Allow for slow firmware boots.

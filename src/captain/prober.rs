@@ -1,10 +1,15 @@
-//! Probes servers over SSH, at an interval that grows with the size of the fleet.
+//! Samples and probes servers over SSH.
+//!
+//! A sample is cheap, needs no privileges and reports usage. Its interval grows with the size of the
+//! fleet. A probe collects all facts as root, so it follows a sample only every few minutes, on
+//! request, and when the facts may have changed.
 //!
 //! Some probes of an enabled server outside pools also run preflight, and report both together.
 //! If an operator requests a probe of a control plane by name, it also describes the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher},
     ops::Range,
     sync::Arc,
     time::Duration,
@@ -16,14 +21,18 @@ use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 use super::{channel::ControllerInput, options::Clock, state::ControllerState};
 use crate::{
-    model,
     model::{
-        ConnectErrorKind, Diagnostic, ErrorKind, MachineId, PreflightReport, Repos, RunId, Script,
-        ScriptVerb, Server, ServerName, ServerStatus, SshAccess,
+        BootId, ClusterStatus, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, NodeStatus,
+        PreflightReport, Repos, RunId, Script, ScriptVerb, Server, ServerName, ServerStatus,
+        SshAccess, Usage,
+        connect::ConnectStage,
         discovery::{DiscoveredCluster, Discovery},
     },
     plan::{RunsOn, preflight},
-    ssh::{ProbeOutput, Transport, TransportError, probe},
+    ssh::{
+        ProbeOutput, Transport, TransportError,
+        probe::{self, Sample},
+    },
     store::Revision,
 };
 
@@ -37,17 +46,31 @@ const ACCESS_DENIED_INTERVAL: SignedDuration = SignedDuration::from_mins(3);
 /// A probe normally takes 100 ms. A server that connects but hangs counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Preflight connects to the package and image sources, so it runs less often than the probe.
-const PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
-/// The operator may be fixing the errors.
-const FAILED_PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+/// Longest time between two probes. See [`probe_interval`].
+const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+/// Limits the probes that changes cause, as when a kubelet crash-loops or sudo keeps failing.
+const MIN_PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
+/// The operator may be fixing the errors. With its probe, preflight makes two sudo calls.
+const FAILED_PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_mins(2);
 
-/// A successful probe.
+/// A successful sample, and the probe that followed it if one was due.
 #[derive(Debug)]
 pub struct ProbeResult {
+    sample: Sample,
+    probe: Option<ProbeReport>,
+}
+
+impl ProbeResult {
+    pub const fn is_sample_only(&self) -> bool {
+        self.probe.is_none()
+    }
+}
+
+#[derive(Debug)]
+struct ProbeReport {
     output: ProbeOutput,
-    /// When `output` arrived, for computing clock skew.
-    received: Timestamp,
+    /// From sending the probe until `output` arrived, for computing clock skew.
+    round_trip: Range<Timestamp>,
     allowed_services: Vec<String>,
     /// `None` if preflight was not due.
     preflight: Option<PreflightReport>,
@@ -55,7 +78,41 @@ pub struct ProbeResult {
     discovery: Option<Box<Discovery>>,
 }
 
-/// Schedules probes, at most one per server at a time.
+/// The conditions under which a server's current facts were collected.
+#[derive(Debug)]
+struct Baseline {
+    at: Timestamp,
+    boot: Option<BootId>,
+    fingerprint: String,
+    allowed_services: Vec<String>,
+}
+
+/// Decides whether a probe follows a sample.
+enum ProbeCondition {
+    Always,
+    /// Only if the sample differs from these values. The fingerprint is `None` while probes are
+    /// rate-limited.
+    Changed {
+        boot: Option<BootId>,
+        fingerprint: Option<String>,
+    },
+}
+
+impl ProbeCondition {
+    fn is_met(&self, sample: &Sample) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Changed { boot, fingerprint } => {
+                *boot != sample.boot
+                    || fingerprint
+                        .as_ref()
+                        .is_some_and(|it| *it != sample.fingerprint)
+            }
+        }
+    }
+}
+
+/// Schedules samples and probes, at most one per server at a time.
 pub struct Prober<T> {
     transport: Arc<T>,
     sender: mpsc::Sender<ControllerInput>,
@@ -66,11 +123,17 @@ pub struct Prober<T> {
     /// Servers whose next probe includes a discovery.
     discoveries: BTreeSet<ServerName>,
     in_flight: BTreeSet<ServerName>,
-    /// The time and connection settings of each server's last probe.
+    /// The time and connection settings of each server's last sample.
     last: BTreeMap<ServerName, (Timestamp, SshAccess)>,
+    /// A server without a baseline is probed after its next sample.
+    baselines: BTreeMap<ServerName, Baseline>,
+    /// Servers that may have changed since their last probe was sent.
+    expired: BTreeSet<ServerName>,
+    /// Run events before this time have been applied to `expired`.
+    runs_checked_at: Timestamp,
     /// When a probe of the whole fleet was last requested.
     refresh_requested: Option<Timestamp>,
-    /// No probe is due in this time range, as long as the store stays at this revision.
+    /// No sample is due in this time range, as long as the store stays at this revision.
     idle_window: Option<(Revision, Range<Timestamp>)>,
 }
 
@@ -80,17 +143,20 @@ impl<T: Transport> Prober<T> {
             transport,
             sender,
             tasks: JoinSet::new(),
+            runs_checked_at: clock(),
             clock,
             preflights: BTreeMap::new(),
             discoveries: BTreeSet::new(),
             in_flight: BTreeSet::new(),
             last: BTreeMap::new(),
+            baselines: BTreeMap::new(),
+            expired: BTreeSet::new(),
             refresh_requested: None,
             idle_window: None,
         }
     }
 
-    /// Starts due probes, least recently probed first. Unreachable servers occupy a slot for
+    /// Starts due samples, least recently sampled first. Unreachable servers occupy a slot for
     /// seconds, so any other order could starve some servers.
     pub fn start_due(&mut self, state: &ControllerState, min_interval: Duration, now: Timestamp) {
         while self.tasks.try_join_next().is_some() {}
@@ -101,29 +167,21 @@ impl<T: Transport> Prober<T> {
         }
         let fleet = &state.snapshot.fleet;
         let min_interval = SignedDuration::try_from(min_interval).unwrap_or(SignedDuration::MAX);
-        let interval = min_interval.max(fleet.probe_interval(false));
+        let interval = min_interval.max(fleet.sample_interval());
         let mut next = now + interval;
         let mut due = Vec::new();
         for server in fleet.servers.values() {
             let interval = match &server.name {
-                name if is_running_steps(state, name) => interval * model::BUSY_PROBE_FACTOR,
                 name if is_denied_and_unused(state, name) => interval.max(ACCESS_DENIED_INTERVAL),
+                name if fails_after_login(state, name) => interval.max(MIN_PROBE_INTERVAL),
                 name if min_interval < interval && awaits_cpu_sample(state, name) => min_interval,
                 _ => interval,
             };
-            let released_at = state.snapshot.fleet.released_at.get(&server.name);
             let last = self.last.get(&server.name);
             let is_due = last.is_none_or(|(last, access)| {
-                // If the clock went backwards, probe now instead of waiting for it to catch up.
-                let is_recent =
-                    (SignedDuration::ZERO..interval).contains(&now.duration_since(*last));
-                !is_recent
+                !is_within(*last, interval, now)
                     || *access != server.access
-                    || self.refresh_requested.is_some_and(|refresh_requested| {
-                        *last < refresh_requested && refresh_requested <= now
-                    })
-                    || released_at
-                        .is_some_and(|released_at| last <= released_at && *released_at <= now)
+                    || self.is_superseded(state, &server.name, *last, now)
             });
             let last = last.map(|(last, _)| *last);
             if is_due && !self.in_flight.contains(&server.name) {
@@ -135,7 +193,71 @@ impl<T: Transport> Prober<T> {
         due.sort_by_key(|(last, _)| *last);
         let free = MAX_CONCURRENT_PROBES.saturating_sub(self.in_flight.len());
         for (_, server) in due.into_iter().take(free) {
-            self.probe_now(state, server, now);
+            self.sample_now(state, server, now);
+        }
+    }
+
+    /// Returns whether a run released the server, or all probes were requested, after `at`.
+    fn is_superseded(
+        &self,
+        state: &ControllerState,
+        server: &ServerName,
+        at: Timestamp,
+        now: Timestamp,
+    ) -> bool {
+        let released_at = state.snapshot.fleet.released_at.get(server);
+        self.refresh_requested
+            .is_some_and(|requested| at < requested && requested <= now)
+            || released_at.is_some_and(|released_at| (at..=now).contains(released_at))
+    }
+
+    /// Has the servers probed after their next sample that the rate limit allows.
+    pub fn expire<'a>(&mut self, servers: impl IntoIterator<Item = &'a ServerName>) {
+        self.expired.extend(servers.into_iter().cloned());
+    }
+
+    /// Expires the servers on which a step or run has ended, and those that a run is waiting for.
+    pub fn expire_run_targets(&mut self, state: &ControllerState, now: Timestamp) {
+        let since = std::mem::replace(&mut self.runs_checked_at, now);
+        let is_new = |at: Timestamp| (since..=now).contains(&at);
+        for run in state.snapshot.runs.values() {
+            if run.is_open() {
+                let waiting = run.waiting.keys();
+                self.expire(waiting.filter(|name| !run.awaiting_operator.contains(*name)));
+            }
+            if is_new(run.last_event_at) {
+                let ended = run
+                    .progress()
+                    .filter(|(_, it)| !run.is_open() || it.ended_at.is_some_and(is_new));
+                self.expire(ended.map(|(step, _)| &step.target));
+            }
+        }
+    }
+
+    /// Expires the members whose Node appeared, disappeared or changed its readiness.
+    pub fn expire_changed_nodes<'a>(
+        &mut self,
+        members: impl Iterator<Item = &'a ServerName>,
+        before: &ClusterStatus,
+        after: &ClusterStatus,
+    ) {
+        let readiness = |node: &NodeStatus| (node.ready, node.not_ready_since);
+        self.expire(members.filter(|name| {
+            let name = name.as_str();
+            before.nodes.get(name).map(readiness) != after.nodes.get(name).map(readiness)
+        }));
+    }
+
+    /// Disconnects from the servers that have left the fleet, which stops their samplers.
+    pub fn prune(&mut self, state: &ControllerState) {
+        let servers = &state.snapshot.fleet.servers;
+        let is_removed =
+            |name: &ServerName| !servers.contains_key(name) && !self.in_flight.contains(name);
+        for (name, _) in self.last.extract_if(.., |name, _| is_removed(name)) {
+            self.transport.disconnect(&name);
+            self.baselines.remove(&name);
+            self.preflights.remove(&name);
+            self.expired.remove(&name);
         }
     }
 
@@ -196,7 +318,7 @@ impl<T: Transport> Prober<T> {
         let interval = match status.and_then(|it| it.preflight.as_ref()) {
             None => SignedDuration::ZERO,
             Some(report) if report.first_error().is_some() => FAILED_PREFLIGHT_INTERVAL,
-            Some(_) => PREFLIGHT_INTERVAL,
+            Some(_) => probe_interval(name),
         };
         let is_current = self.preflights.get(name).is_some_and(|(at, repos)| {
             now.duration_since(*at).abs() < interval
@@ -211,10 +333,30 @@ impl<T: Transport> Prober<T> {
         Some(preflight::script(&server.repos))
     }
 
-    /// Probes the server now, unless a probe is already in flight.
+    /// Probes the server now. If a sample or probe is in flight, expires the server instead.
     pub fn probe_now(&mut self, state: &ControllerState, server: &Server, now: Timestamp) {
+        if self.in_flight.contains(&server.name) {
+            self.expire([&server.name]);
+        } else {
+            self.baselines.remove(&server.name);
+            self.sample_now(state, server, now);
+        }
+    }
+
+    /// Samples the server now, unless that is already in flight. A probe follows if it is due.
+    pub fn sample_now(&mut self, state: &ControllerState, server: &Server, now: Timestamp) {
         if !self.in_flight.insert(server.name.clone()) {
             return;
+        }
+        let preflight = self.take_preflight(state, server, now);
+        let discovery = self.take_discovery(state, server, now);
+        let condition = if preflight.is_some() || discovery.is_some() {
+            ProbeCondition::Always
+        } else {
+            self.probe_condition(state, server, now)
+        };
+        if matches!(condition, ProbeCondition::Always) {
+            self.expired.remove(&server.name);
         }
         self.last
             .insert(server.name.clone(), (now, server.access.clone()));
@@ -224,27 +366,103 @@ impl<T: Transport> Prober<T> {
             self.sender.clone(),
             server.clone(),
         );
-        let preflight = self.take_preflight(state, &server, now);
-        let discovery = self.take_discovery(state, &server, now);
         let clock = Arc::clone(&self.clock);
         self.tasks.spawn(async move {
-            let result = run_probe(&*transport, &server, preflight, discovery, &clock).await;
+            let result = async {
+                let refresh = matches!(condition, ProbeCondition::Always);
+                let sample = with_timeout(transport.sample(&server, refresh)).await?;
+                let sample = probe::parse_sample(&sample);
+                let probe = if condition.is_met(&sample) {
+                    Some(run_probe(&*transport, &server, preflight, discovery, &clock).await?)
+                } else {
+                    None
+                };
+                Ok(Box::new(ProbeResult { sample, probe }))
+            };
+            let result = result.await;
+            let server = server.name;
             drop(
                 sender
-                    .send(ControllerInput::Probed {
-                        server: server.name,
-                        result,
-                    })
+                    .send(ControllerInput::Probed { server, result })
                     .await,
             );
         });
     }
 
-    /// Marks the probe as finished and returns when it was sent.
-    pub fn finish(&mut self, server: &ServerName) -> Option<Timestamp> {
-        self.in_flight.remove(server);
-        self.last.get(server).map(|(at, _)| *at)
+    fn probe_condition(
+        &self,
+        state: &ControllerState,
+        server: &Server,
+        now: Timestamp,
+    ) -> ProbeCondition {
+        let name = &server.name;
+        let status = state.snapshot.observed.servers.get(name);
+        let last = self.last.get(name);
+        let is_current = |it: &&Baseline| {
+            // Only a probe can clear an error, because a sample checks neither sudo nor the machine ID.
+            status.is_some_and(|status| status.error.is_none())
+                && last.is_some_and(|(_, access)| *access == server.access)
+                && it.allowed_services == server.allowed_services
+                && is_within(it.at, probe_interval(name), now)
+                && !self.is_superseded(state, name, it.at, now)
+        };
+        let Some(baseline) = self.baselines.get(name).filter(is_current) else {
+            return ProbeCondition::Always;
+        };
+        let is_allowed = !is_within(baseline.at, MIN_PROBE_INTERVAL, now);
+        if is_allowed && self.expired.contains(name) {
+            return ProbeCondition::Always;
+        }
+        ProbeCondition::Changed {
+            boot: baseline.boot.clone(),
+            fingerprint: is_allowed.then(|| baseline.fingerprint.clone()),
+        }
     }
+
+    /// Marks the sample as finished and returns when it was sent.
+    pub fn finish(
+        &mut self,
+        server: &ServerName,
+        result: Option<&ProbeResult>,
+    ) -> Option<Timestamp> {
+        self.in_flight.remove(server);
+        let (sent, _) = *self.last.get(server)?;
+        if let Some(ProbeResult {
+            sample,
+            probe: Some(probe),
+        }) = result
+        {
+            let baseline = Baseline {
+                at: sent,
+                boot: sample.boot.clone(),
+                fingerprint: sample.fingerprint.clone(),
+                allowed_services: probe.allowed_services.clone(),
+            };
+            self.baselines.insert(server.clone(), baseline);
+        }
+        Some(sent)
+    }
+}
+
+/// Returns the time between two periodic probes: four to five minutes, depending on the name, so
+/// that servers that were first probed together drift apart.
+fn probe_interval(server: &ServerName) -> SignedDuration {
+    let mut hasher = DefaultHasher::new();
+    server.hash(&mut hasher);
+    MAX_PROBE_INTERVAL - SignedDuration::from_secs((hasher.finish() % 60).cast_signed())
+}
+
+/// Returns whether `at` is less than `age` ago. It is not if the clock went backwards.
+fn is_within(at: Timestamp, age: SignedDuration, now: Timestamp) -> bool {
+    (SignedDuration::ZERO..age).contains(&now.duration_since(at))
+}
+
+async fn with_timeout<R>(
+    request: impl Future<Output = Result<R, TransportError>>,
+) -> Result<R, TransportError> {
+    timeout(PROBE_TIMEOUT, request)
+        .await
+        .map_err(|_| timeout_error())?
 }
 
 async fn run_probe(
@@ -253,10 +471,9 @@ async fn run_probe(
     preflight: Option<Script>,
     discovery: Option<Script>,
     clock: &Clock,
-) -> Result<ProbeResult, TransportError> {
-    let output = timeout(PROBE_TIMEOUT, transport.probe(server))
-        .await
-        .map_err(|_| timeout_error())??;
+) -> Result<ProbeReport, TransportError> {
+    let sent = clock();
+    let output = with_timeout(transport.probe(server)).await?;
     let received = clock();
     let preflight = match preflight {
         None => None,
@@ -279,10 +496,10 @@ async fn run_probe(
             result: discover(transport, server, &script).await,
         })),
     };
-    Ok(ProbeResult {
+    Ok(ProbeReport {
         discovery,
         output,
-        received,
+        round_trip: sent..received,
         allowed_services: server.allowed_services.clone(),
         preflight,
     })
@@ -305,11 +522,11 @@ fn awaits_cpu_sample(state: &ControllerState, server: &ServerName) -> bool {
     status.is_some_and(ServerStatus::awaits_cpu_sample)
 }
 
-/// Whether a run is executing steps on the server, which makes frequent probes unnecessary.
-fn is_running_steps(state: &ControllerState, server: &ServerName) -> bool {
-    let run = state.snapshot.fleet.busy.get(server);
-    let run = run.and_then(|run| state.snapshot.runs.get(run));
-    run.is_some_and(|run| run.paused.is_none() && !run.waiting.contains_key(server))
+/// Whether the server's samples succeed while its probes fail.
+fn fails_after_login(state: &ControllerState, server: &ServerName) -> bool {
+    let status = state.snapshot.observed.servers.get(server);
+    let error = status.and_then(|status| status.error.as_ref());
+    error.is_some_and(|it| matches!(it.stage(), (ConnectStage::Login, _)))
 }
 
 /// Whether the server denies login or sudo, and no pool, run or cleanup needs it.
@@ -341,62 +558,26 @@ fn timeout_error() -> TransportError {
     TransportError::new(ConnectErrorKind::Unreachable, error)
 }
 
-/// Merges a probe result into the server's status. The data is dated `sent`, because the probe may
+/// Merges a sample or probe into the server's status. The data is dated `sent`, because the probe may
 /// have missed later changes.
 pub fn merge_probe(
     server: &ServerName,
     before: Option<ServerStatus>,
     pinned: Option<&MachineId>,
-    result: Result<ProbeResult, TransportError>,
+    result: Result<Box<ProbeResult>, TransportError>,
     sent: Timestamp,
     now: Timestamp,
 ) -> ServerStatus {
     let mut status = before.unwrap_or_default();
     status.last_attempt = Some(sent);
-    let failure = match result {
-        Ok(probed) => {
-            status.host_key = probed.output.host_key.or(status.host_key);
-            status.preflight = probed.preflight.or(status.preflight);
-            match probe::parse(&probed.output.text, probed.received) {
-                Ok((mut facts, mut usage)) => {
-                    facts.ignore_services(&probed.allowed_services);
-                    let earlier = status
-                        .discovery
-                        .take()
-                        .filter(|_| facts.has_admin_kubeconfig());
-                    status.discovery = probed.discovery.or(earlier);
-                    let same_boot = status
-                        .facts
-                        .as_ref()
-                        .is_some_and(|it| it.boot == facts.boot);
-                    // An average over an outage is not the current usage.
-                    if same_boot
-                        && status.error.is_none()
-                        && let Some(previous) = &status.usage
-                    {
-                        usage.measure_cpu(previous, facts.capacity.cores);
-                    }
-                    let mismatch = pinned.is_some() && facts.machine.as_ref() != pinned;
-                    (status.facts, status.usage) = (Some(facts), Some(usage));
-                    status.last_seen = Some(sent);
-                    mismatch.then(|| {
-                        let hint = format!(
-                            "remove it from its pool, then run `pooldeck server forget {server}`"
-                        );
-                        let error = Diagnostic::new(
-                            ErrorKind::FailedPrecondition,
-                            "the machine ID has changed",
-                        )
-                        .with_hint(hint);
-                        TransportError::new(ConnectErrorKind::MachineIdMismatch, error)
-                    })
-                }
-                Err(error) => Some(TransportError::new(
-                    ConnectErrorKind::InvalidResponse,
-                    error.into(),
-                )),
-            }
+    let failure = match result.map(|it| (it.sample, it.probe)) {
+        Ok((sample, None)) => {
+            merge_usage(&mut status, sample.usage, sent);
+            return status;
         }
+        Ok((_, Some(report))) => merge_report(&mut status, report, sent)
+            .and_then(|()| check_machine(server, &status, pinned))
+            .err(),
         Err(error)
             if error.kind == ConnectErrorKind::Authentication && status.last_seen.is_some() =>
         {
@@ -416,4 +597,55 @@ pub fn merge_probe(
         error.since(same.map_or(now, |old| old.since))
     });
     status
+}
+
+fn merge_usage(status: &mut ServerStatus, mut usage: Usage, sent: Timestamp) {
+    // An average over an outage is not the current usage.
+    if let (None, Some(previous), Some(facts)) = (&status.error, &status.usage, &status.facts) {
+        usage.measure_cpu(previous, facts.capacity.cores);
+    }
+    (status.usage, status.last_seen) = (Some(usage), Some(sent));
+}
+
+fn merge_report(
+    status: &mut ServerStatus,
+    report: ProbeReport,
+    sent: Timestamp,
+) -> Result<(), TransportError> {
+    status.host_key = report.output.host_key.or(status.host_key.take());
+    status.preflight = report.preflight.or(status.preflight.take());
+    let Range { start, end } = report.round_trip;
+    let (mut facts, usage) = probe::parse(&report.output.text, end)
+        .map_err(|error| TransportError::new(ConnectErrorKind::InvalidResponse, error.into()))?;
+    facts.ignore_services(&report.allowed_services);
+    // The server read its clock at some point of the round trip. A slow probe is not clock skew.
+    let delay = end.duration_since(start).as_secs_f64().max(0.0);
+    facts.clock_ahead += (-facts.clock_ahead).clamp(0.0, delay);
+    let earlier = status.discovery.take();
+    status.discovery = report
+        .discovery
+        .or(earlier.filter(|_| facts.has_admin_kubeconfig()));
+    if status.facts.as_ref().is_none_or(|it| it.boot != facts.boot) {
+        status.usage = None;
+    }
+    (status.facts, status.facts_at) = (Some(facts), Some(sent));
+    merge_usage(status, usage, sent);
+    Ok(())
+}
+
+fn check_machine(
+    server: &ServerName,
+    status: &ServerStatus,
+    pinned: Option<&MachineId>,
+) -> Result<(), TransportError> {
+    let machine = status.facts.as_ref().and_then(|it| it.machine.as_ref());
+    if pinned.is_none() || machine == pinned {
+        return Ok(());
+    }
+    let hint = format!("remove it from its pool, then run `pooldeck server forget {server}`");
+    let error = Diagnostic::new(ErrorKind::FailedPrecondition, "the machine ID has changed");
+    Err(TransportError::new(
+        ConnectErrorKind::MachineIdMismatch,
+        error.with_hint(hint),
+    ))
 }

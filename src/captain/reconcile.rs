@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{commands, state::ControllerState};
 use crate::{
-    model::{PendingCleanup, Role, ServerName, automation::WARM_SPARES},
+    model::{PendingCleanup, Role, ServerName, ServerStatus, automation::WARM_SPARES},
     ops::Prewarm,
     plan::{
         Clean, Confirmation, Plan, PlanContext, Request, Site, candidates::Survey, placement, plan,
@@ -102,7 +102,7 @@ fn next_prewarm(state: &ControllerState, context: &PlanContext<'_>) -> Option<Pl
     }
     // A server that has not been probed since the captain started or a run released it may be warm.
     let is_probed = |name: &ServerName| {
-        let probed = observed.servers.get(name).and_then(|it| it.last_attempt);
+        let probed = observed.servers.get(name).and_then(ServerStatus::probed_at);
         probed.is_some_and(|at| {
             state.is_in_epoch(at, now)
                 && fleet
@@ -199,7 +199,7 @@ fn can_auto_clean(
         && claim.belongs_to(&snapshot.fleet.id)
         && claim.pool == cleanup.pool.as_str()
         && status
-            .last_seen
+            .facts_at
             .is_some_and(|at| cleanup.since < at || clock_went_back(cleanup, now))
 }
 

@@ -68,7 +68,7 @@ impl UsageRecorder {
         if fleet.servers.contains_key(name)
             && let Some(status) = snapshot.observed.servers.get(name)
         {
-            let interval = fleet.probe_interval(fleet.busy.contains_key(name));
+            let interval = fleet.sample_interval();
             let usage = Utilization::of_server(status, now);
             self.record(
                 &UsageScope::Server(name.clone()),

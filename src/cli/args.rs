@@ -876,7 +876,7 @@ pub struct CaptainArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 900)]
     #[arg(env = "POOLDECK_UNREACHABLE_TIMEOUT", hide_env_values = true)]
     pub unreachable_timeout: u64,
-    /// Time between two probes of a server; large fleets are probed less often
+    /// Time between two usage samples of a server; large fleets are sampled less often
     #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=20))]
     #[arg(env = "POOLDECK_PROBE_INTERVAL", hide_env_values = true)]
     pub probe_interval: u64,

@@ -77,7 +77,7 @@ pub fn await_probes(
             .filter(|row| is_selected(&row.name))
             .all(|row| {
                 let observed = status.snapshot.observed.servers.get(&row.name);
-                observed.is_some_and(|it| it.last_attempt >= Some(since))
+                observed.is_some_and(|it| it.probed_at() >= Some(since))
             });
         if complete || Instant::now() > deadline {
             return Ok(status);
@@ -98,7 +98,7 @@ impl Freshness {
         let fleet = &snapshot.fleet;
         let probed = |name| {
             let released = fleet.released_at.get(name).copied();
-            let fresh = fleet.stale_after(fleet.busy.contains_key(name));
+            let fresh = fleet.stale_after();
             let status = snapshot.observed.servers.get(name);
             status.is_some_and(|status| is_current(status, fresh, released, started, requested_at))
         };
@@ -111,7 +111,7 @@ impl Freshness {
                 let mut runs = snapshot.runs.values();
                 return runs.any(|run| run.is_open() && run.plan().request.pool() == Some(pool));
             };
-            let fresh = |at| requested_at.duration_since(at) < fleet.stale_after(false);
+            let fresh = |at| requested_at.duration_since(at) < fleet.stale_after();
             Some(requested_at) < status.last_attempt
                 || status.error.is_none() && status.last_attempt.is_some_and(fresh)
         };
@@ -149,8 +149,8 @@ fn is_current(
         Some(_) => released.max(started),
         None => released,
     };
-    let fresh = |at| since < Some(at) && now.duration_since(at) < fresh;
-    status.last_attempt.is_some_and(fresh)
+    let is_recent = |at| now.duration_since(at) < fresh;
+    since < status.probed_at() && status.last_attempt.is_some_and(is_recent)
 }
 
 #[cfg(test)]
@@ -166,6 +166,7 @@ mod tests {
         let ago = |seconds: i64| now - seconds.seconds();
         let status = |probed, error| ServerStatus {
             last_attempt: Some(ago(probed)),
+            facts_at: Some(ago(probed)),
             error,
             ..ServerStatus::default()
         };
@@ -200,6 +201,12 @@ mod tests {
             !is_current(&status(20, None), fresh, Some(ago(10)), started, now),
             "a run released the server after the probe"
         );
+        let sampled = ServerStatus {
+            last_attempt: Some(now),
+            ..status(200, None)
+        };
+        assert!(is_current(&sampled, fresh, None, None, now));
+        assert!(!is_current(&sampled, fresh, Some(ago(10)), None, now));
         assert!(!is_current(&status(181, None), fresh, None, started, now));
     }
 }

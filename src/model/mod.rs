@@ -87,11 +87,8 @@ pub use self::{
     ssh_option::SshOption,
 };
 
-/// Fleet-wide probe rate limit: 1,000 servers are each probed every 20 seconds.
-const PROBES_PER_SECOND: i64 = 50;
-/// How many times less often a server is probed while a run is changing it. A probe takes about 0.1
-/// CPU-seconds (measured) and competes with apt and kubeadm.
-pub const BUSY_PROBE_FACTOR: i32 = 5;
+/// Fleet-wide rate limit: 1,000 servers are each sampled every 20 seconds.
+const SAMPLES_PER_SECOND: i64 = 50;
 /// Long enough for a normal reboot.
 const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
 
@@ -192,30 +189,25 @@ impl Fleet {
         self.generations.get(server).copied().unwrap_or(0)
     }
 
-    /// Returns the time between two probes of one server that the rate limit allows.
-    pub fn probe_interval(&self, busy: bool) -> SignedDuration {
-        probe_interval(self.servers.len(), busy)
+    /// Returns the time between two samples of one server that the rate limit allows.
+    pub fn sample_interval(&self) -> SignedDuration {
+        sample_interval(self.servers.len())
     }
 
-    /// Returns the age at which a probe result is too old to act on: two probe intervals, and at
-    /// least three minutes.
-    pub fn stale_after(&self, busy: bool) -> SignedDuration {
-        stale_after(self.servers.len(), busy)
+    /// Returns the age of the last sample at which a server's status is too old to act on: two
+    /// sample intervals, and at least three minutes.
+    pub fn stale_after(&self) -> SignedDuration {
+        stale_after(self.servers.len())
     }
 }
 
-fn probe_interval(servers: usize, busy: bool) -> SignedDuration {
+fn sample_interval(servers: usize) -> SignedDuration {
     let servers = i64::try_from(servers).unwrap_or(i64::MAX / 1000);
-    let interval = SignedDuration::from_millis(servers * 1000 / PROBES_PER_SECOND);
-    if busy {
-        interval * BUSY_PROBE_FACTOR
-    } else {
-        interval
-    }
+    SignedDuration::from_millis(servers * 1000 / SAMPLES_PER_SECOND)
 }
 
-fn stale_after(servers: usize, busy: bool) -> SignedDuration {
-    MIN_STALE_AGE.max(probe_interval(servers, busy) * 2)
+fn stale_after(servers: usize) -> SignedDuration {
+    MIN_STALE_AGE.max(sample_interval(servers) * 2)
 }
 
 #[cfg(test)]
@@ -224,9 +216,8 @@ mod tests {
 
     #[test]
     fn stale_age_grows_with_fleet_size() {
-        assert_eq!(stale_after(60, true), MIN_STALE_AGE);
-        assert_eq!(probe_interval(10_000, false).as_secs(), 200);
-        assert_eq!(stale_after(10_000, false).as_secs(), 400);
-        assert_eq!(stale_after(10_000, true).as_secs(), 2000);
+        assert_eq!(stale_after(60), MIN_STALE_AGE);
+        assert_eq!(sample_interval(10_000).as_secs(), 200);
+        assert_eq!(stale_after(10_000).as_secs(), 400);
     }
 }

@@ -131,10 +131,13 @@ impl Observed {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerStatus {
-    /// Time of the last probe attempt.
+    /// Time of the last attempt to sample or probe the server.
     pub last_attempt: Option<Timestamp>,
-    /// Time of the last successful probe, which produced `facts` and `usage`.
+    /// Time of the last successful sample or probe, which produced `usage`.
     pub last_seen: Option<Timestamp>,
+    /// Time of the last successful probe, which produced `facts`. It can precede `last_seen` by
+    /// minutes, so compare this one with the time of a change.
+    pub facts_at: Option<Timestamp>,
     /// Why the last attempt failed, or `None` if it succeeded.
     pub error: Option<ConnectError>,
     /// Fingerprint of the SSH host key (`SHA256:…`).
@@ -149,6 +152,15 @@ pub struct ServerStatus {
 }
 
 impl ServerStatus {
+    /// Returns the time of the current `error`, or else that of `facts`.
+    pub const fn probed_at(&self) -> Option<Timestamp> {
+        if self.error.is_some() {
+            self.last_attempt
+        } else {
+            self.facts_at
+        }
+    }
+
     /// Returns all preflight findings, errors first. They do not apply to a pool member.
     pub fn findings(&self) -> Vec<PreflightFinding> {
         let mut findings = self.facts.as_ref().map(check_facts).unwrap_or_default();
@@ -157,7 +169,7 @@ impl ServerStatus {
         findings
     }
 
-    /// Returns whether the server needs a second probe before its CPU usage is known.
+    /// Returns whether the server needs a second sample before its CPU usage is known.
     pub fn awaits_cpu_sample(&self) -> bool {
         self.error.is_none()
             && self
@@ -299,12 +311,12 @@ impl Facts {
     }
 }
 
-/// Resource usage reported by the probe.
+/// Resource usage reported by a sample or probe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Millicores in use since the previous probe. `None` until there are two comparable readings.
+    /// Millicores in use since the previous reading. `None` until there are two comparable ones.
     pub cpu: Option<u64>,
-    /// The reading that the next probe is compared with.
+    /// The reading that the next one is compared with.
     pub cpu_times: Option<CpuTimes>,
     /// One-minute load average.
     pub load: f64,
@@ -315,7 +327,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Derives [`Self::cpu`] from the `previous` probe of the same boot.
+    /// Derives [`Self::cpu`] from the `previous` reading of the same boot.
     pub fn measure_cpu(&mut self, previous: &Self, cores: u32) {
         let Some((times, earlier)) = self.cpu_times.zip(previous.cpu_times) else {
             return;

@@ -142,7 +142,7 @@ pub fn state_if_enabled(
     if let Some(error) = &status.error {
         return ServerState::Unknown(error.kind.label().to_owned());
     }
-    let (Some(facts), Some(probed_at)) = (&status.facts, status.last_seen) else {
+    let (Some(facts), Some(seen_at)) = (&status.facts, status.last_seen) else {
         return ServerState::Unknown("never probed".to_owned());
     };
     // Ignore a release time in the future: the clock was wrong when it was written.
@@ -150,13 +150,13 @@ pub fn state_if_enabled(
         .released_at
         .get(server)
         .filter(|released_at| **released_at <= now);
-    if released_at.is_some_and(|released_at| probed_at <= *released_at) {
+    if released_at.is_some_and(|released_at| status.facts_at <= Some(*released_at)) {
         return ServerState::Unknown("pending probe".to_owned());
     }
-    if now.duration_since(probed_at) > fleet.stale_after(false) {
+    if now.duration_since(seen_at) > fleet.stale_after() {
         return ServerState::Unknown(format!(
             "last probed {} min ago",
-            now.duration_since(probed_at).as_mins()
+            now.duration_since(seen_at).as_mins()
         ));
     }
     state_from_facts(fleet, fleet.machines.get(server), facts, status)

@@ -82,8 +82,7 @@ pub fn findings(status: &FleetStatus, local: &LocalChecks, now: Timestamp) -> Ve
     }
     found.extend(clock_skew(snapshot, &settled));
     for (name, observed) in &snapshot.observed.servers {
-        if let (None, Some(facts), Some(at)) =
-            (&observed.error, &observed.facts, observed.last_seen)
+        if let (None, Some(facts), Some(at)) = (&observed.error, &observed.facts, observed.facts_at)
         {
             let units = facts.units.iter();
             found.extend(units.filter_map(|unit| orphaned_unit(snapshot, name, unit, at)));
@@ -199,7 +198,7 @@ fn captain(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
 
 fn overdue_probes(status: &FleetStatus, now: Timestamp) -> Vec<Alert> {
     let snapshot = &status.snapshot;
-    let limit = PROBE_OVERDUE.max(snapshot.fleet.stale_after(true));
+    let limit = PROBE_OVERDUE.max(snapshot.fleet.stale_after());
     let is_old = |at: Timestamp| limit < now.duration_since(at);
     let mut found = Vec::new();
     // Give the captain time to probe a newly loaded inventory.
@@ -331,7 +330,7 @@ fn settled_facts(snapshot: &Snapshot, now: Timestamp) -> Vec<(&ServerName, &Fact
         .filter(|name| !fleet.busy.contains_key(*name));
     idle.filter_map(|name| {
         let observed = snapshot.observed.servers.get(name)?;
-        let probed_at = observed.last_seen.filter(|_| observed.error.is_none())?;
+        let probed_at = observed.facts_at.filter(|_| observed.error.is_none())?;
         // A change dated in the future predates a clock correction and must not hide the server.
         let is_current = changed_at
             .get(name)

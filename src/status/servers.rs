@@ -389,7 +389,7 @@ fn member_condition(
             C::ConnectFailed(error.kind)
         };
     }
-    let stale_after = fleet.stale_after(fleet.busy.contains_key(name));
+    let stale_after = fleet.stale_after();
     let probed_at = observed.and_then(|it| it.last_seen);
     if probed_at.is_none_or(|at| now.duration_since(at) > stale_after) {
         return C::PendingProbe;

@@ -223,8 +223,7 @@ impl WallPool {
         let members = members.filter(|server| server.pool.as_ref() == Some(&row.name));
         // One unreachable member is a separate alert. The pool is stale only when all members are.
         let last_probe = members.filter_map(|server| server.last_seen).max();
-        let has_run = status.open_run_of(&row.name).is_some();
-        let interval = status.snapshot.fleet.probe_interval(has_run).as_secs();
+        let interval = status.snapshot.fleet.sample_interval().as_secs();
         let ready = row.control_planes_ready.zip(row.workers_ready);
         Self {
             name: row.name.to_string(),

@@ -77,7 +77,7 @@ class Failover(Scenario):
 
     @classmethod
     def configure(cls, host: str, store: str):
-        settings = {"STORE": store, "INVENTORY": "/etc/pooldeck", "PROBE_INTERVAL": 10}
+        settings = {"STORE": store, "INVENTORY": "/etc/pooldeck"}
         settings |= {"ETCD_CACERT": f"{PKI}/ca.crt", "ETCD_CERT": f"{PKI}/client.crt", "ETCD_KEY": f"{PKI}/client.key"}
         settings |= {"LISTEN": "0.0.0.0:7443", "TLS_CERT": f"{PKI}/member.crt", "TLS_KEY": f"{PKI}/member.key"}
         text = "".join(f"POOLDECK_{name}={value}\n" for name, value in settings.items())

@@ -130,6 +130,7 @@ fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
     Some(ServerStatus {
         last_attempt: Some(now),
         last_seen: Some(last_seen),
+        facts_at: Some(last_seen),
         error: is_down.then(|| error().since(last_seen)),
         host_key: output.host_key,
         facts: Some(facts),

@@ -72,6 +72,7 @@ pub fn server(text: &str) -> TestServer {
         status: ServerStatus {
             last_attempt: Some(now()),
             last_seen: Some(now()),
+            facts_at: Some(now()),
             facts: Some(Facts {
                 hostname: text.to_owned(),
                 machine: Some(MachineId(format!("{number:032x}"))),

@@ -216,9 +216,6 @@ class Scenario(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         cls.lab = Lab(cls.__name__.lower())
-        if not cls.servers:
-            # Several control planes leave little CPU time for probes.
-            cls.lab.env["POOLDECK_PROBE_INTERVAL"] = "15"
         cls.addClassCleanup(cls.lab.down)
         cls.lab.up(cls.servers, cls.foreign, cls.named_servers)
 

@@ -189,11 +189,11 @@ async fn released_server_is_spare_only_after_new_probe() {
     let left = snapshot.fleet.released_at[&leaving];
     let now = site.sim.clock.now();
     let mut observed = snapshot.observed.servers[&leaving].clone();
-    observed.last_seen = Some(left);
+    observed.facts_at = Some(left);
     let state_of = |observed| model::server_state(&snapshot.fleet, Some(observed), &leaving, now);
     assert_eq!(state_of(&observed).label(), "unknown");
     site.wait_until("probed again", |snapshot| {
-        (snapshot.observed.servers[&leaving].last_seen > Some(left)).then_some(())
+        (snapshot.observed.servers[&leaving].facts_at > Some(left)).then_some(())
     })
     .await;
     site.start(resize("web", "+1")).await;
