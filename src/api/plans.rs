@@ -30,7 +30,7 @@ use crate::{
         ResizeControlPlanes, Upgrade,
     },
     plan::{Plan, Request, addons::AddonSelection, endpoint::EndpointRequest},
-    store::{command::CommandKind, snapshot::Snapshot},
+    store::{change::Change, command::CommandKind, snapshot::Snapshot},
 };
 
 /// How long a previewed plan can be applied by its ID.
@@ -93,11 +93,30 @@ pub fn create(call: &Call, body: PlanRequest) -> ApiResult<PlanJson> {
     let request = body.into_request()?;
     call.authorize().request(&request)?;
     // Servers that a run has just released cannot be selected before their next probe.
-    let reader = client::await_observations(call.store(), None, |_| ())?;
-    let plan = preview(call, reader.snapshot(), &request)?;
+    let mut reader = client::await_observations(call.store(), None, |_| ())?;
+    let mut plan = preview(call, reader.snapshot(), &request);
+    let stale = client::stale_for_preview(
+        reader.snapshot(),
+        Some(&request),
+        plan.as_ref().ok(),
+        client::MAX_FACTS_AGE,
+        Timestamp::now(),
+    );
+    if !stale.is_empty() && check_servers(call, stale).is_ok() {
+        reader.refresh(call.store())?;
+        plan = preview(call, reader.snapshot(), &request);
+    }
+    let plan = plan?;
     let document = PlanJson::from(&plan);
     call.service.plans.insert(&call.token.name, plan);
     Ok(document)
+}
+
+/// Waits for the captain to probe `servers`. Fails if the token may not queue commands.
+fn check_servers(call: &Call, servers: BTreeSet<ServerName>) -> ApiResult<()> {
+    let check = CommandKind::Check(servers.into_iter().collect());
+    call.authorize().change(&Change::Enqueue(check.clone()))?;
+    client::submit(call.store(), &call.token.actor(), check, || Ok(())).map(drop)
 }
 
 /// Confirms a plan or a cancellation.

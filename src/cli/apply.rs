@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     authorization::Authorizer,
-    client::{OpenStore, POLL_INTERVAL},
+    client::{MAX_FACTS_AGE, OpenStore, POLL_INTERVAL, stale_for_preview},
     declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
     model::{Diagnostic, ErrorKind, PoolName, RunId, plural::count},
     plan::{Confirmation, Plan, Request, compare},
@@ -177,8 +177,10 @@ impl Apply<'_> {
         };
         let stale: BTreeSet<_> = plans
             .into_iter()
-            .flat_map(|it| operation::stale_preflights(&status.snapshot, it, ctx.now()))
-            .filter(|it| status.snapshot.fleet.pool_of(it).is_none())
+            .flat_map(|plan| {
+                let request = plan.map(|it| &it.request);
+                stale_for_preview(&status.snapshot, request, plan, MAX_FACTS_AGE, ctx.now())
+            })
             .collect();
         if operation::check_servers(ctx, &self.opened, stale.into_iter().collect())? {
             status = self.opened.status()?;

@@ -11,17 +11,21 @@ use super::{
 };
 use crate::{
     client::{self, OpenStore},
-    model::ServerName,
+    model::{ServerName, ServerState},
     status::{
-        Alert, AlertKind, FleetStatus,
+        Alert, AlertKind, AlertTarget, FleetStatus,
         doctor::{self, LocalChecks},
         format::{amount, exact_age},
     },
-    store::{StoreError, disk, heartbeat::StateBackupStatus, migrate},
+    store::{
+        StoreError, actor::actor, command::CommandKind, disk, heartbeat::StateBackupStatus, migrate,
+    },
 };
 
 /// Prints the findings and their fixes. Exits with 1 if there are any.
 pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
+    // Failing to probe leaves the stored facts, and the checks below report a broken store or captain.
+    drop(probe_servers(ctx));
     let now = ctx.now();
     let (findings, inspected, standbys) = match inspect(ctx, now) {
         Ok(it) => (it.findings, Some((it.status, it.checks)), it.standbys),
@@ -72,11 +76,38 @@ struct Inspection {
     standbys: Option<String>,
 }
 
+fn open(ctx: &CliContext<'_>) -> Result<OpenStore, StoreError> {
+    match &ctx.global.api {
+        Some(urls) => OpenStore::remote(urls),
+        None => OpenStore::read_only(ctx.global.store.as_deref()),
+    }
+}
+
+/// Has a running captain probe the managed servers, starting with those that have an alert.
+fn probe_servers(ctx: &mut CliContext<'_>) -> CliResult<()> {
+    ctx.require_writable()?;
+    let (status, now) = (open(ctx)?.status()?, ctx.now());
+    let snapshot = &status.snapshot;
+    let alerting = status.alerts.iter().filter_map(|it| match &it.target {
+        AlertTarget::Server(name) => Some(name),
+        _ => None,
+    });
+    let managed = status
+        .servers
+        .iter()
+        .filter(|row| row.state != ServerState::Disabled);
+    let servers = alerting.chain(managed.map(|row| &row.name));
+    let stale = client::stale_among(snapshot, servers, client::MAX_FACTS_AGE, now);
+    if stale.is_empty() || status.no_captain_since(now).is_some() {
+        return Ok(());
+    }
+    let check = CommandKind::Check(stale.into_iter().collect());
+    let store = session::open(ctx)?.store;
+    client::submit(&*store, &actor(), check, || Ok(())).map(drop)
+}
+
 fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<Inspection, StoreError> {
-    let opened = match &ctx.global.api {
-        Some(urls) => OpenStore::remote(urls)?,
-        None => OpenStore::read_only(ctx.global.store.as_deref())?,
-    };
+    let opened = open(ctx)?;
     let store = &*opened.store;
     migrate::require_not_migrated(store)?;
     let integrity_errors = store

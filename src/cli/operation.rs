@@ -1,8 +1,6 @@
 //! The steps common to every operation: preview, confirm, submit and follow.
 
-use std::io;
-
-use jiff::{SignedDuration, Timestamp};
+use std::{collections::BTreeSet, io};
 
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm, follow,
@@ -12,19 +10,16 @@ use super::{
     style::OutputStyle,
 };
 use crate::{
-    client::{self, OpenStore},
+    client::{self, MAX_FACTS_AGE, OpenStore},
     model::{Diagnostic, ErrorKind, ServerName},
     plan::{Plan, Request},
     run::StepTimings,
     status::review::PlanReview,
-    store::{
-        command::CommandKind,
-        snapshot::{Snapshot, SnapshotReader},
-    },
+    store::{command::CommandKind, snapshot::SnapshotReader},
 };
 
-/// An older preflight report is refreshed for a preview.
-const MAX_PREFLIGHT_AGE: SignedDuration = SignedDuration::from_secs(3);
+/// Fresh facts can make the planner select other servers, which must then be probed too.
+const MAX_PROBE_ROUNDS: usize = 3;
 
 /// Previews `request` and, once it is confirmed, has the captain execute it.
 pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
@@ -73,7 +68,7 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     follow::detach(ctx, &opened, id, Some(document), "started")
 }
 
-/// Plans `request` with fresh preflight reports. The inner error is the planner's.
+/// Plans `request` with fresh facts. The inner error is the planner's.
 pub fn current_plan(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
@@ -84,24 +79,30 @@ pub fn current_plan(
     if let Some(error) = snapshot.inventory.blocking_error() {
         return Err(CliError::Usage(error));
     }
-    let plan = client::plan(&*opened.store, snapshot, request, ctx.now());
-    let stale = match request.inspects() {
-        Some(server) => vec![server.clone()],
-        None => stale_preflights(snapshot, plan.as_ref().ok(), ctx.now()),
-    };
-    if !check_servers(ctx, opened, stale)? {
-        return Ok(plan);
+    let mut plan = client::plan(&*opened.store, snapshot, request, ctx.now());
+    let mut checked = BTreeSet::new();
+    for _ in 0..MAX_PROBE_ROUNDS {
+        let stale = match request.inspects() {
+            Some(server) => BTreeSet::from([server.clone()]),
+            None => client::stale_for_preview(
+                reader.snapshot(),
+                Some(request),
+                plan.as_ref().ok(),
+                MAX_FACTS_AGE,
+                ctx.now(),
+            ),
+        };
+        if !check_servers(ctx, opened, stale.difference(&checked).cloned().collect())? {
+            break;
+        }
+        checked.extend(stale);
+        reader.refresh(&*opened.store)?;
+        plan = client::plan(&*opened.store, reader.snapshot(), request, ctx.now());
     }
-    reader.refresh(&*opened.store)?;
-    Ok(client::plan(
-        &*opened.store,
-        reader.snapshot(),
-        request,
-        ctx.now(),
-    ))
+    Ok(plan)
 }
 
-/// Has the captain run preflight on `servers`. Returns whether it was asked to.
+/// Has the captain probe `servers` and run preflight on them. Returns whether it was asked to.
 pub fn check_servers(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
@@ -114,28 +115,10 @@ pub fn check_servers(
     match session::submit(ctx, opened, CommandKind::Check(servers)) {
         // A viewer's preview uses the last report.
         Err(CliError::Failed(error)) if error.kind == ErrorKind::PermissionDenied => (),
-        Err(error) => ctx.warn(format!("failed to run preflight: {error}"))?,
+        Err(error) => ctx.warn(format!("failed to probe the servers: {error}"))?,
         Ok(_) => (),
     }
     Ok(true)
-}
-
-/// Returns the servers to check again: those that join or, without a plan, those with errors that
-/// the operator may have just fixed.
-pub fn stale_preflights(
-    snapshot: &Snapshot,
-    plan: Option<&Plan>,
-    now: Timestamp,
-) -> Vec<ServerName> {
-    let stale = snapshot.observed.servers.iter().filter(|(name, status)| {
-        let report = status.preflight.as_ref();
-        let is_relevant = match plan {
-            Some(plan) => plan.policy.joining.contains(*name),
-            None => status.error.is_none() && report.is_some_and(|it| it.first_error().is_some()),
-        };
-        is_relevant && report.is_none_or(|it| now.duration_since(it.at) > MAX_PREFLIGHT_AGE)
-    });
-    stale.map(|(name, _)| name.clone()).collect()
 }
 
 /// Fails if `--plan` names a different plan than the current one.

@@ -12,6 +12,7 @@ mod freshness;
 mod logs;
 mod open;
 mod remote_store;
+mod stale_facts;
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ pub use self::{
     freshness::{await_observations, await_probes},
     logs::save_logs,
     open::{OpenStore, StatusReader},
+    stale_facts::{MAX_FACTS_AGE, stale_among, stale_for_preview},
 };
 pub use crate::store::{pool_usage::read as pool_usage, usage::read as usage_history};
 

@@ -12,6 +12,7 @@ mod enable_servers;
 mod external_tool;
 pub mod input;
 mod pacing;
+mod planning;
 pub mod screen;
 pub mod signals;
 mod store_watcher;
@@ -373,10 +374,14 @@ impl EventLoop {
             Effect::Subscribe(subscription) => {
                 drop(self.watcher.send(WatcherRequest::Subscribe(subscription)));
             }
-            Effect::Plan(ticket, request) => self.worker.run(
-                move |result| Msg::Planned(ticket, result),
-                move || client::plan(&*store, &status.snapshot, &request, now).map(Arc::new),
-            ),
+            Effect::Plan(ticket, request) => {
+                let options = &self.options;
+                let operator = (!options.settings.read_only).then(|| options.operator.clone());
+                self.worker.run(
+                    move |result| Msg::Planned(ticket, result),
+                    move || planning::plan(&*store, &status, &request, operator.as_deref(), now),
+                );
+            }
             Effect::Submit(command) => {
                 let operator = self.options.operator.clone();
                 self.worker.write(Msg::Submitted, move || {

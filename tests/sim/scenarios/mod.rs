@@ -25,6 +25,7 @@ mod notifications;
 mod partition;
 mod power;
 mod preflight;
+mod probes;
 mod reboot;
 mod recovery;
 mod restore;
