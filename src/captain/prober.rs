@@ -216,7 +216,8 @@ impl<T: Transport> Prober<T> {
         self.expired.extend(servers.into_iter().cloned());
     }
 
-    /// Expires the servers on which a step or run has ended, and those that a run is waiting for.
+    /// Expires the servers on which a step has ended, and those that a run is waiting for. The
+    /// targets of a finished run are probed after their next sample, regardless of the rate limit.
     pub fn expire_run_targets(&mut self, state: &ControllerState, now: Timestamp) {
         let since = std::mem::replace(&mut self.runs_checked_at, now);
         let is_new = |at: Timestamp| (since..=now).contains(&at);
@@ -224,12 +225,16 @@ impl<T: Transport> Prober<T> {
             if run.is_open() {
                 let waiting = run.waiting.keys();
                 self.expire(waiting.filter(|name| !run.awaiting_operator.contains(*name)));
-            }
-            if is_new(run.last_event_at) {
                 let ended = run
                     .progress()
-                    .filter(|(_, it)| !run.is_open() || it.ended_at.is_some_and(is_new));
+                    .filter(|(_, it)| it.ended_at.is_some_and(is_new));
                 self.expire(ended.map(|(step, _)| &step.target));
+            } else if is_new(run.last_event_at) {
+                for name in run.plan().targets() {
+                    self.baselines.remove(name);
+                    // A probe that is in flight restores the baseline, but may predate the end.
+                    self.expire([name]);
+                }
             }
         }
     }

@@ -238,8 +238,10 @@ impl Scenario {
                     it.disk.certificates.kubelet_expired = true;
                 });
                 let captain = site.captain();
-                site.wait_until("API down", |it| it.observed.pools["legacy"].error.clone())
-                    .await;
+                site.wait_until("API down", |it| {
+                    it.observed.pools.get("legacy")?.error.clone()
+                })
+                .await;
                 captain.abort();
             }
             Self::Clean => drop(add_pending_cleanup(&site)),

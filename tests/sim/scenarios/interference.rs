@@ -340,6 +340,13 @@ pub fn edit_inventory(site: &TestSite, edit: impl FnOnce(&mut BTreeMap<ServerNam
     site.store.commit(&commit).unwrap();
 }
 
+/// Omits the manual procedure, which is uploaded for as long as the run holds the server.
+fn applied_steps(site: &TestSite, server: &ServerName) -> Vec<String> {
+    let mut applied = site.sim.applied(server);
+    applied.retain(|line| !line.contains(" manual "));
+    applied
+}
+
 fn set_claim_epoch(site: &TestSite, server: &ServerName, epoch: u64) {
     site.sim.with(|world| {
         let machine = world.machines.get_mut(server).unwrap();
@@ -358,9 +365,9 @@ async fn disabled_joining_server_waits_until_enabled() {
         reason.starts_with("server was disabled in the inventory"),
         "{reason}"
     );
-    let done = site.sim.applied(&server);
+    let done = applied_steps(&site, &server);
     tokio::time::sleep(Duration::from_hours(1)).await;
-    assert_eq!(site.sim.applied(&server), done);
+    assert_eq!(applied_steps(&site, &server), done);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
         matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled")),
@@ -469,14 +476,14 @@ async fn joining_server_removed_from_inventory_waits() {
     let mut line = None;
     edit_inventory(&site, |all| line = all.remove(&server));
     site.wait_until_awaiting_operator(run, &server).await;
-    let done = site.sim.applied(&server);
+    let done = applied_steps(&site, &server);
     let refused = site.submit(CommandKind::Resume(run)).await;
     assert!(
         matches!(&refused, CommandResult::Rejected(reason) if reason.to_string().contains("is no longer enabled")),
         "{refused:?}"
     );
     tokio::time::sleep(Duration::from_mins(10)).await;
-    assert_eq!(site.sim.applied(&server), done);
+    assert_eq!(applied_steps(&site, &server), done);
     edit_inventory(&site, |all| drop(all.insert(server.clone(), line.unwrap())));
     site.submit(CommandKind::Resume(run)).await;
     let outcome = site.wait_for_outcome(run).await;

@@ -128,7 +128,7 @@ async fn run_targets_are_probed_after_the_run() {
     assert_eq!(site.wait_for_outcome(id).await, Outcome::Succeeded);
     let run = site.run(id);
     for server in run.plan().targets() {
-        assert!(probe_delay(&site, server, run.last_event_at).await <= 18);
+        assert!(probe_delay(&site, server, run.last_event_at).await <= 3);
     }
 }
 

@@ -151,7 +151,10 @@ async fn cancelled_upgrade_is_finished_by_repeating_it() {
 
     let run = site.start(upgrade("fast", false)).await;
     assert_outcome(&site, run, Outcome::Succeeded).await;
-    assert!(!site.has_alert("fast/version-skew"));
+    site.wait_until("the watch shows one version", |_| {
+        (!site.has_alert("fast/version-skew")).then_some(())
+    })
+    .await;
     assert!(
         !site
             .run(run)
