@@ -158,6 +158,7 @@ impl<'a> Visibility<'a> {
                 captain.decisions.retain(|it| self.pool(it.pool.as_str()));
                 (captain.proxmox, captain.captains) = (None, None);
                 captain.backups.retain(|it, _| self.pool(it.as_str()));
+                captain.store_files.clear();
                 json(&captain)?
             }
             "addons" => {

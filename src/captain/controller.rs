@@ -460,6 +460,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             host: self.options.host.clone(),
             pid: std::process::id(),
             at: now,
+            started_at: Some(self.state.started_at),
             until_idle: self.exits_when_idle(),
             forwarded_agent: self.options.forwarded_agent,
             networks: self.options.networks.clone(),
@@ -468,6 +469,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             partition: self.partition.clone(),
             decisions: self.scanner.decisions().to_vec(),
             gateway: self.gateway,
+            state_backup_at: self.backup.latest().map(|it| it.at),
             backup_error: self.backup.last_error(),
             backups: self.pool_backups.status.clone(),
             proxmox: self.vms.status.clone(),
@@ -477,6 +479,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 .and_then(standby::CaptainWatch::latest),
             notification_error: self.notifier.as_ref().and_then(Notifier::error),
             store_free: self.state.store.free_bytes().map(Bytes),
+            store_files: self.state.store.files(),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::{
         format::{amount, exact_age},
     },
     store::{
-        StoreError, actor::actor, command::CommandKind, disk, heartbeat::StateBackupStatus, migrate,
+        StoreError, actor::actor, command::CommandKind, heartbeat::StateBackupStatus, migrate,
     },
 };
 
@@ -116,11 +116,7 @@ fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<Inspection, StoreErro
     let status = opened.status()?;
     let checks = LocalChecks {
         integrity_errors,
-        files: opened
-            .location
-            .file()
-            .map(|file| disk::files(&file))
-            .unwrap_or_default(),
+        files: store.files(),
         free_bytes: store.free_bytes(),
         backups: StateBackupStatus::read(store)?,
         inventory_errors: if opened.is_demo()? {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use rustix::fs::statfs;
+use serde::{Deserialize, Serialize};
 
 use super::{
     FREE_TO_COMMIT, StoreError,
@@ -81,7 +82,7 @@ fn network_fs_name(magic: i128) -> Option<&'static str> {
 }
 
 /// Metadata of one of the store's files.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreFile {
     pub path: PathBuf,
     pub bytes: u64,

@@ -8,7 +8,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Revision, Store, StoreError, failover::CaptainProcess, snapshot};
+use super::{Revision, Store, StoreError, disk::StoreFile, failover::CaptainProcess, snapshot};
 use crate::{
     model::{
         Bytes, ConnectError, MachineId, PoolName, ScheduleStatus, ServerName,
@@ -26,6 +26,8 @@ pub struct ControllerStatus {
     pub pid: u32,
     /// Time of this heartbeat.
     pub at: Timestamp,
+    /// When the current epoch began.
+    pub started_at: Option<Timestamp>,
     /// The controller was started automatically and exits when idle.
     pub until_idle: bool,
     /// SSH authentication depends on a forwarded agent; runs wait if it disconnects.
@@ -43,6 +45,8 @@ pub struct ControllerStatus {
     /// The host's default gateway, if known.
     #[serde(default)]
     pub gateway: Option<GatewayStatus>,
+    /// Time of this controller's latest state backup.
+    pub state_backup_at: Option<Timestamp>,
     /// Why the latest state backup failed, if it did.
     #[serde(default)]
     pub backup_error: Option<String>,
@@ -59,6 +63,9 @@ pub struct ControllerStatus {
     pub notification_error: Option<String>,
     /// Free space on the store's file system.
     pub store_free: Option<Bytes>,
+    /// Empty unless the store is local.
+    #[serde(default)]
+    pub store_files: Vec<StoreFile>,
 }
 
 impl ControllerStatus {

@@ -168,6 +168,10 @@ pub trait Store: Send + Sync {
     fn restore(&self, expected: Revision, state: &RestoredState) -> Result<(), StoreError>;
     /// Returns the free disk space, or `None` if unknown or not applicable.
     fn free_bytes(&self) -> Option<u64>;
+    /// Returns the metadata of the files that hold the store on this host, if there are any.
+    fn files(&self) -> Vec<disk::StoreFile> {
+        Vec::new()
+    }
     /// Scans the whole store and returns any integrity errors.
     fn check_integrity(&self) -> Result<Vec<String>, StoreError> {
         Ok(Vec::new())

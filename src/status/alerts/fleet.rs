@@ -5,13 +5,16 @@ use crate::{
     plan::format::list,
     status::{Health, ServerRow, failover, format::first_line},
     store::{
-        FREE_TO_START, heartbeat::ControllerStatus, record::InventoryRecord, snapshot::Snapshot,
+        FREE_TO_START, disk::StoreFile, heartbeat::ControllerStatus, record::InventoryRecord,
+        snapshot::Snapshot,
     },
 };
 
 const MB: u64 = 1_000_000;
 /// Warns well before [`FREE_TO_START`] blocks new runs.
 const LOW_DISK_BYTES: u64 = 1_000 * MB;
+/// SQLite checkpoints at about 4 MB, so a WAL this large means that a reader blocks checkpoints.
+const MAX_WAL_BYTES: u64 = 64 * MB;
 
 pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
     let mut alerts = Vec::new();
@@ -41,6 +44,7 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
                 .store_free
                 .and_then(|free| low_disk(snapshot, free.0)),
         );
+        alerts.extend(store_files(&captain.store_files));
         alerts.extend(partition(captain, servers));
     }
     alerts
@@ -76,6 +80,37 @@ pub fn low_disk(snapshot: &Snapshot, free_bytes: u64) -> Option<Alert> {
     let message = format!("only {} MB free at {}", free_bytes / MB, snapshot.location);
     let hint = format!("free disk space; runs need {} MB", FREE_TO_START / MB);
     Some(Alert::new(Fleet, AlertKind::StoreFull, message, hint).with_health(health))
+}
+
+/// Reports files that are world-accessible, and the largest write-ahead log if it is too large.
+pub fn store_files(files: &[StoreFile]) -> Vec<Alert> {
+    let mut alerts = Vec::new();
+    let exposed: Vec<_> = files.iter().filter(|it| it.is_world_accessible()).collect();
+    if let Some(file) = exposed.first() {
+        let path = file.path.display();
+        let message = format!("`{path}` is accessible to all users (mode {:o})", file.mode);
+        let paths: Vec<_> = exposed.iter().map(|it| it.path.to_string_lossy()).collect();
+        let hint = format!(
+            "run `chmod o-rwx {}` and find out who changed the mode",
+            paths.join(" ")
+        );
+        alerts.push(Alert::new(
+            Fleet,
+            AlertKind::StorePermissions,
+            message,
+            hint,
+        ));
+    }
+    let large = files
+        .iter()
+        .filter(|it| it.is_wal() && MAX_WAL_BYTES < it.bytes);
+    if let Some(file) = large.max_by_key(|it| it.bytes) {
+        let (path, megabytes) = (file.path.display(), file.bytes / MB);
+        let message = format!("WAL `{path}` is {megabytes} MB: a reader blocks checkpoints");
+        let hint = format!("find the process with `fuser {path}` and restart it");
+        alerts.push(Alert::new(Fleet, AlertKind::LargeWal, message, hint));
+    }
+    alerts
 }
 
 /// Reports a suspected partition once, instead of once per unreachable server.

@@ -1,10 +1,12 @@
 //! Alerts: conditions that need an operator's attention, each with a suggested action.
 //!
-//! These rules run on every status update. [`super::doctor`] adds consistency checks on demand.
+//! These rules run on every status update. [`super::doctor`] adds the checks that need no captain.
 
 mod addons;
 mod automation;
+mod consistency;
 pub(super) mod fleet;
+pub(super) mod overdue;
 mod pools;
 mod runs;
 mod servers;
@@ -106,6 +108,7 @@ pub enum AlertKind {
     Proxmox,
     Vm,
     ClaimMismatch,
+    NewerEpoch,
     DuplicateHost,
     LeftoverConfig,
     OrphanedUnit,
@@ -161,6 +164,7 @@ impl AlertKind {
             | Self::Proxmox
             | Self::Vm
             | Self::ClaimMismatch
+            | Self::NewerEpoch
             | Self::DuplicateHost
             | Self::LeftoverConfig
             | Self::OrphanedUnit
@@ -270,6 +274,7 @@ pub(super) fn detect(
     let mut alerts = fleet::detect(snapshot, servers);
     alerts.extend(automation::detect(snapshot, now));
     alerts.extend(vms::detect(snapshot));
+    alerts.extend(overdue::detect(snapshot, servers, now));
     alerts.extend(
         pools
             .iter()
@@ -286,6 +291,7 @@ pub(super) fn detect(
             .values()
             .flat_map(|run| runs::detect(snapshot, run, now)),
     );
+    alerts.extend(consistency::detect(snapshot, servers, now));
     for alert in &mut alerts {
         // An acknowledgement does not cover an alert that has become more severe.
         alert.acknowledged = snapshot

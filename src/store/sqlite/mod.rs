@@ -35,6 +35,7 @@ pub const FILE_NAME: &str = "pooldeck.db";
 pub struct SqliteStore {
     fleet: FleetId,
     location: String,
+    path: PathBuf,
     dir: PathBuf,
     notifications: PathBuf,
     clock: Clock,
@@ -95,6 +96,7 @@ impl SqliteStore {
         Ok(Self {
             fleet: durable.read(durable::fleet)?,
             location: path.display().to_string(),
+            path: path.to_owned(),
             notifications: sibling_path(path, "notifications.yaml"),
             dir: path.parent().unwrap_or(Path::new("/")).to_owned(),
             clock,
@@ -213,6 +215,10 @@ impl Store for SqliteStore {
 
     fn free_bytes(&self) -> Option<u64> {
         disk::free_bytes(&self.dir)
+    }
+
+    fn files(&self) -> Vec<disk::StoreFile> {
+        disk::files(&self.path)
     }
 
     fn check_integrity(&self) -> Result<Vec<String>, StoreError> {

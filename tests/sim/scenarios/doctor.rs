@@ -130,6 +130,8 @@ async fn reports_stray_unit_and_unexpected_claim() {
         site.sim.machine(server, boot).unwrap();
     };
     inject(&spare, unit.clone());
+    // Only the periodic probe finds this.
+    tokio::time::sleep(Duration::from_mins(4)).await;
     let unit_found = fresh_findings(&site).await;
     assert_eq!(unit_found.len(), 1, "{unit_found:?}");
     assert!(unit_found[0].message.contains(&unit.0) && unit_found[0].subject == spare.as_str());
@@ -151,6 +153,7 @@ async fn reports_stray_unit_and_unexpected_claim() {
     site.sim.machine(&disabled, |machine| {
         machine.disk.claim = Some(claim.clone());
     });
+    tokio::time::sleep(Duration::from_mins(4)).await;
     let found = fresh_findings(&site).await;
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(
@@ -170,6 +173,7 @@ type InjectFault = fn(&mut Snapshot, &mut LocalChecks);
 const FAULTS: [(&str, InjectFault); 21] = [
     ("no state backup", |it, inspection| {
         inspection.backups = None;
+        it.captain.as_mut().unwrap().state_backup_at = None;
         it.runs
             .values_mut()
             .for_each(|run| run.last_event_at -= SignedDuration::from_mins(20));
@@ -199,14 +203,13 @@ const FAULTS: [(&str, InjectFault); 21] = [
         it.stop = Some(EmergencyStop { by, at, all: false });
     }),
     ("not probed for 5 minutes", |it, _| {
-        let (name, at) = (first_member(it), it.captain.as_ref().unwrap().at);
-        it.inventory.loaded_at = Some(at - SignedDuration::from_mins(30));
+        let name = first_member(it);
+        backdate_start(it);
         it.observed.servers.get_mut(&name).unwrap().last_attempt = None;
     }),
-    ("API server not polled", |it, _| {
-        let at = it.captain.as_ref().unwrap().at;
-        it.inventory.loaded_at = Some(at - SignedDuration::from_mins(30));
-        let pool = it.observed.pools.values_mut().next().unwrap();
+    ("the API server of web", |it, _| {
+        backdate_start(it);
+        let pool = it.observed.pools.get_mut("web").unwrap();
         (pool.last_seen, pool.last_attempt) = (None, None);
     }),
     ("without a claim", |it, _| {
@@ -263,6 +266,13 @@ fn lease(snapshot: &mut Snapshot) -> &mut Lease {
     snapshot.lease.as_mut().unwrap()
 }
 
+/// Makes it look as if the captain had started and loaded the inventory half an hour ago.
+fn backdate_start(snapshot: &mut Snapshot) {
+    let captain = snapshot.captain.as_mut().unwrap();
+    captain.started_at = Some(captain.at - SignedDuration::from_mins(30));
+    snapshot.inventory.loaded_at = captain.started_at;
+}
+
 fn shift_heartbeat(snapshot: &mut Snapshot, seconds: i64) {
     let captain = snapshot.captain.as_mut().unwrap();
     captain.at += SignedDuration::from_secs(seconds);
@@ -288,8 +298,26 @@ async fn each_fault_yields_one_finding_with_a_hint() {
     for (text, inject) in FAULTS {
         let (mut snapshot, mut inspection) = (healthy.clone(), healthy_inspection.clone());
         inject(&mut snapshot, &mut inspection);
+        snapshot
+            .captain
+            .iter_mut()
+            .for_each(|it| it.store_files.clone_from(&inspection.files));
+        let status = FleetStatus::new(snapshot.clone(), site.sim.clock.now());
         let found = run_doctor(&site, snapshot, &inspection);
         assert_eq!(found.len(), 1, "{text}: {found:?}");
+        // These faults are injected only into what `doctor` itself reads.
+        let is_local = matches!(
+            found[0].kind,
+            AlertKind::StoreCorrupt
+                | AlertKind::StoreFull
+                | AlertKind::Inventory
+                | AlertKind::NoCaptain
+                | AlertKind::CaptainClock
+        );
+        assert!(
+            is_local || status.alerts.contains(&found[0]),
+            "{text}: not an alert"
+        );
         assert!(found[0].message.contains(text), "{text}: {found:?}");
         assert!(
             found[0].hint.len() > 10 && found[0].hint.matches('`').count().is_multiple_of(2),
@@ -398,4 +426,62 @@ async fn abandoned_and_paused_runs_suggest_resume() {
     );
     assert_eq!(run_doctor(&site, known, &inspect_store(&site)), []);
     captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_findings_while_a_captain_restarts_after_a_long_absence() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let run = site.start(resize("batch", "+4")).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    // The stored facts predate the end of the run.
+    captain.abort();
+    tokio::time::sleep(Duration::from_mins(30)).await;
+    let captain = site.captain();
+    for _ in 0..800 {
+        let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());
+        let mut found = findings(&status, &inspect_store(&site), site.sim.clock.now());
+        found.retain(|it| status.alerts.contains(it));
+        assert_eq!(found, []);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_probe_is_not_clock_skew() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let member = first_member(&site.snapshot());
+    // A server that answers slowly reports the time at which it started.
+    site.sim
+        .set_link_fault(&member, Some(pooldeck::sim::LinkFault::Slow(8_000)));
+    site.sim.set_clock_skew(&member, -8.0);
+    assert_eq!(fresh_findings(&site).await, []);
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_run_is_an_alert_unless_it_was_stopped() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    assert_eq!(fresh_findings(&site).await, []);
+    let id = site.start(resize("batch", "+4")).await;
+    let mut snapshot = site.snapshot();
+    captain.abort();
+    let run = snapshot.runs.get_mut(&id).unwrap();
+    *run = pooldeck::run::Run::new(run.record.clone());
+    run.last_event_at -= SignedDuration::from_mins(20);
+    let now = site.sim.clock.now();
+    let is_stalled = |snapshot: &Snapshot| {
+        let alerts = FleetStatus::new(snapshot.clone(), now).alerts;
+        alerts.iter().any(|it| it.kind == AlertKind::Stalled)
+    };
+    assert!(is_stalled(&snapshot));
+    snapshot.stop = Some(EmergencyStop {
+        by: "ops1".to_owned(),
+        at: now,
+        all: true,
+    });
+    assert!(!is_stalled(&snapshot));
 }
