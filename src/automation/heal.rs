@@ -417,10 +417,10 @@ impl<'a> Failure<'_, 'a> {
     fn diagnose(&self) -> Result<(String, Option<NodeRemedy>), Verdict> {
         let (snapshot, name) = (self.scan.snapshot, self.name);
         let is_current = |at| {
-            self.reported_at <= at && self.scan.is_within(at, snapshot.fleet.stale_after(false) * 2)
+            self.reported_at <= at && self.scan.is_within(at, snapshot.fleet.stale_after() * 2)
         };
         let status = snapshot.observed.servers.get(name);
-        let status = status.filter(|it| it.last_attempt.is_some_and(is_current));
+        let status = status.filter(|it| it.probed_at().is_some_and(is_current));
         let fault = self.scan.context.health(self.pool).node_fault(name);
         match (status.map(|it| &it.error), fault) {
             (Some(Some(_)), _) if matches!(self.power(), Fencing::Off) => Ok((format!("{name} is powered off"), None)),
