@@ -274,7 +274,9 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
     });
     ClusterStatus {
         broken_webhooks: Some(Vec::new()),
-        inspection: Some(pooldeck::model::control_plane::Inspection::healthy(pool, now)),
+        inspection: Some(pooldeck::model::control_plane::Inspection::healthy(
+            pool, now,
+        )),
         last_seen: Some(now),
         last_attempt: None,
         error: None,

@@ -128,7 +128,10 @@ impl Metrics {
             self.add(metric, &[pool], u32::from(is_up));
         }
         if row.health != Health::Unknown {
-            let metric = ("pool_healthy", "0 if the pool or one of its members has a fault");
+            let metric = (
+                "pool_healthy",
+                "0 if the pool or one of its members has a fault",
+            );
             let is_healthy = row.faults.is_empty() && row.health < Health::Unknown;
             self.add(metric, &[pool], u32::from(is_healthy));
         }
@@ -139,7 +142,10 @@ impl Metrics {
             let metric = ("pool_etcd_voters_healthy", "Voters that follow a leader");
             self.add(metric, &[pool], float(voters.healthy as u64));
             if let Some(it) = etcd.fullest() {
-                let metric = ("pool_etcd_database_bytes", "Size of the fullest etcd database");
+                let metric = (
+                    "pool_etcd_database_bytes",
+                    "Size of the fullest etcd database",
+                );
                 self.add(metric, &[pool, ("kind", "used")], float(it.size.0));
                 self.add(metric, &[pool, ("kind", "quota")], float(it.quota.0));
             }

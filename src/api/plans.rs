@@ -26,8 +26,8 @@ use crate::{
         name::TokenName,
     },
     ops::{
-        Backup, Create, Destroy, DisableAddons, EnableAddons, IfBlocked, Reboot, Repair, RepairPool, Resize,
-        ResizeControlPlanes, Upgrade,
+        Backup, Create, Destroy, DisableAddons, EnableAddons, IfBlocked, Reboot, Repair,
+        RepairPool, Resize, ResizeControlPlanes, Upgrade,
     },
     plan::{Plan, Request, addons::AddonSelection, endpoint::EndpointRequest},
     store::{change::Change, command::CommandKind, snapshot::Snapshot},
@@ -344,7 +344,16 @@ impl PlanRequest {
                 servers: Vec::new(),
             }),
             Self::RepairPool { pool, keep_members } => RepairPool { pool, keep_members }.into(),
-            Self::RepairServer { pool, server, reboot } => Repair { pool, server, reboot }.into(),
+            Self::RepairServer {
+                pool,
+                server,
+                reboot,
+            } => Repair {
+                pool,
+                server,
+                reboot,
+            }
+            .into(),
             Self::Backup { pool } => Request::Backup(Backup {
                 pool,
                 to: None,

@@ -276,8 +276,7 @@ impl<'a> Failure<'_, 'a> {
         }
         let Some(with) = spares else {
             if !is_worker {
-                let reason =
-                    format!("{symptom}, and no available spare can be a control plane");
+                let reason = format!("{symptom}, and no available spare can be a control plane");
                 return Ok(Verdict::blocked(
                     reason,
                     control_planes::spare_hint(self.pool),
@@ -359,10 +358,17 @@ impl<'a> Failure<'_, 'a> {
     /// Returns the diagnosed remedy, and after that a reboot if it may help. Each is tried once, so a
     /// node that keeps failing ends up replaced.
     fn next_remedy(&self, diagnosed: NodeRemedy) -> Option<NodeRemedy> {
-        let is_first_repair = |run: &Run| matches!(run.plan().request, Request::Repair(Repair { reboot: false, .. }));
+        let is_first_repair = |run: &Run| {
+            matches!(
+                run.plan().request,
+                Request::Repair(Repair { reboot: false, .. })
+            )
+        };
         let remedy = match (self.attempts().map(is_first_repair).min(), diagnosed) {
             (None, _) => diagnosed,
-            (Some(true), NodeRemedy::Restart | NodeRemedy::RestartNetwork | NodeRemedy::Reboot) => NodeRemedy::Reboot,
+            (Some(true), NodeRemedy::Restart | NodeRemedy::RestartNetwork | NodeRemedy::Reboot) => {
+                NodeRemedy::Reboot
+            }
             _ => return None,
         };
         (remedy != NodeRemedy::Reboot || !self.pool.is_control_plane(self.name)).then_some(remedy)
@@ -423,7 +429,9 @@ impl<'a> Failure<'_, 'a> {
         let status = status.filter(|it| it.probed_at().is_some_and(is_current));
         let fault = self.scan.context.health(self.pool).node_fault(name);
         match (status.map(|it| &it.error), fault) {
-            (Some(Some(_)), _) if matches!(self.power(), Fencing::Off) => Ok((format!("{name} is powered off"), None)),
+            (Some(Some(_)), _) if matches!(self.power(), Fencing::Off) => {
+                Ok((format!("{name} is powered off"), None))
+            }
             (Some(Some(_)), _) => Ok((format!("{name} is NotReady and SSH fails"), None)),
             (Some(None), Some(fault)) => Ok((
                 match fault.kind {
@@ -435,7 +443,10 @@ impl<'a> Failure<'_, 'a> {
                     _ => None,
                 },
             )),
-            _ => Err(Verdict::waiting(format!("waiting for a probe of {name}"), None)),
+            _ => Err(Verdict::waiting(
+                format!("waiting for a probe of {name}"),
+                None,
+            )),
         }
     }
 

@@ -16,16 +16,28 @@ use crate::{
 };
 
 /// Returns the verdict on the pool's own faults, and whether they make its nodes fail.
-pub(super) fn pool<'a>(scan: &Scan<'a>, pool: &'a Pool, cluster: &ClusterStatus) -> Option<(Verdict, bool)> {
+pub(super) fn pool<'a>(
+    scan: &Scan<'a>,
+    pool: &'a Pool,
+    cluster: &ClusterStatus,
+) -> Option<(Verdict, bool)> {
     let faults = scan.context.health(pool).pool_faults();
     let affects_nodes = |it: &Fault| it.kind.is_outage() || it.kind == FaultKind::CniMissing;
-    let is_repairable = |it: &&Fault| matches!(it.remedy, Remedy::Pool(_)) && it.is_persistent(scan.now);
-    let fault = (faults.iter().find(|it| affects_nodes(it))).or_else(|| faults.iter().find(is_repairable))?;
+    let is_repairable =
+        |it: &&Fault| matches!(it.remedy, Remedy::Pool(_)) && it.is_persistent(scan.now);
+    let fault = (faults.iter().find(|it| affects_nodes(it)))
+        .or_else(|| faults.iter().find(is_repairable))?;
     let (Remedy::Pool(effect), true) = (&fault.remedy, is_repairable(&fault)) else {
-        return Some((Verdict::waiting(format!("on hold because {}", fault.cause), None), true));
+        return Some((
+            Verdict::waiting(format!("on hold because {}", fault.cause), None),
+            true,
+        ));
     };
     let removes_member = fault.kind == FaultKind::EtcdExtraMember;
-    let request = RepairPool { pool: pool.name.clone(), keep_members: !removes_member };
+    let request = RepairPool {
+        pool: pool.name.clone(),
+        keep_members: !removes_member,
+    };
     let has_tried = has_tried(scan, pool, |it| matches!(it, Request::RepairPool(_)));
     let inhibitor = if removes_member {
         Some("removing an etcd member needs confirmation".to_owned())
@@ -39,9 +51,13 @@ pub(super) fn pool<'a>(scan: &Scan<'a>, pool: &'a Pool, cluster: &ClusterStatus)
     let verdict = scan.await_run(pool, cluster).and_then(|()| {
         let due = fault.since.unwrap_or(scan.now) + pool.automation.heal_after;
         let reason = format!("a repair of {} is considered", pool.name);
-        (due <= scan.now).then_some(()).ok_or_else(|| Verdict::waiting(reason, Some(due)))
+        (due <= scan.now)
+            .then_some(())
+            .ok_or_else(|| Verdict::waiting(reason, Some(due)))
     });
-    let verdict = verdict.err().unwrap_or_else(|| act(pool, fault, effect, inhibitor, request.into()));
+    let verdict = verdict
+        .err()
+        .unwrap_or_else(|| act(pool, fault, effect, inhibitor, request.into()));
     Some((verdict, affects_nodes(fault)))
 }
 
@@ -60,23 +76,34 @@ pub(super) fn nodes<'a>(
             && scan.context.can_change(name)
     });
     let faulty = names.filter_map(|name| {
-        let fault = health.node_fault(name).filter(|it| it.is_persistent(scan.now))?;
-        let Remedy::Node(remedy) = fault.remedy else { return None };
+        let fault = health
+            .node_fault(name)
+            .filter(|it| it.is_persistent(scan.now))?;
+        let Remedy::Node(remedy) = fault.remedy else {
+            return None;
+        };
         Some((name, fault, remedy))
     });
     let faulty: Vec<_> = faulty.collect();
     let is_widespread = is_mass(faulty.len(), pool.members.len());
     let decide = |(name, fault, remedy): (&ServerName, Fault, NodeRemedy)| {
-        let due = timers.observe(Condition::Unhealthy(name.clone()), scan.now) + pool.automation.heal_after;
+        let due = timers.observe(Condition::Unhealthy(name.clone()), scan.now)
+            + pool.automation.heal_after;
         let inhibitor = (is_widespread.then(|| "many nodes have a fault".to_owned()))
             .or_else(|| has_tried(scan, pool, |it| it.heal_target() == Some(name)))
             .or_else(|| scan.repair_limit(name))
             .or_else(|| scan.cancellation(pool, Automation::AutoHeal));
         let verdict = match scan.await_run(pool, cluster) {
             Err(wait) => wait,
-            Ok(()) if scan.now < due => Verdict::waiting(format!("a repair of {name} is considered"), Some(due)),
+            Ok(()) if scan.now < due => {
+                Verdict::waiting(format!("a repair of {name} is considered"), Some(due))
+            }
             Ok(()) => {
-                let repair = Repair { pool: pool.name.clone(), server: name.clone(), reboot: false };
+                let repair = Repair {
+                    pool: pool.name.clone(),
+                    server: name.clone(),
+                    reboot: false,
+                };
                 act(pool, &fault, remedy.label(), inhibitor, repair.into())
             }
         };
@@ -86,13 +113,25 @@ pub(super) fn nodes<'a>(
 }
 
 /// Describes a recent run that has already made this repair.
-fn has_tried<'a>(scan: &Scan<'a>, pool: &'a Pool, is_repair: impl Fn(&Request) -> bool) -> Option<String> {
-    let mut recent = scan.runs(pool).take_while(|run| scan.is_within(run.last_event_at, HISTORY));
+fn has_tried<'a>(
+    scan: &Scan<'a>,
+    pool: &'a Pool,
+    is_repair: impl Fn(&Request) -> bool,
+) -> Option<String> {
+    let mut recent = scan
+        .runs(pool)
+        .take_while(|run| scan.is_within(run.last_event_at, HISTORY));
     let run = recent.find(|run| is_repair(&run.plan().request))?;
     Some(format!("run {} has already tried it", run.id()))
 }
 
-fn act(pool: &Pool, fault: &Fault, remedy: &str, inhibitor: Option<String>, request: Request) -> Verdict {
+fn act(
+    pool: &Pool,
+    fault: &Fault,
+    remedy: &str,
+    inhibitor: Option<String>,
+    request: Request,
+) -> Verdict {
     let is_auto = pool.automation.auto_heal == AutomationMode::Auto;
     let inhibitor = inhibitor.filter(|_| is_auto);
     let reason = explain(&fault.to_string(), remedy, inhibitor.as_deref());

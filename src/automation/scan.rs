@@ -246,11 +246,19 @@ impl<'a> Scan<'a> {
 
     /// Describes the fleet's hourly limit if it forbids healing another server.
     pub fn repair_limit(&self, server: &ServerName) -> Option<String> {
-        let automatic = self.recent_runs().filter(|run| run.automation() == Some(Automation::AutoHeal));
-        let healed: BTreeSet<_> = automatic.filter_map(|run| run.plan().request.heal_target()).collect();
+        let automatic = self
+            .recent_runs()
+            .filter(|run| run.automation() == Some(Automation::AutoHeal));
+        let healed: BTreeSet<_> = automatic
+            .filter_map(|run| run.plan().request.heal_target())
+            .collect();
         let limit = self.snapshot.fleet.settings.max_repairs_per_hour as usize;
-        (healed.len() >= limit && !healed.contains(server))
-            .then(|| format!("the limit of {} per hour is reached", format::count(limit, "repair")))
+        (healed.len() >= limit && !healed.contains(server)).then(|| {
+            format!(
+                "the limit of {} per hour is reached",
+                format::count(limit, "repair")
+            )
+        })
     }
 
     /// Describes a recent cancellation of an automatic run, which must not simply start again.

@@ -4,7 +4,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{fence::FenceOutcome, prober::ProbeResult};
 use crate::{
-    model::{ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName, control_plane::Inspection, script_output},
+    model::{
+        ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName,
+        control_plane::Inspection, script_output,
+    },
     plan::StepId,
     run::{EventKind, Job},
     ssh::TransportError,

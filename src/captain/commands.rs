@@ -129,7 +129,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 )
             }
             CommandKind::Power { .. } => {
-                if !self.power.has_taken(&self.state.snapshot, key) && !self.await_inspection(key, command, now) {
+                if !self.power.has_taken(&self.state.snapshot, key)
+                    && !self.await_inspection(key, command, now)
+                {
                     return Ok(());
                 }
                 self.power
@@ -243,9 +245,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             _ => None,
         };
         let is_recent = |at: Timestamp| now.duration_since(at) < MAX_CLUSTER_STATUS_AGE;
-        let cluster_is_fresh =
-            pool.is_none_or(|pool| self.last_api_attempt(pool, now).is_some_and(is_recent))
-                && self.is_inspected(command, wait.since);
+        let cluster_is_fresh = pool
+            .is_none_or(|pool| self.last_api_attempt(pool, now).is_some_and(is_recent))
+            && self.is_inspected(command, wait.since);
         // Probes of healthy servers may be queued behind unreachable ones, and preflight may wait
         // for an unreachable mirror.
         let max_wait = if matches!(command.kind, CommandKind::Check(_))
@@ -431,7 +433,10 @@ fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerNam
 /// Returns the pools whose control planes the command probes, or whose power it reads or cuts.
 fn pools_to_inspect(state: &ControllerState, command: &Command) -> Vec<PoolName> {
     let servers = match &command.kind {
-        CommandKind::Power { action: PowerAction::On, .. } => Vec::new(),
+        CommandKind::Power {
+            action: PowerAction::On,
+            ..
+        } => Vec::new(),
         CommandKind::Power { server, .. } => vec![server.clone()],
         _ => servers_to_probe(state, command),
     };

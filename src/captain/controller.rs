@@ -26,7 +26,9 @@ use super::{
     engine::Engine,
     external_change, fence,
     fence::FenceOutcome,
-    gateway, inspections::Inspections, inventory_watch, lifecycle,
+    gateway,
+    inspections::Inspections,
+    inventory_watch, lifecycle,
     lifecycle::ShutdownSignals,
     logs::LogCollections,
     manual_upload::ManualUploader,
@@ -275,7 +277,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 self.on_cluster_update(&pool, &status, now)?;
                 workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
-            ControllerInput::Inspected { pool, inspection } => self.on_inspected(&pool, inspection, now),
+            ControllerInput::Inspected { pool, inspection } => {
+                self.on_inspected(&pool, inspection, now)
+            }
             ControllerInput::ClusterLost { pool, reason } => {
                 self.on_cluster_lost(&pool, reason, now);
             }
@@ -687,7 +691,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
 
     /// Dates the pool's new faults, and buffers its status for the store.
     fn publish_cluster(&mut self, name: &PoolName, now: Timestamp) {
-        let Snapshot { fleet, observed, .. } = &mut self.state.snapshot;
+        let Snapshot {
+            fleet, observed, ..
+        } = &mut self.state.snapshot;
         let pool = fleet.pools.get(name);
         let onsets = pool.map(|pool| PoolHealth::new(fleet, observed, pool, now).onsets());
         if let Some(status) = observed.pools.get_mut(name) {

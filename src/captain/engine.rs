@@ -24,8 +24,8 @@ use super::{
 use crate::{
     download::Downloader,
     model::{
-        control_plane::ControlPlaneStatus,
         RunId, Script, ScriptVerb, Server, ServerName,
+        control_plane::ControlPlaneStatus,
         power::{Fencing, fencing},
     },
     plan::{Action, RunsOn, Step, StepId, policy::Transfer, script},
@@ -330,7 +330,12 @@ impl<T: Transport> Engine<T> {
             },
             quorum_check: (run.plan().pool.as_ref())
                 .filter(|_| step.policy.requires_quorum)
-                .map(|pool| (pool.clone(), bind(ControlPlaneStatus::script(pool), &target))),
+                .map(|pool| {
+                    (
+                        pool.clone(),
+                        bind(ControlPlaneStatus::script(pool), &target),
+                    )
+                }),
             env,
             target,
             control_plane,

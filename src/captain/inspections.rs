@@ -1,6 +1,9 @@
 //! Inspects each pool's etcd, API servers and endpoint over SSH, through one control plane at a time.
 
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
@@ -56,7 +59,10 @@ impl Inspections {
             };
             if self.tasks.contains_key(&pool.name)
                 || !self.requested.remove(&pool.name)
-                    && cluster.inspection.as_ref().is_some_and(|it| is_current(state, pool, it, now))
+                    && cluster
+                        .inspection
+                        .as_ref()
+                        .is_some_and(|it| is_current(state, pool, it, now))
             {
                 continue;
             }
@@ -65,21 +71,35 @@ impl Inspections {
             let task = tokio::spawn(async move {
                 let result = best_view(&*transport, &pool, &observers).await;
                 let inspection = Inspection { at: now, result };
-                drop(sender.send(ControllerInput::Inspected { pool: pool.name, inspection }).await);
+                drop(
+                    sender
+                        .send(ControllerInput::Inspected {
+                            pool: pool.name,
+                            inspection,
+                        })
+                        .await,
+                );
             });
             self.tasks.insert(name, AbortOnDropHandle::new(task));
         }
     }
 }
 
-fn is_current(state: &ControllerState, pool: &Pool, inspection: &Inspection, now: Timestamp) -> bool {
+fn is_current(
+    state: &ControllerState,
+    pool: &Pool,
+    inspection: &Inspection,
+    now: Timestamp,
+) -> bool {
     let interval = match &inspection.result {
         Ok(status) if !status.covers(pool) => return false,
         Ok(status) if status.all_work() => INSPECTION_INTERVAL,
         _ => RETRY_INTERVAL,
     };
     let released_at = &state.snapshot.fleet.released_at;
-    let mut changes = pool.with_role(Role::ControlPlane).filter_map(|(name, _)| released_at.get(name));
+    let mut changes = pool
+        .with_role(Role::ControlPlane)
+        .filter_map(|(name, _)| released_at.get(name));
     state.is_in_epoch(inspection.at, now)
         && (SignedDuration::ZERO..interval).contains(&now.duration_since(inspection.at))
         && !changes.any(|at| (inspection.at..=now).contains(at))
@@ -88,11 +108,26 @@ fn is_current(state: &ControllerState, pool: &Pool, inspection: &Inspection, now
 /// Returns the reachable control planes, each with its script. Those that last worked come first.
 fn observers(state: &ControllerState, pool: &Pool) -> Vec<(Server, Script)> {
     let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
-    let inspection = observed.pools.get(&pool.name).and_then(|it| it.inspection.as_ref());
+    let inspection = observed
+        .pools
+        .get(&pool.name)
+        .and_then(|it| it.inspection.as_ref());
     let previous = inspection.and_then(|it| it.result.as_ref().ok());
-    let mut names: Vec<_> = pool.with_role(Role::ControlPlane).map(|(name, _)| name).collect();
-    names.retain(|name| observed.servers.get(*name).is_none_or(|it| it.error.is_none()));
-    names.sort_by_key(|name| previous.and_then(|it| it.api_servers.get(*name)).is_none_or(Result::is_err));
+    let mut names: Vec<_> = pool
+        .with_role(Role::ControlPlane)
+        .map(|(name, _)| name)
+        .collect();
+    names.retain(|name| {
+        observed
+            .servers
+            .get(*name)
+            .is_none_or(|it| it.error.is_none())
+    });
+    names.sort_by_key(|name| {
+        previous
+            .and_then(|it| it.api_servers.get(*name))
+            .is_none_or(Result::is_err)
+    });
     let observer = |name| {
         let script = state.bind_to_machine(ControlPlaneStatus::script(pool), name);
         Some((fleet.servers.get(name)?.clone(), script))
@@ -110,11 +145,17 @@ async fn best_view(
     let mut best = Err("no control plane is reachable over SSH".to_owned());
     for (server, script) in observers {
         let view = inspect(transport, pool, server, script).await;
-        let has_quorum = |it: &ControlPlaneStatus| it.etcd().is_some_and(|it| it.voters().has_quorum());
-        if view.as_ref().is_ok_and(|it| it.all_work() || has_quorum(it)) {
+        let has_quorum =
+            |it: &ControlPlaneStatus| it.etcd().is_some_and(|it| it.voters().has_quorum());
+        if view
+            .as_ref()
+            .is_ok_and(|it| it.all_work() || has_quorum(it))
+        {
             return view;
         }
-        let rank = |view: &Result<ControlPlaneStatus, String>| view.as_ref().ok().map(ControlPlaneStatus::working);
+        let rank = |view: &Result<ControlPlaneStatus, String>| {
+            view.as_ref().ok().map(ControlPlaneStatus::working)
+        };
         if rank(&view) >= rank(&best) {
             best = view;
         }

@@ -260,7 +260,14 @@ impl PowerControl {
             return Ok(());
         };
         let mut session = match (
-            authorize(snapshot, &server, action, typed.as_deref(), &status, &self.losing_power(snapshot)),
+            authorize(
+                snapshot,
+                &server,
+                action,
+                typed.as_deref(),
+                &status,
+                &self.losing_power(snapshot),
+            ),
             session,
         ) {
             (Ok(_), Ok(session)) if action != PowerAction::Status => session,
@@ -353,7 +360,10 @@ fn authorize<'a>(
         fencing(&snapshot.fleet, &snapshot.observed, server, status.at) != Fencing::Off;
     let pool = snapshot.fleet.pool_of(server);
     // The pool's name confirms a loss of quorum, and so covers anything less.
-    if !action.cuts_power() || !may_be_running || pool.is_some_and(|it| typed == Some(it.name.as_str())) {
+    if !action.cuts_power()
+        || !may_be_running
+        || pool.is_some_and(|it| typed == Some(it.name.as_str()))
+    {
         return Ok(reading);
     }
     let loses_quorum = pool.filter(|pool| {
@@ -362,12 +372,16 @@ fn authorize<'a>(
         !remaining.is_ok_and(|it| it.is_none_or(Voters::has_quorum))
     });
     let (name, reason) = match loses_quorum {
-        Some(pool) => (pool.name.as_str(), format!("pool {} may lose etcd quorum without {server}", pool.name)),
+        Some(pool) => (
+            pool.name.as_str(),
+            format!("pool {} may lose etcd quorum without {server}", pool.name),
+        ),
         None if typed == Some(server.as_str()) => return Ok(reading),
         None => (server.as_str(), format!("{server} may be running")),
     };
     let message = format!("typed confirmation required: {reason}");
-    Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(format!("pass `--confirm {name}`")))
+    Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
+        .with_hint(format!("pass `--confirm {name}`")))
 }
 
 fn not_ready_members(snapshot: &Snapshot) -> BTreeSet<&ServerName> {

@@ -698,15 +698,19 @@ impl<T: Transport> StepTask<T> {
         let mut checks = 0;
         loop {
             let status = inspections::inspect(&*self.transport, pool, &self.target, script).await;
-            let etcd = status.and_then(|it| it.etcd.unwrap_or_else(|| Err("it is external".to_owned())));
+            let etcd =
+                status.and_then(|it| it.etcd.unwrap_or_else(|| Err("it is external".to_owned())));
             let etcd = etcd.map_err(|cause| {
                 let message = format!("cannot restart {name}: the state of etcd is unknown");
                 let error = Diagnostic::new(ErrorKind::StepFailed, message).with_cause(cause);
-                self.retry_or_fail(error.with_hint(format!("see `pooldeck pool show {}`", pool.name)))
+                self.retry_or_fail(
+                    error.with_hint(format!("see `pooldeck pool show {}`", pool.name)),
+                )
             })?;
             let remaining = etcd.voters_without(pool, &[name]);
             if remaining.has_quorum() {
-                self.reporter.line(&format!("{remaining} stay healthy without {name}"));
+                self.reporter
+                    .line(&format!("{remaining} stay healthy without {name}"));
                 return Ok(());
             }
             checks += 1;

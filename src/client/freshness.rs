@@ -112,7 +112,8 @@ impl Freshness {
                 return runs.any(|run| run.is_open() && run.plan().request.pool() == Some(pool));
             };
             let fresh = |at| requested_at.duration_since(at) < fleet.stale_after();
-            let health = PoolHealth::new(fleet, &snapshot.observed, &fleet.pools[pool], requested_at);
+            let health =
+                PoolHealth::new(fleet, &snapshot.observed, &fleet.pools[pool], requested_at);
             let inspected_at = status.inspection.as_ref().map(|it| it.at);
             let is_inspected = health.control_plane().is_ok() || Some(requested_at) < inspected_at;
             is_inspected

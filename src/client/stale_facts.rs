@@ -92,7 +92,10 @@ fn is_stale(
 ) -> bool {
     let is_old = |at| max_age < now.duration_since(at);
     // A probe of a control plane by name also inspects etcd.
-    let pool = snapshot.fleet.pool_of(server).filter(|it| it.is_control_plane(server));
+    let pool = snapshot
+        .fleet
+        .pool_of(server)
+        .filter(|it| it.is_control_plane(server));
     let cluster = pool.and_then(|it| snapshot.observed.pools.get(&it.name));
     if cluster.is_some_and(|it| it.inspection.as_ref().is_none_or(|it| is_old(it.at))) {
         return true;

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use crate::{
-    model::{
-        control_plane::Inspection,Fleet, NodeStatus, Observed, Role, scheduling::Taint},
+    model::{Fleet, NodeStatus, Observed, Role, control_plane::Inspection, scheduling::Taint},
     plan::{Plan, PlanError, Request, Site, plan},
 };
 
@@ -72,7 +71,10 @@ impl Projection {
         if !self.fleet.pools.contains_key(&pool.name) {
             cluster.broken_webhooks = Some(Vec::new());
         }
-        let inspected = cluster.inspection.as_ref().and_then(|it| it.result.as_ref().ok());
+        let inspected = cluster
+            .inspection
+            .as_ref()
+            .and_then(|it| it.result.as_ref().ok());
         if inspected.is_none_or(|it| !it.covers(&pool)) {
             cluster.inspection = Some(Inspection::healthy(&pool, now));
         }

@@ -15,9 +15,9 @@ use super::{
     pdb::CachedPdb,
     pods::{CachedPod, drain_impact, summarize_daemon_set, summarize_pod},
     requests, system_pods,
-    warnings::WarningCache,
     templates::TemplateTable,
     volumes::{CachedVolume, summarize_volume},
+    warnings::WarningCache,
 };
 use crate::model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
@@ -88,7 +88,11 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
             .is_some_and(|message| message.contains("NetworkPluginNotReady")),
         internal_ip: status.and_then(|status| {
             let mut addresses = status.addresses.iter().flatten();
-            addresses.find(|it| it.type_ == "InternalIP")?.address.parse().ok()
+            addresses
+                .find(|it| it.type_ == "InternalIP")?
+                .address
+                .parse()
+                .ok()
         }),
         pod_cidr: spec.and_then(|spec| spec.pod_cidr.as_ref()?.parse().ok()),
         ..NodeStatus::default()

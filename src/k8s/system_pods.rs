@@ -76,7 +76,13 @@ impl PodReadiness {
         let Some(status) = &pod.status else {
             return Self::default();
         };
-        let condition = |name| status.conditions.iter().flatten().find(|it| it.type_ == name);
+        let condition = |name| {
+            status
+                .conditions
+                .iter()
+                .flatten()
+                .find(|it| it.type_ == name)
+        };
         let containers = || {
             let init_containers = status.init_container_statuses.iter().flatten();
             init_containers.chain(status.container_statuses.iter().flatten())
@@ -87,15 +93,30 @@ impl PodReadiness {
             waiting.or_else(|| state.terminated.as_ref()?.reason.as_deref())
         });
         let restarts = containers().filter(|it| it.restart_count > 0);
-        let restarts = restarts.filter_map(|it| it.state.as_ref()?.running.as_ref()?.started_at.as_ref());
-        let uses_cni = pod.spec.as_ref().is_some_and(|it| it.host_network != Some(true));
-        let sandbox = condition("PodReadyToStartContainers").filter(|_| uses_cni).and_then(|it| {
-            let at = it.last_transition_time.as_ref()?.0;
-            Some(if it.status == "True" { Sandbox::Created(at) } else { Sandbox::MissingSince(at) })
-        });
+        let restarts =
+            restarts.filter_map(|it| it.state.as_ref()?.running.as_ref()?.started_at.as_ref());
+        let uses_cni = pod
+            .spec
+            .as_ref()
+            .is_some_and(|it| it.host_network != Some(true));
+        let sandbox = condition("PodReadyToStartContainers")
+            .filter(|_| uses_cni)
+            .and_then(|it| {
+                let at = it.last_transition_time.as_ref()?.0;
+                Some(if it.status == "True" {
+                    Sandbox::Created(at)
+                } else {
+                    Sandbox::MissingSince(at)
+                })
+            });
         Self {
             is_ready: condition("Ready").is_some_and(|it| it.status == "True"),
-            reason: reason.map(|it| it.chars().filter(char::is_ascii_alphanumeric).take(64).collect()),
+            reason: reason.map(|it| {
+                it.chars()
+                    .filter(char::is_ascii_alphanumeric)
+                    .take(64)
+                    .collect()
+            }),
             restarted: restarts.map(|it| it.0).max(),
             sandbox: sandbox.unwrap_or_default(),
         }
@@ -103,7 +124,9 @@ impl PodReadiness {
 
     /// Describes why the pod does not work, to follow its name in a sentence.
     fn problem(&self, now: Timestamp) -> Option<String> {
-        let has_restarted = self.restarted.is_some_and(|at| now.duration_since(at).abs() < STABLE_AFTER);
+        let has_restarted = self
+            .restarted
+            .is_some_and(|at| now.duration_since(at).abs() < STABLE_AFTER);
         match &self.reason {
             _ if self.is_ready => has_restarted.then(|| "has just restarted".to_owned()),
             Some(reason) => Some(format!("is not Ready ({reason})")),
@@ -120,12 +143,19 @@ pub(super) fn find_problems(
     now: Timestamp,
 ) {
     let daemon_sets = objects.daemon_sets.into_iter().flatten();
-    let expected: BTreeSet<_> = daemon_sets.filter_map(|(name, it)| Component::of(name, it)).collect();
-    status.lacks_cni_daemon_set = objects.daemon_sets.is_some() && !expected.contains(&Component::Cni);
+    let expected: BTreeSet<_> = daemon_sets
+        .filter_map(|(name, it)| Component::of(name, it))
+        .collect();
+    status.lacks_cni_daemon_set =
+        objects.daemon_sets.is_some() && !expected.contains(&Component::Cni);
 
     let mut by_node: BTreeMap<(&str, Component), (&str, &CachedPod)> = BTreeMap::new();
     let mut dns = Vec::new();
-    for (name, pod) in objects.pods.iter().filter(|(_, it)| !it.finished && !it.terminating) {
+    for (name, pod) in objects
+        .pods
+        .iter()
+        .filter(|(_, it)| !it.finished && !it.terminating)
+    {
         match (Component::of(name, pod), &pod.node) {
             (Some(Component::CoreDns), _) => dns.push((name.as_str(), pod)),
             (Some(component), Some(node)) => drop(by_node.insert((node, component), (name, pod))),
@@ -134,7 +164,9 @@ pub(super) fn find_problems(
     }
     status.dns_problem = dns_problem(&dns, now);
 
-    let mut sandboxes = warnings.map(|it| sandbox_failures(objects.pods, it)).unwrap_or_default();
+    let mut sandboxes = warnings
+        .map(|it| sandbox_failures(objects.pods, it))
+        .unwrap_or_default();
     for (name, node) in &mut status.nodes {
         let problem = |component: Component| match by_node.get(&(name.as_str(), component)) {
             None => Some(format!("it has no {component} pod")),
@@ -152,11 +184,21 @@ pub(super) fn find_problems(
 
 /// A replica that is merely unscheduled or starting is no problem while another one is Ready.
 fn dns_problem(pods: &[(&str, &CachedPod)], now: Timestamp) -> Option<String> {
-    let problems = pods.iter().filter_map(|(name, pod)| Some((name, pod, pod.readiness.problem(now)?)));
+    let problems = pods
+        .iter()
+        .filter_map(|(name, pod)| Some((name, pod, pod.readiness.problem(now)?)));
     let problems: Vec<_> = problems.collect();
-    let is_crashing = |pod: &CachedPod| matches!(pod.readiness.reason.as_deref(), Some("CrashLoopBackOff" | "Error" | "OOMKilled"));
+    let is_crashing = |pod: &CachedPod| {
+        matches!(
+            pod.readiness.reason.as_deref(),
+            Some("CrashLoopBackOff" | "Error" | "OOMKilled")
+        )
+    };
     let ready = pods.len() - problems.len();
-    match problems.iter().find(|(_, pod, _)| ready == 0 || is_crashing(pod)) {
+    match problems
+        .iter()
+        .find(|(_, pod, _)| ready == 0 || is_crashing(pod))
+    {
         Some((name, _, problem)) => Some(format!(
             "{ready} of {} CoreDNS pods work: pod {name} {problem}",
             pods.len()
@@ -167,7 +209,10 @@ fn dns_problem(pods: &[(&str, &CachedPod)], now: Timestamp) -> Option<String> {
 
 /// Describes, by node, a pod whose sandbox keeps failing. If the node has created another sandbox
 /// since, the cause is in that pod's spec and not in the node.
-fn sandbox_failures<'a>(pods: &'a BTreeMap<String, CachedPod>, warnings: &WarningCache) -> BTreeMap<&'a str, String> {
+fn sandbox_failures<'a>(
+    pods: &'a BTreeMap<String, CachedPod>,
+    warnings: &WarningCache,
+) -> BTreeMap<&'a str, String> {
     let mut failures = BTreeMap::new();
     for (name, event) in warnings.of_pods("FailedCreatePodSandBox") {
         let Some(pod) = pods.get(name).filter(|it| !it.terminating && !it.finished) else {
@@ -177,14 +222,18 @@ fn sandbox_failures<'a>(pods: &'a BTreeMap<String, CachedPod>, warnings: &Warnin
             continue;
         };
         let is_later_success = |other: &CachedPod| {
-            matches!(other.readiness.sandbox, Sandbox::Created(at) if since < at) && other.node == pod.node
+            matches!(other.readiness.sandbox, Sandbox::Created(at) if since < at)
+                && other.node == pod.node
         };
         if event.count >= MIN_SANDBOX_FAILURES
             && since <= event.last
             && !failures.contains_key(node.as_str())
             && !pods.values().any(is_later_success)
         {
-            failures.insert(node.as_str(), format!("pod {name} cannot start: {}", event.message));
+            failures.insert(
+                node.as_str(),
+                format!("pod {name} cannot start: {}", event.message),
+            );
         }
     }
     failures
@@ -224,9 +273,18 @@ mod tests {
     fn status(pods: Vec<(&str, CachedPod)>, warnings: Option<&WarningCache>) -> ClusterStatus {
         let flannel = pod("", ("app", "flannel"), &json!({}));
         let daemon_sets = BTreeMap::from([("kube-flannel/ds".to_owned(), flannel)]);
-        let pods = pods.into_iter().map(|(name, it)| (name.to_owned(), it)).collect();
+        let pods = pods
+            .into_iter()
+            .map(|(name, it)| (name.to_owned(), it))
+            .collect();
         let nodes = BTreeMap::from([("a".to_owned(), NodeStatus::default())]);
-        let objects = CachedObjects { nodes: &nodes, pods: &pods, budgets: None, volumes: None, daemon_sets: Some(&daemon_sets) };
+        let objects = CachedObjects {
+            nodes: &nodes,
+            pods: &pods,
+            budgets: None,
+            volumes: None,
+            daemon_sets: Some(&daemon_sets),
+        };
         crate::k8s::snapshot::build_status(objects, warnings, NOW.parse().unwrap())
     }
 
@@ -237,8 +295,16 @@ mod tests {
         for (name, state, expected) in [
             ("kube-flannel/f", ready(), None),
             ("kube-flannel/f", started("2026-12-01T11:00:00Z"), None),
-            ("kube-flannel/f", started("2026-12-01T11:59:58Z"), Some("pod kube-flannel/f has just restarted")),
-            ("kube-flannel/f", crashing, Some("pod kube-flannel/f is not Ready (CrashLoopBackOff)")),
+            (
+                "kube-flannel/f",
+                started("2026-12-01T11:59:58Z"),
+                Some("pod kube-flannel/f has just restarted"),
+            ),
+            (
+                "kube-flannel/f",
+                crashing,
+                Some("pod kube-flannel/f is not Ready (CrashLoopBackOff)"),
+            ),
             ("tenant/f", ready(), Some("it has no CNI pod")),
         ] {
             let status = status(vec![(name, pod("a", ("app", "flannel"), &state))], None);
@@ -257,26 +323,49 @@ mod tests {
         ] {
             let pods = ["kube-system/a", "kube-system/b"].into_iter().zip(&states);
             let pods = pods.map(|(name, it)| (name, pod("a", ("k8s-app", "kube-dns"), it)));
-            assert_eq!(status(pods.collect(), None).dns_problem.is_some(), is_problem, "{states:?}");
+            assert_eq!(
+                status(pods.collect(), None).dns_problem.is_some(),
+                is_problem,
+                "{states:?}"
+            );
         }
     }
 
     #[test]
     fn sandbox_failures_blame_the_node_unless_a_later_sandbox_works() {
-        for (count, other_created, is_problem) in [(1, "10:00", false), (3, "10:00", true), (3, "11:59", false)] {
+        for (count, other_created, is_problem) in
+            [(1, "10:00", false), (3, "10:00", true), (3, "11:59", false)]
+        {
             let event = json!({
                 "metadata": {}, "type": "Warning", "reason": "FailedCreatePodSandBox", "message": "no IP addresses",
                 "involvedObject": {"kind": "Pod", "namespace": "shop", "name": "new"}, "count": count, "lastTimestamp": NOW
             });
             let mut warnings = WarningCache::default();
-            warnings.apply(watcher::Event::Apply(serde_json::from_value(event).unwrap()));
+            warnings.apply(watcher::Event::Apply(
+                serde_json::from_value(event).unwrap(),
+            ));
             let pods = vec![
                 ("kube-flannel/f", pod("a", ("app", "flannel"), &ready())),
-                ("shop/new", pod("a", ("app", "x"), &sandbox("False", "2026-12-01T11:58:00Z"))),
-                ("shop/other", pod("a", ("app", "x"), &sandbox("True", &format!("2026-12-01T{other_created}:00Z")))),
+                (
+                    "shop/new",
+                    pod("a", ("app", "x"), &sandbox("False", "2026-12-01T11:58:00Z")),
+                ),
+                (
+                    "shop/other",
+                    pod(
+                        "a",
+                        ("app", "x"),
+                        &sandbox("True", &format!("2026-12-01T{other_created}:00Z")),
+                    ),
+                ),
             ];
             let expected = is_problem.then_some("pod shop/new cannot start: no IP addresses");
-            assert_eq!(status(pods, Some(&warnings)).nodes["a"].network_problem.as_deref(), expected);
+            assert_eq!(
+                status(pods, Some(&warnings)).nodes["a"]
+                    .network_problem
+                    .as_deref(),
+                expected
+            );
         }
     }
 }

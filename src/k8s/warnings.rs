@@ -128,7 +128,9 @@ fn to_warning(event: &Event) -> Option<WarningEvent> {
 /// Drops the start of a sandbox error, up to the sandbox's ID, which would fill the message before its
 /// cause begins.
 fn shorten(message: &str) -> &str {
-    let cause = message.split_once("for sandbox \"").and_then(|(_, rest)| rest.split_once("\": "));
+    let cause = message
+        .split_once("for sandbox \"")
+        .and_then(|(_, rest)| rest.split_once("\": "));
     cause.map_or(message, |(_, cause)| cause)
 }
 

@@ -21,8 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{
     ClusterApi, addons, pdb, pods, snapshot, usage, volumes, warnings::WarningCache,
-    watch_cache::WatchCache,
-    webhooks,
+    watch_cache::WatchCache, webhooks,
 };
 use crate::{
     model::{ClusterStatus, Pool, Server, endpoint::API_PORT},

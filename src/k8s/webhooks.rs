@@ -42,19 +42,34 @@ async fn find_broken(client: &Client) -> Option<Vec<BrokenWebhook>> {
     for it in list::<ValidatingWebhookConfiguration>(client, ListParams::default()).await? {
         let owner = format!("validatingwebhookconfiguration {}", it.name_any());
         candidates.extend(it.webhooks.iter().flatten().filter_map(|it| {
-            fails_closed(&owner, &it.name, it.failure_policy.as_deref(), &it.client_config, it.rules.as_deref()?)
+            fails_closed(
+                &owner,
+                &it.name,
+                it.failure_policy.as_deref(),
+                &it.client_config,
+                it.rules.as_deref()?,
+            )
         }));
     }
     for it in list::<MutatingWebhookConfiguration>(client, ListParams::default()).await? {
         let owner = format!("mutatingwebhookconfiguration {}", it.name_any());
         candidates.extend(it.webhooks.iter().flatten().filter_map(|it| {
-            fails_closed(&owner, &it.name, it.failure_policy.as_deref(), &it.client_config, it.rules.as_deref()?)
+            fails_closed(
+                &owner,
+                &it.name,
+                it.failure_policy.as_deref(),
+                &it.client_config,
+                it.rules.as_deref()?,
+            )
         }));
     }
     let mut backends = BTreeMap::new();
     for webhook in &candidates {
         if !backends.contains_key(&webhook.service) {
-            backends.insert(webhook.service.clone(), has_backend(client, &webhook.service).await?);
+            backends.insert(
+                webhook.service.clone(),
+                has_backend(client, &webhook.service).await?,
+            );
         }
     }
     candidates.retain(|it| !backends[&it.service]);
@@ -71,17 +86,24 @@ fn fails_closed(
     client: &WebhookClientConfig,
     rules: &[RuleWithOperations],
 ) -> Option<BrokenWebhook> {
-    let service = client.service.as_ref().filter(|_| failure_policy != Some("Ignore") && !rules.is_empty())?;
+    let service = client
+        .service
+        .as_ref()
+        .filter(|_| failure_policy != Some("Ignore") && !rules.is_empty())?;
     let has = |values: &Option<Vec<String>>, wanted: &str| {
-        values.iter().flatten().any(|it| [wanted, "*", "*/*"].contains(&it.as_str()))
+        values
+            .iter()
+            .flatten()
+            .any(|it| [wanted, "*", "*/*"].contains(&it.as_str()))
     };
     let printable = |text: &str| text.chars().filter(|c| !c.is_control()).take(320).collect();
     Some(BrokenWebhook {
         configuration: printable(configuration),
         name: printable(name),
         service: printable(&format!("{}/{}", service.namespace, service.name)),
-        rejects_pods: (rules.iter())
-            .any(|it| has(&it.api_groups, "") && has(&it.resources, "pods") && has(&it.operations, "CREATE")),
+        rejects_pods: (rules.iter()).any(|it| {
+            has(&it.api_groups, "") && has(&it.resources, "pods") && has(&it.operations, "CREATE")
+        }),
     })
 }
 
@@ -91,7 +113,7 @@ async fn has_backend(client: &Client, service: &str) -> Option<bool> {
     let selector = ListParams::default().labels(&format!("kubernetes.io/service-name={name}"));
     let slices = Api::<EndpointSlice>::namespaced(client.clone(), namespace);
     let slices = slices.list(&selector.match_any()).await.ok()?;
-    let mut endpoints = slices.iter().flat_map(|it| it.endpoints.iter().flatten());
+    let mut endpoints = slices.iter().flat_map(|it| &it.endpoints);
     // The API reference tells consumers to treat an unknown state as ready.
     if endpoints.any(|it| it.conditions.as_ref().and_then(|it| it.ready) != Some(false)) {
         return Some(true);
@@ -118,10 +140,18 @@ mod tests {
             (Some("Ignore"), &service, "pods", None),
             (Some("Fail"), &url, "pods", None),
         ] {
-            let rule = json!({"apiGroups": [""], "operations": ["CREATE"], "resources": [resource]});
-            let (client, rule) = (from_value(client.clone()).unwrap(), from_value(rule).unwrap());
+            let rule =
+                json!({"apiGroups": [""], "operations": ["CREATE"], "resources": [resource]});
+            let (client, rule) = (
+                from_value(client.clone()).unwrap(),
+                from_value(rule).unwrap(),
+            );
             let found = fails_closed("c", "w", policy, &client, &[rule]);
-            assert_eq!(found.map(|it| it.rejects_pods), expected, "{policy:?} {resource}");
+            assert_eq!(
+                found.map(|it| it.rejects_pods),
+                expected,
+                "{policy:?} {resource}"
+            );
         }
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! `assets/steps/inspect-control-plane.sh` reports it. The output is untrusted, so it is bounded.
 
-use std::{collections::{BTreeMap, BTreeSet}, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -53,7 +56,9 @@ impl ControlPlaneStatus {
     /// Returns the script that reports the status of `pool`. It runs on any of its control planes.
     pub fn script(pool: &Pool) -> Script {
         let control_planes = pool.with_role(Role::ControlPlane);
-        let addresses: Vec<_> = control_planes.map(|(_, it)| it.address.to_string()).collect();
+        let addresses: Vec<_> = control_planes
+            .map(|(_, it)| it.address.to_string())
+            .collect();
         let endpoint = has_load_balancer(pool).then(|| pool.api().to_string());
         Script::new(Self::SCRIPT, ScriptVerb::Check)
             .with("POOLDECK_POOL", &pool.name)
@@ -77,30 +82,37 @@ impl ControlPlaneStatus {
         Ok(Self {
             etcd: (!pool.external_etcd).then(|| responses.etcd()),
             api_servers: api_servers.collect(),
-            endpoint_error: responses.get("endpoint").err().filter(|_| has_load_balancer(pool)),
+            endpoint_error: responses
+                .get("endpoint")
+                .err()
+                .filter(|_| has_load_balancer(pool)),
         })
     }
 
     fn healthy(pool: &Pool) -> Self {
         let control_planes = || pool.with_role(Role::ControlPlane);
-        let members = control_planes().zip(1..).map(|((name, member), id)| EtcdMember {
-            id,
-            name: name.to_string(),
-            host: member.address.to_string(),
-            is_learner: false,
-            status: Ok(MemberStatus {
-                leader: Some(1),
-                size: Bytes(0),
-                quota: DEFAULT_ETCD_QUOTA,
-            }),
-        });
+        let members = control_planes()
+            .zip(1..)
+            .map(|((name, member), id)| EtcdMember {
+                id,
+                name: name.to_string(),
+                host: member.address.to_string(),
+                is_learner: false,
+                status: Ok(MemberStatus {
+                    leader: Some(1),
+                    size: Bytes(0),
+                    quota: DEFAULT_ETCD_QUOTA,
+                }),
+            });
         let etcd = EtcdStatus {
             members: members.collect(),
             alarms: Some(BTreeSet::new()),
         };
         Self {
             etcd: (!pool.external_etcd).then_some(Ok(etcd)),
-            api_servers: control_planes().map(|(name, _)| (name.clone(), Ok(()))).collect(),
+            api_servers: control_planes()
+                .map(|(name, _)| (name.clone(), Ok(())))
+                .collect(),
             endpoint_error: None,
         }
     }
@@ -172,7 +184,9 @@ impl Responses<'_> {
     fn member(&self, entry: &MemberEntry) -> EtcdMember {
         let url = entry.peer_urls.first().map_or("", String::as_str);
         let authority = url.split_once("://").map_or(url, |(_, rest)| rest);
-        let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+        let host = authority
+            .rsplit_once(':')
+            .map_or(authority, |(host, _)| host);
         // Before 3.6, etcd does not report its quota.
         let flag = self.get("quota").ok().and_then(|it| it.trim().parse().ok());
         let status = self.json::<StatusResponse>(&format!("member/{host}"));
@@ -181,10 +195,15 @@ impl Responses<'_> {
             let status = MemberStatus {
                 leader: Some(response.leader.0).filter(|id| *id != 0),
                 size: Bytes(response.db_size.0),
-                quota: quotas.into_iter().find(|it| *it > 0).map_or(DEFAULT_ETCD_QUOTA, Bytes),
+                quota: quotas
+                    .into_iter()
+                    .find(|it| *it > 0)
+                    .map_or(DEFAULT_ETCD_QUOTA, Bytes),
             };
             let is_same = response.header.member_id.0 == entry.id.0;
-            is_same.then_some(status).ok_or_else(|| "another member has its address".to_owned())
+            is_same
+                .then_some(status)
+                .ok_or_else(|| "another member has its address".to_owned())
         });
         EtcdMember {
             id: entry.id.0,

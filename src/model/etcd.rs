@@ -39,7 +39,9 @@ pub struct MemberStatus {
 }
 
 /// A cluster-wide alarm. See "Maintenance" in the etcd documentation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display,
+)]
 #[serde(rename_all = "UPPERCASE")]
 #[strum(serialize_all = "UPPERCASE")]
 pub enum EtcdAlarm {
@@ -80,7 +82,9 @@ impl EtcdMember {
     }
 
     pub fn is_leader(&self) -> bool {
-        self.status.as_ref().is_ok_and(|it| it.leader == Some(self.id))
+        self.status
+            .as_ref()
+            .is_ok_and(|it| it.leader == Some(self.id))
     }
 
     /// Returns the control plane of `pool` that runs this member.
@@ -92,9 +96,8 @@ impl EtcdMember {
         let control_planes = || pool.with_role(Role::ControlPlane);
         let host = self.host.parse().ok();
         let by_address = control_planes().find(|(_, it)| Some(it.address) == host);
-        let by_name = || {
-            control_planes().find(|(name, _)| self.status.is_ok() && name.as_str() == self.name)
-        };
+        let by_name =
+            || control_planes().find(|(name, _)| self.status.is_ok() && name.as_str() == self.name);
         by_address.or_else(by_name).map(|(name, _)| name)
     }
 }
@@ -122,7 +125,9 @@ impl EtcdStatus {
         let voters = self.members.iter().filter(|it| !it.is_learner);
         Voters {
             total: voters.clone().count(),
-            healthy: voters.filter(|it| it.is_healthy() && is_running(it)).count(),
+            healthy: voters
+                .filter(|it| it.is_healthy() && is_running(it))
+                .count(),
         }
     }
 
@@ -154,7 +159,10 @@ impl EtcdStatus {
 
     /// Names the voters that are not healthy, for an error message.
     pub fn describe_unhealthy(&self, pool: &Pool) -> String {
-        let unhealthy = self.members.iter().filter(|it| !it.is_learner && !it.is_healthy());
+        let unhealthy = self
+            .members
+            .iter()
+            .filter(|it| !it.is_learner && !it.is_healthy());
         let each = unhealthy.map(|member| match (member.server(pool), &member.status) {
             (None, _) => format!("member {member} is not a control plane of the pool and is down"),
             (Some(server), Ok(_)) => format!("etcd on {server} has no leader"),
@@ -167,7 +175,9 @@ impl EtcdStatus {
     pub fn quorum_hint(&self, pool: &Pool) -> String {
         let name = &pool.name;
         if !self.voters().has_quorum() {
-            format!("start the members that are down, or run `pooldeck pool restore {name} --from BACKUP`")
+            format!(
+                "start the members that are down, or run `pooldeck pool restore {name} --from BACKUP`"
+            )
         } else if self.extra_members(pool).any(|it| it.status.is_err()) {
             format!("remove the stale member with `pooldeck pool repair {name}`")
         } else {

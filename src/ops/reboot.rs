@@ -220,11 +220,20 @@ fn is_control_plane(pool: &Pool, name: &ServerName) -> bool {
 }
 
 /// Fails if another control plane is down already. `reboot.sh` waits for all of them.
-pub(super) fn require_ready_control_planes(draft: &Draft, first: &ServerName) -> Result<(), PlanError> {
+pub(super) fn require_ready_control_planes(
+    draft: &Draft,
+    first: &ServerName,
+) -> Result<(), PlanError> {
     let (ready, total) = draft.summary.quorum.before;
     if ready == total {
         return Ok(());
     }
-    let reason = format!("only {ready} of {total} control planes are Ready, so etcd quorum is at risk");
-    Err(PlanError::cannot("reboot", first, reason, "repair the other control planes first"))
+    let reason =
+        format!("only {ready} of {total} control planes are Ready, so etcd quorum is at risk");
+    Err(PlanError::cannot(
+        "reboot",
+        first,
+        reason,
+        "repair the other control planes first",
+    ))
 }

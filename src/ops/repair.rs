@@ -36,7 +36,11 @@ impl Operation for Repair {
         let is_testable = pool.members.len() > 1 && !context.observed.awaits_cni(pool);
         let test = is_testable.then(|| (Action::VerifyNode, env::smoke_test(pool, name)));
         let mut builder = StepBuilder::default();
-        builder.chain(name, &[], self.steps(context, pool, remedy).into_iter().chain(test));
+        builder.chain(
+            name,
+            &[],
+            self.steps(context, pool, remedy).into_iter().chain(test),
+        );
         for step in &mut builder.steps {
             step.policy.undo = UndoRule::Never;
         }
@@ -70,7 +74,8 @@ impl Operation for Repair {
             summary.cautions.push(effect);
         }
         if remedy == NodeRemedy::Register {
-            let caution = "restores the inventory's labels, but not labels or taints that were set by hand";
+            let caution =
+                "restores the inventory's labels, but not labels or taints that were set by hand";
             summary.cautions.push(caution.to_owned());
         }
         Ok(draft)
@@ -101,16 +106,25 @@ impl Repair {
     fn require_access(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<(), PlanError> {
         let name = &self.server;
         let is_enabled = context.server(name)?.enabled;
-        let error = context.observed.servers.get(name).and_then(|it| it.error.as_ref());
+        let error = context
+            .observed
+            .servers
+            .get(name)
+            .and_then(|it| it.error.as_ref());
         if !pool.members.contains_key(name) {
             let reason = format!("it is not a member of pool \"{}\"", pool.name);
             Err(self.reject(&reason, &format!("see `pooldeck pool show {}`", pool.name)))
         } else if !is_enabled {
-            Err(self.reject("it is not enabled in the inventory", "set `pooldeck_use: true` for it"))
+            Err(self.reject(
+                "it is not enabled in the inventory",
+                "set `pooldeck_use: true` for it",
+            ))
         } else if let Some(error) = error {
             Err(self.reject(
                 &format!("no SSH connection ({})", error.kind.label()),
-                &format!("run `pooldeck server power {name} cycle` or `pooldeck server replace {name}`"),
+                &format!(
+                    "run `pooldeck server power {name} cycle` or `pooldeck server replace {name}`"
+                ),
             ))
         } else {
             Ok(())
@@ -118,7 +132,11 @@ impl Repair {
     }
 
     /// Returns the cause of the node's fault and the remedy to apply.
-    fn diagnose(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<(String, NodeRemedy), PlanError> {
+    fn diagnose(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+    ) -> Result<(String, NodeRemedy), PlanError> {
         let name = &self.server;
         let drain_first = format!(
             "to drain and reboot it, run `pooldeck pool reboot {} --server {name}`",
@@ -129,9 +147,14 @@ impl Repair {
             return Err(self.reject("no fault is observed on it", &drain_first));
         };
         match fault.remedy {
-            _ if self.reboot && fault.kind == FaultKind::NotReady => Ok((fault.cause, NodeRemedy::Reboot)),
+            _ if self.reboot && fault.kind == FaultKind::NotReady => {
+                Ok((fault.cause, NodeRemedy::Reboot))
+            }
             _ if self.reboot => Err(self.reject(
-                &format!("a reboot without a drain is not the remedy: {}", fault.cause),
+                &format!(
+                    "a reboot without a drain is not the remedy: {}",
+                    fault.cause
+                ),
                 &fault.hint(),
             )),
             Remedy::Node(remedy) => Ok((fault.cause, remedy)),
@@ -139,23 +162,43 @@ impl Repair {
         }
     }
 
-    fn steps(&self, context: &PlanContext<'_>, pool: &Pool, remedy: NodeRemedy) -> Vec<(Action, Env)> {
+    fn steps(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        remedy: NodeRemedy,
+    ) -> Vec<(Action, Env)> {
         let (name, member) = (&self.server, &pool.members[&self.server]);
         let is_control_plane = pool.is_control_plane(name);
-        let node = |extra: Env| env::node_name(name).into_iter().chain(extra).collect::<Env>();
+        let node = |extra: Env| {
+            env::node_name(name)
+                .into_iter()
+                .chain(extra)
+                .collect::<Env>()
+        };
         let flag = |key, is_set: bool| env::env([(key, if is_set { "1" } else { "" }.to_owned())]);
 
         let own_member = env::etcd_members(&[member.address]).filter(|_| is_control_plane);
-        let restart = (Action::RestartKubelet, node(own_member.into_iter().collect()));
+        let restart = (
+            Action::RestartKubelet,
+            node(own_member.into_iter().collect()),
+        );
         let mut registered = node(flag("AWAITS_NETWORK", true));
         // An adopted control plane may run workloads, so it gets no taint.
         registered.extend(flag("MARK_ROLE", is_control_plane && !pool.adopted));
         let register = (Action::RestartKubelet, registered);
-        let network = (Action::RestartNetwork, node(env::env([("CNI", pool.cni.to_string())])));
+        let network = (
+            Action::RestartNetwork,
+            node(env::env([("CNI", pool.cni.to_string())])),
+        );
         let mut labels = env::await_ready(pool, name, member, context.fleet.servers.get(name));
         // During an unfinished upgrade, the node's version is not the pool's.
         let version = context.facts(name).and_then(|it| it.kubelet.clone());
-        labels.extend(version.into_iter().flat_map(|it| env::env([("VERSION", it)])));
+        labels.extend(
+            version
+                .into_iter()
+                .flat_map(|it| env::env([("VERSION", it)])),
+        );
         let label = (Action::AwaitReady, labels);
 
         match remedy {
@@ -165,12 +208,21 @@ impl Repair {
             NodeRemedy::Register if context.observed.awaits_cni(pool) => vec![register, label],
             NodeRemedy::Register => vec![register, network, label],
             NodeRemedy::Rejoin => {
-                let join = env::join(name, member, &[], &pool.repos, !context.observed.awaits_cni(pool));
+                let join = env::join(
+                    name,
+                    member,
+                    &[],
+                    &pool.repos,
+                    !context.observed.awaits_cni(pool),
+                );
                 vec![(Action::Rejoin, join), network, label]
             }
             NodeRemedy::Reboot => {
                 let reboot = (Action::Reboot, node(flag("UNLESS_READY", true)));
-                [reboot].into_iter().chain(is_control_plane.then_some(restart)).collect()
+                [reboot]
+                    .into_iter()
+                    .chain(is_control_plane.then_some(restart))
+                    .collect()
             }
         }
     }

@@ -65,7 +65,12 @@ impl Operation for RepairPool {
         if vip || cni {
             // Proves that the endpoint works and that the nodes have recovered.
             let unavailable = context.unavailable(pool, &[]);
-            builder.add(Action::VerifyPool, coordinator, &needs, env::verify(pool, unavailable.iter()));
+            builder.add(
+                Action::VerifyPool,
+                coordinator,
+                &needs,
+                env::verify(pool, unavailable.iter()),
+            );
         }
         for step in &mut builder.steps {
             step.policy.undo = UndoRule::Never;
@@ -77,7 +82,10 @@ impl Operation for RepairPool {
         draft.baseline(context, pool);
         draft.note_rollback("the run ends at the first failure, and undoes nothing");
         draft.summary.title = format!("repair {}: {}", pool.name, parts.join(", "));
-        draft.summary.cautions.extend(faults.into_iter().map(|it| it.cause));
+        draft
+            .summary
+            .cautions
+            .extend(faults.into_iter().map(|it| it.cause));
         if vip {
             draft.allow_node_networks(context);
         }
@@ -109,18 +117,36 @@ struct EtcdRepair<'a> {
 }
 
 impl<'a> EtcdRepair<'a> {
-    fn new(context: &PlanContext<'a>, pool: &'a Pool, keep_members: bool) -> Result<Self, PlanError> {
+    fn new(
+        context: &PlanContext<'a>,
+        pool: &'a Pool,
+        keep_members: bool,
+    ) -> Result<Self, PlanError> {
         pool.require_stacked_etcd()?;
         let health = context.health(pool);
         let show = format!("see `pooldeck pool show {}`", pool.name);
         let reject = |reason: &str, hint| {
-            PlanError::precondition(format!("cannot repair pool \"{}\": {reason}", pool.name), hint)
+            PlanError::precondition(
+                format!("cannot repair pool \"{}\": {reason}", pool.name),
+                hint,
+            )
         };
         let status = health.etcd().and_then(|it| it.ok_or("it is external"));
-        let status = status.map_err(|cause| reject(&format!("the state of etcd is unknown: {cause}"), show.clone()))?;
+        let status = status.map_err(|cause| {
+            reject(
+                &format!("the state of etcd is unknown: {cause}"),
+                show.clone(),
+            )
+        })?;
         let mut faults = health.pool_faults().into_iter();
         let is_manual = |it: &Fault| {
-            matches!((it.kind, &it.remedy), (FaultKind::EtcdQuorum | FaultKind::EtcdAlarm, Remedy::Manual(_)))
+            matches!(
+                (it.kind, &it.remedy),
+                (
+                    FaultKind::EtcdQuorum | FaultKind::EtcdAlarm,
+                    Remedy::Manual(_)
+                )
+            )
         };
         if let Some(fault) = faults.find(is_manual) {
             return Err(reject(&fault.cause, fault.hint()));
@@ -128,15 +154,27 @@ impl<'a> EtcdRepair<'a> {
         let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
         let member = |name| status.member_on(pool, name);
         let mut servers: Vec<_> = control_planes
-            .filter(|name| context.can_change(name) && member(name).is_some_and(EtcdMember::is_healthy))
+            .filter(|name| {
+                context.can_change(name) && member(name).is_some_and(EtcdMember::is_healthy)
+            })
             .collect();
         servers.sort_by_key(|name| member(name).is_some_and(EtcdMember::is_leader));
         if servers.is_empty() {
-            return Err(reject("no control plane is enabled, reachable and healthy", show));
+            return Err(reject(
+                "no control plane is enabled, reachable and healthy",
+                show,
+            ));
         }
         let extra = status.extra_members(pool);
-        let stale = extra.filter(|it| it.status.is_err() && !keep_members).collect();
-        Ok(Self { pool, status, servers, stale })
+        let stale = extra
+            .filter(|it| it.status.is_err() && !keep_members)
+            .collect();
+        Ok(Self {
+            pool,
+            status,
+            servers,
+            stale,
+        })
     }
 
     /// Returns the dependencies for whatever follows.
@@ -144,18 +182,31 @@ impl<'a> EtcdRepair<'a> {
         let first = self.servers[0];
         let mut needs = vec![backup::step(builder, self.pool, first, needs)];
         let removals = self.stale.iter().map(|member| {
-            let variables = [("MEMBER", member.id.to_string()), ("MEMBER_HOST", member.host.clone())];
+            let variables = [
+                ("MEMBER", member.id.to_string()),
+                ("MEMBER_HOST", member.host.clone()),
+            ];
             (Action::RemoveStaleMember, env::env(variables))
         });
         needs = builder.chain(first, &needs, removals);
         for name in &self.servers {
             needs = builder.chain(name, &needs, [(Action::DefragmentEtcd, Env::new())]);
         }
-        let addresses = self.servers.iter().map(|name| self.pool.members[*name].address);
-        let quotas = self.status.members.iter().filter_map(|it| it.status.as_ref().ok());
+        let addresses = self
+            .servers
+            .iter()
+            .map(|name| self.pool.members[*name].address);
+        let quotas = self
+            .status
+            .members
+            .iter()
+            .filter_map(|it| it.status.as_ref().ok());
         let variables = env::env([
             ("ETCD", env::space_separated(addresses)),
-            ("QUOTA", quotas.map(|it| it.quota.0).min().unwrap_or(1).to_string()),
+            (
+                "QUOTA",
+                quotas.map(|it| it.quota.0).min().unwrap_or(1).to_string(),
+            ),
             ("PERCENT", ETCD_SIZE_WARNING_PERCENT.to_string()),
         ]);
         builder.chain(first, &needs, [(Action::ClearEtcdAlarms, variables)])
@@ -165,19 +216,26 @@ impl<'a> EtcdRepair<'a> {
         let pool = self.pool;
         let summary = &mut draft.summary;
         for member in &self.stale {
-            let message = format!("removes the etcd member {member}, which is down; it can never rejoin");
+            let message =
+                format!("removes the etcd member {member}, which is down; it can never rejoin");
             summary.warn(WarningKind::Disruption, member, message);
         }
         summary.cautions.push(format!(
             "discards etcd's history, then defragments one member at a time: {}",
             format::list(&self.servers, usize::MAX)
         ));
-        summary.cautions.push(backup::describe(pool, self.servers[0]));
+        summary
+            .cautions
+            .push(backup::describe(pool, self.servers[0]));
         let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-        let skipped: Vec<_> = control_planes.filter(|name| !self.servers.contains(name)).collect();
+        let skipped: Vec<_> = control_planes
+            .filter(|name| !self.servers.contains(name))
+            .collect();
         if !skipped.is_empty() {
             let names = format::list(skipped, usize::MAX);
-            summary.cautions.push(format!("not defragmented (unhealthy, disabled or unreachable): {names}"));
+            summary.cautions.push(format!(
+                "not defragmented (unhealthy, disabled or unreachable): {names}"
+            ));
         }
         if !self.stale.is_empty() {
             draft.require_name(&pool.name, "an etcd member is removed".to_owned());

@@ -38,7 +38,9 @@ pub(super) fn check_quorum(draft: &mut Draft, context: &PlanContext<'_>) -> Resu
     let etcd = context.health(pool).etcd().map_err(|cause| {
         let message = format!("cannot restart {first}: the state of etcd is unknown");
         let hint = format!("see `pooldeck pool show {}`", pool.name);
-        Diagnostic::new(ErrorKind::Unavailable, message).with_cause(cause).with_hint(hint)
+        Diagnostic::new(ErrorKind::Unavailable, message)
+            .with_cause(cause)
+            .with_hint(hint)
     })?;
     let (ready, total) = draft.summary.quorum.before;
     draft.summary.quorum.lowest = (ready.saturating_sub(1), total);
@@ -48,12 +50,20 @@ pub(super) fn check_quorum(draft: &mut Draft, context: &PlanContext<'_>) -> Resu
         }
         return Ok(());
     };
-    let removals = draft.steps.iter().filter(|it| it.action == Action::RemoveStaleMember);
-    let removed: Vec<_> = removals.filter_map(|it| it.env.get("POOLDECK_MEMBER")).collect();
-    etcd.members.retain(|it| !removed.contains(&&it.id.to_string()));
+    let removals = draft
+        .steps
+        .iter()
+        .filter(|it| it.action == Action::RemoveStaleMember);
+    let removed: Vec<_> = removals
+        .filter_map(|it| it.env.get("POOLDECK_MEMBER"))
+        .collect();
+    etcd.members
+        .retain(|it| !removed.contains(&&it.id.to_string()));
     // Otherwise a pool that also has a failed control plane could be neither repaired nor changed.
     let is_unusable = etcd.has_alarm(EtcdAlarm::NoSpace);
-    let remaining = stopped.iter().map(|name| (etcd.voters_without(pool, &[name]), name));
+    let remaining = stopped
+        .iter()
+        .map(|name| (etcd.voters_without(pool, &[name]), name));
     let Some((voters, name)) = remaining.min_by_key(|(voters, _)| voters.healthy) else {
         return Ok(());
     };
@@ -73,17 +83,25 @@ pub(super) fn check_quorum(draft: &mut Draft, context: &PlanContext<'_>) -> Resu
 }
 
 /// Explains why `server` must not be stopped: only `remaining` would be healthy without it.
-pub fn quorum_error(pool: &Pool, etcd: &EtcdStatus, server: &ServerName, remaining: Voters) -> Diagnostic {
+pub fn quorum_error(
+    pool: &Pool,
+    etcd: &EtcdStatus,
+    server: &ServerName,
+    remaining: Voters,
+) -> Diagnostic {
     let message = format!("etcd would lose quorum without {server}: {remaining} would be healthy");
     let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
     match etcd.describe_unhealthy(pool) {
-        cause if cause.is_empty() => error.with_hint("compare `etcdctl member list` with the pool's control planes"),
+        cause if cause.is_empty() => {
+            error.with_hint("compare `etcdctl member list` with the pool's control planes")
+        }
         cause => error.with_cause(cause).with_hint(etcd.quorum_hint(pool)),
     }
 }
 
 fn confirm_downtime(draft: &mut Draft, pool: &Pool, server: &ServerName, role: &str) {
-    let message = format!("API downtime while {server}, {role}, restarts; pods on workers keep running");
+    let message =
+        format!("API downtime while {server}, {role}, restarts; pods on workers keep running");
     draft.summary.warn(WarningKind::Disruption, server, message);
     draft.require_name(&pool.name, "the Kubernetes API will be down".to_owned());
 }
@@ -92,11 +110,17 @@ fn confirm_downtime(draft: &mut Draft, pool: &Pool, server: &ServerName, role: &
 ///
 /// # Errors
 /// If the run has to write to the cluster, and etcd rejects writes.
-pub(super) fn account_for_faults(draft: &mut Draft, context: &PlanContext<'_>) -> Result<(), PlanError> {
+pub(super) fn account_for_faults(
+    draft: &mut Draft,
+    context: &PlanContext<'_>,
+) -> Result<(), PlanError> {
     let Some(pool) = existing_pool(draft, context).filter(|_| !draft.steps.is_empty()) else {
         return Ok(());
     };
-    let uses_api = draft.steps.iter().any(|it| it.action.runs_on() == RunsOn::ControlPlane);
+    let uses_api = draft
+        .steps
+        .iter()
+        .any(|it| it.action.runs_on() == RunsOn::ControlPlane);
     if !uses_api || draft.policy.works_without_api {
         return Ok(());
     }
@@ -119,14 +143,21 @@ pub(super) fn account_for_faults(draft: &mut Draft, context: &PlanContext<'_>) -
             })
     });
     let cluster = context.observed.pools.get(&pool.name);
-    let mut webhooks = cluster.into_iter().flat_map(|it| it.broken_webhooks.iter().flatten());
+    let mut webhooks = cluster
+        .into_iter()
+        .flat_map(|it| it.broken_webhooks.iter().flatten());
     let rejects_pods = webhooks.any(|it| it.rejects_pods);
     let stops_pods = |fault: &Fault| match fault.kind {
         FaultKind::Webhook => rejects_pods,
-        kind => matches!(kind, FaultKind::PodNetwork | FaultKind::ApiEndpoint | FaultKind::CniMissing),
+        kind => matches!(
+            kind,
+            FaultKind::PodNetwork | FaultKind::ApiEndpoint | FaultKind::CniMissing
+        ),
     };
-    let starts_pods = draft.steps.iter().any(super::Step::evicts) || !draft.policy.joining.is_empty();
-    let (blocking, other): (Vec<_>, Vec<_>) = faults.iter().partition(|it| starts_pods && stops_pods(it));
+    let starts_pods =
+        draft.steps.iter().any(super::Step::evicts) || !draft.policy.joining.is_empty();
+    let (blocking, other): (Vec<_>, Vec<_>) =
+        faults.iter().partition(|it| starts_pods && stops_pods(it));
     let summary = &mut draft.summary;
     if let Some(fault) = blocking.first() {
         summary.pods_may_not_start = true;
@@ -141,14 +172,19 @@ pub(super) fn account_for_faults(draft: &mut Draft, context: &PlanContext<'_>) -
     }
     if let Some(count @ 1..) = other.len().checked_sub(LISTED_FAULTS) {
         let more = format::count(count, "more fault");
-        summary.cautions.push(format!("{more}; see `pooldeck pool show {}`", pool.name));
+        summary
+            .cautions
+            .push(format!("{more}; see `pooldeck pool show {}`", pool.name));
     }
     Ok(())
 }
 
 /// Fails if etcd has a member that the operator has not agreed to remove. etcd accepts no new member
 /// beside one that is down.
-pub(super) fn require_no_extra_member(context: &PlanContext<'_>, pool: &Pool) -> Result<(), PlanError> {
+pub(super) fn require_no_extra_member(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+) -> Result<(), PlanError> {
     let health = context.health(pool);
     let etcd = health.etcd().ok().flatten();
     let mut extra = etcd.into_iter().flat_map(|it| it.extra_members(pool));

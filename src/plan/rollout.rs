@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 
 use super::{
-    Action, IfBlocked, PlanContext, PlanError, StepId, StepScope, WarningKind, backup,
+    Action, IfBlocked, PlanContext, PlanError, StepId, StepScope, backup,
     builder::StepBuilder,
     draft::Draft,
     env::{self, Env},

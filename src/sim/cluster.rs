@@ -186,7 +186,8 @@ impl SimCluster {
             let machine = machines.get(name);
             machine.is_some_and(|it| it.disk.etcd && it.serves_in(id, now))
         };
-        voters().filter(|(name, _)| alive(name)).count() * 2 > voters().count() + self.stale_members.len()
+        voters().filter(|(name, _)| alive(name)).count() * 2
+            > voters().count() + self.stale_members.len()
     }
 
     /// Returns whether the node's kubelet reports that it has no network.

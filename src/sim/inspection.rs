@@ -6,7 +6,10 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::{cluster::SimCluster, host::SimHost, simulator::SimState};
-use crate::model::{Pool, Role, Script, ServerName, control_plane::{ControlPlaneStatus, DEFAULT_ETCD_QUOTA, Inspection}};
+use crate::model::{
+    Pool, Role, Script, ServerName,
+    control_plane::{ControlPlaneStatus, DEFAULT_ETCD_QUOTA, Inspection},
+};
 
 /// Returns what the captain would find now on the pool's first control plane.
 pub fn of(world: &SimState, pool: &Pool) -> Option<Arc<Inspection>> {
@@ -20,21 +23,35 @@ pub fn of(world: &SimState, pool: &Pool) -> Option<Arc<Inspection>> {
 pub fn output(world: &SimState, server: &ServerName, script: &Script) -> String {
     let host = world.machines.get(server);
     let joined = host.and_then(|it| it.disk.kubernetes.as_ref().filter(|_| it.disk.etcd));
-    let Some((id, cluster)) = joined.and_then(|it| world.clusters.get_key_value(&it.cluster)) else {
+    let Some((id, cluster)) = joined.and_then(|it| world.clusters.get_key_value(&it.cluster))
+    else {
         return "cannot read /etc/kubernetes/admin.conf".to_owned();
     };
     let record = |subject: &str, is_ok| {
-        format!("{subject} {}", if is_ok { "ok ok" } else { "failed connection refused" })
+        format!(
+            "{subject} {}",
+            if is_ok {
+                "ok ok"
+            } else {
+                "failed connection refused"
+            }
+        )
     };
     let addresses = script.env["POOLDECK_CONTROL_PLANES"].split_whitespace();
     let mut lines: Vec<_> = addresses
-        .map(|address| record(&format!("api/{address}"), world.api_at(address) == Some(*id)))
+        .map(|address| {
+            record(
+                &format!("api/{address}"),
+                world.api_at(address) == Some(*id),
+            )
+        })
         .collect();
     // An operator's load balancer is assumed to work.
     let vip = script.env["POOLDECK_API"].strip_suffix(":8443");
     let holds = |host: &SimHost, vip| {
         let balancer = host.disk.load_balancer.as_ref();
-        host.is_up(world.now()) && balancer.is_some_and(|it| it.addresses.iter().any(|it| it == vip))
+        host.is_up(world.now())
+            && balancer.is_some_and(|it| it.addresses.iter().any(|it| it == vip))
     };
     let is_held = vip.is_none_or(|vip| world.machines.values().any(|it| holds(it, vip)));
     lines.push(record("endpoint", is_held));
@@ -45,24 +62,42 @@ pub fn output(world: &SimState, server: &ServerName, script: &Script) -> String 
 
 fn etcd_lines(world: &SimState, id: u64, cluster: &SimCluster) -> Vec<String> {
     let now = world.now();
-    let entry = |id: u64, name: &str, host: &dyn std::fmt::Display, votes: bool| {
-        json!({"ID": id.to_string(), "name": name, "peerURLs": [format!("https://{host}:2380")], "isLearner": !votes})
-    };
-    let hosts = cluster.etcd.keys().filter_map(|name| world.machines.get(name));
+    let entry = |id: u64, name: &str, host: &dyn std::fmt::Display, votes: bool| json!({"ID": id.to_string(), "name": name, "peerURLs": [format!("https://{host}:2380")], "isLearner": !votes});
+    let hosts = cluster
+        .etcd
+        .keys()
+        .filter_map(|name| world.machines.get(name));
     let own = hosts.clone().map(|it| {
         let hardware = &it.hardware;
-        entry(member_id(it), hardware.name.as_str(), &hardware.address, cluster.etcd[&hardware.name])
+        entry(
+            member_id(it),
+            hardware.name.as_str(),
+            &hardware.address,
+            cluster.etcd[&hardware.name],
+        )
     });
-    let stale = cluster.stale_members.iter().map(|(id, host)| entry(*id, "", host, true));
-    let running: Vec<_> = hosts.filter(|it| it.disk.etcd && it.serves_in(id, now)).collect();
+    let stale = cluster
+        .stale_members
+        .iter()
+        .map(|(id, host)| entry(*id, "", host, true));
+    let running: Vec<_> = hosts
+        .filter(|it| it.disk.etcd && it.serves_in(id, now))
+        .collect();
     let Some(first) = running.first() else {
         return vec!["members failed connection refused".to_owned()];
     };
     let has_quorum = cluster.has_quorum(id, &world.machines, now);
     let leader = if has_quorum { member_id(first) } else { 0 };
-    let mut lines = vec![format!("members ok {}", json!({"members": own.chain(stale).collect::<Vec<_>>()}))];
+    let mut lines = vec![format!(
+        "members ok {}",
+        json!({"members": own.chain(stale).collect::<Vec<_>>()})
+    )];
     if has_quorum {
-        let alarms: Vec<_> = cluster.etcd_alarm.iter().map(|it| json!({"alarm": it})).collect();
+        let alarms: Vec<_> = cluster
+            .etcd_alarm
+            .iter()
+            .map(|it| json!({"alarm": it}))
+            .collect();
         lines.push(format!("alarms ok {}", json!({"alarms": alarms})));
     }
     lines.extend(running.iter().map(|host| {

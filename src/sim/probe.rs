@@ -96,7 +96,10 @@ fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     if disk.claim.is_some() && disk.kubernetes.is_none() {
         lines.out("kubelet_certificate", "no-kubeconfig");
     } else if disk.certificates.kubelet_expired {
-        lines.out("kubelet_certificate", "20000101000000 kubelet-client-current.pem");
+        lines.out(
+            "kubelet_certificate",
+            "20000101000000 kubelet-client-current.pem",
+        );
     }
     if let Some(at) = machine.boot.restart_failed {
         lines.out("restart_failed", at);

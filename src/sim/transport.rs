@@ -6,10 +6,14 @@ use std::{sync::Arc, time::Duration};
 use secrecy::SecretString;
 
 use super::{
-    fault::Disconnect, host::SimUnit, inspection, probe, simulator::Simulator, steps, steps::ScriptCall,
+    fault::Disconnect, host::SimUnit, inspection, probe, simulator::Simulator, steps,
+    steps::ScriptCall,
 };
 use crate::{
-    model::{BootId, ConnectErrorKind, Script, Server, ServerName, control_plane::ControlPlaneStatus, script::exit},
+    model::{
+        BootId, ConnectErrorKind, Script, Server, ServerName, control_plane::ControlPlaneStatus,
+        script::exit,
+    },
     ssh,
     ssh::{ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState},
 };
@@ -222,13 +226,19 @@ impl Transport for Simulator {
     }
 
     /// These scripts follow a successful probe, so they have no latency or faults of their own.
-    async fn preflight(&self, server: &Server, script: &Script) -> Result<ScriptOutput, TransportError> {
+    async fn preflight(
+        &self,
+        server: &Server,
+        script: &Script,
+    ) -> Result<ScriptOutput, TransportError> {
         let output = if script.name == ControlPlaneStatus::SCRIPT {
             self.with(|world| {
                 let host = world.machines.get(&server.name)?;
-                (host.is_up(world.now()) && host.faults.connect_error.is_none()).then(|| ScriptOutput {
-                    code: exit::OK,
-                    output: inspection::output(world, &server.name, script),
+                (host.is_up(world.now()) && host.faults.connect_error.is_none()).then(|| {
+                    ScriptOutput {
+                        code: exit::OK,
+                        output: inspection::output(world, &server.name, script),
+                    }
                 })
             })
         } else {

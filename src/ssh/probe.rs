@@ -9,7 +9,9 @@ use jiff::Timestamp;
 
 use crate::model::{
     BackupStatus, BootId, Bytes, Capacity, Claim, Diagnostic, ErrorKind, Facts, MachineId, Usage,
-    cluster_health::{Certificate, KubeletCertificate}, hardware_id::HardwareId, usage::CpuTimes,
+    cluster_health::{Certificate, KubeletCertificate},
+    hardware_id::HardwareId,
+    usage::CpuTimes,
 };
 
 const BEGIN: &str = "pooldeck-probe-1";

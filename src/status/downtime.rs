@@ -48,10 +48,12 @@ fn is_incomplete(snapshot: &Snapshot, pool: &Pool) -> bool {
 pub(super) fn is_api_down(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> bool {
     let is_single = pool.with_role(Role::ControlPlane).count() == 1;
     pool.with_role(Role::ControlPlane).any(|(name, _)| {
-        has_active_step(snapshot, name, now, |step| match step.action.spec().outage {
-            Outage::None => false,
-            Outage::Etcd if !pool.external_etcd => !step.policy.requires_quorum,
-            Outage::Etcd | Outage::ApiServer => is_single,
+        has_active_step(snapshot, name, now, |step| {
+            match step.action.spec().outage {
+                Outage::None => false,
+                Outage::Etcd if !pool.external_etcd => !step.policy.requires_quorum,
+                Outage::Etcd | Outage::ApiServer => is_single,
+            }
         })
     })
 }
@@ -63,10 +65,17 @@ pub(super) fn is_changing(snapshot: &Snapshot, name: &ServerName, now: Timestamp
 
 /// Returns whether a run is rebooting the server or has only just verified its reboot.
 pub(super) fn is_rebooting(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
-    has_active_step(snapshot, name, now, |step| step.effect() == NodeEffect::Reboots)
+    has_active_step(snapshot, name, now, |step| {
+        step.effect() == NodeEffect::Reboots
+    })
 }
 
-fn has_active_step(snapshot: &Snapshot, name: &ServerName, now: Timestamp, is_relevant: impl Fn(&Step) -> bool) -> bool {
+fn has_active_step(
+    snapshot: &Snapshot,
+    name: &ServerName,
+    now: Timestamp,
+    is_relevant: impl Fn(&Step) -> bool,
+) -> bool {
     snapshot
         .runs
         .values()
@@ -85,5 +94,7 @@ fn has_active_step(snapshot: &Snapshot, name: &ServerName, now: Timestamp, is_re
 }
 
 pub(super) fn just_ended(progress: &StepProgress, now: Timestamp) -> bool {
-    progress.ended_at.is_some_and(|at| now.duration_since(at) < SETTLE_TIME)
+    progress
+        .ended_at
+        .is_some_and(|at| now.duration_since(at) < SETTLE_TIME)
 }

@@ -194,7 +194,9 @@ impl FleetStatus {
     /// Returns the faults of a pool, and then those of its members.
     pub fn faults_of<'a>(&'a self, pool: &'a PoolRow) -> impl Iterator<Item = &'a Fault> {
         let of_members = self.servers.iter().filter_map(|row| row.fault.as_ref());
-        pool.faults.iter().chain(of_members.filter(|it| it.pool == pool.name))
+        pool.faults
+            .iter()
+            .chain(of_members.filter(|it| it.pool == pool.name))
     }
 
     /// Returns a pool's cluster status, unless its API server is unreachable or the data is stale.

@@ -8,9 +8,10 @@ use semver::Version;
 use super::{Health, ServerCondition, ServerRow, downtime, runs::open_run_of, servers::is_recent};
 use crate::{
     model::{
-        BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role, release,
+        BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role,
         etcd::EtcdStatus,
         health::{Fault, FaultKind, PoolHealth},
+        release,
         usage::{Ratio, Utilization},
     },
     plan::Request,
@@ -162,22 +163,40 @@ impl PoolRow {
             });
         }
         let (ready, all) = (self.control_planes_ready?, self.control_planes);
-        (all / 2 < ready && ready < all).then(|| format!("{ready} of {all} control planes are Ready"))
+        (all / 2 < ready && ready < all)
+            .then(|| format!("{ready} of {all} control planes are Ready"))
     }
 
     /// Describes etcd on one line: `3 of 3 voters healthy, leader s01, 12% of its 2 GiB quota`.
     pub fn describe_etcd(&self, pool: &Pool) -> String {
         let Some(etcd) = &self.etcd else {
-            return if pool.external_etcd { "external" } else { "unknown" }.to_owned();
+            return if pool.external_etcd {
+                "external"
+            } else {
+                "unknown"
+            }
+            .to_owned();
         };
         let voters = etcd.voters();
-        let mut parts = vec![format!("{} of {} voters healthy", voters.healthy, voters.total)];
+        let mut parts = vec![format!(
+            "{} of {} voters healthy",
+            voters.healthy, voters.total
+        )];
         let leader = etcd.members.iter().find(|it| it.is_leader());
         parts.push(leader.map_or_else(
             || "no leader".to_owned(),
-            |it| format!("leader {}", it.server(pool).map_or(it.host.as_str(), |name| name.as_str())),
+            |it| {
+                format!(
+                    "leader {}",
+                    it.server(pool)
+                        .map_or(it.host.as_str(), |name| name.as_str())
+                )
+            },
         ));
-        parts.extend(etcd.fullest().map(|it| format!("{}% of its {} quota", it.percent_of_quota(), it.quota)));
+        parts.extend(
+            etcd.fullest()
+                .map(|it| format!("{}% of its {} quota", it.percent_of_quota(), it.quota)),
+        );
         parts.extend(etcd.alarms.iter().flatten().map(|it| format!("{it} alarm")));
         parts.join(", ")
     }
@@ -216,11 +235,20 @@ impl PoolRow {
             && control_planes.clone().count() > 0
             && control_planes.into_iter().all(|row| row.partitioned);
         let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
-        let faults = if partitioned { Vec::new() } else { downtime::pool_faults(snapshot, pool, now) };
+        let faults = if partitioned {
+            Vec::new()
+        } else {
+            downtime::pool_faults(snapshot, pool, now)
+        };
         let state = pool_state(run, cluster, &members, partitioned, now);
         let state = match faults.first().map(|it| PoolState::Fault(it.kind)) {
             // A run's own state is more useful than anything but an outage.
-            Some(fault) if fault.health() > state.health() && (run.is_none() || fault.health() == Health::Down) => fault,
+            Some(fault)
+                if fault.health() > state.health()
+                    && (run.is_none() || fault.health() == Health::Down) =>
+            {
+                fault
+            }
             _ if state == PoolState::Ok && !health.is_fully_checked() => PoolState::Unknown,
             _ => state,
         };

@@ -79,8 +79,12 @@ impl PowerPreview {
                 let pool = &pool.name;
                 let warning = match remaining {
                     Ok(None) => None,
-                    Ok(Some(it)) if it.has_quorum() => Some(format!("pool {pool} keeps etcd quorum with {it}")),
-                    Ok(Some(it)) => Some(format!("pool {pool} loses etcd quorum and its API: {it} remain")),
+                    Ok(Some(it)) if it.has_quorum() => {
+                        Some(format!("pool {pool} keeps etcd quorum with {it}"))
+                    }
+                    Ok(Some(it)) => Some(format!(
+                        "pool {pool} loses etcd quorum and its API: {it} remain"
+                    )),
                     Err(cause) => Some(format!("pool {pool} may lose etcd quorum: {cause}")),
                 };
                 if !remaining.is_ok_and(|it| it.is_none_or(Voters::has_quorum)) {

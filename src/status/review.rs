@@ -331,7 +331,12 @@ fn details(plan: &Plan) -> Vec<String> {
                 .map(|(reason, names)| format!("{}: {reason}", names.join(", "))),
         );
     }
-    details.extend(summary.survives.iter().map(|it| format!("afterwards, the API survives {it}")));
+    details.extend(
+        summary
+            .survives
+            .iter()
+            .map(|it| format!("afterwards, the API survives {it}")),
+    );
     details.extend_from_slice(&summary.notes);
     if !summary.incoming.is_empty() {
         let excluded = summary.excluded.iter();

@@ -193,7 +193,9 @@ impl ServerRow {
         let warm_for = facts
             .filter(|_| state == ServerState::Spare)
             .and_then(|facts| warm::pools(fleet, name, facts));
-        let fault = pool.and_then(|pool| PoolHealth::new(fleet, &snapshot.observed, pool, now).node_fault(name));
+        let fault = pool.and_then(|pool| {
+            PoolHealth::new(fleet, &snapshot.observed, pool, now).node_fault(name)
+        });
         let fault = fault.filter(|it| it.is_persistent(now));
         let fault_kind = fault.as_ref().map(|it| it.kind);
         let condition = match &state {
@@ -250,7 +252,10 @@ impl ServerRow {
             role: member.map(|member| member.role),
             health: condition.health(),
             condition,
-            since: error.map(|error| error.since).or_else(node_since).or(fault.as_ref().and_then(|it| it.since)),
+            since: error
+                .map(|error| error.since)
+                .or_else(node_since)
+                .or(fault.as_ref().and_then(|it| it.since)),
             fault,
             state,
             warm_for: warm_for.unwrap_or_default(),
@@ -312,7 +317,9 @@ fn is_planned(
 ) -> bool {
     match condition {
         ServerCondition::Cordoned => is_cordoned_by_run(snapshot, name, now),
-        ServerCondition::Down | ServerCondition::Fault(FaultKind::NotReady) => is_rebooting(snapshot, name, now),
+        ServerCondition::Down | ServerCondition::Fault(FaultKind::NotReady) => {
+            is_rebooting(snapshot, name, now)
+        }
         ServerCondition::Fault(_) => is_changing(snapshot, name, now),
         ServerCondition::ConnectFailed(kind) => {
             kind.is_offline() && is_rebooting(snapshot, name, now)
@@ -395,7 +402,9 @@ fn member_condition(
     match condition {
         C::Ok | C::AwaitingCni | C::Cordoned if api_unreachable => C::ApiUnreachable,
         C::Fault(FaultKind::NodeMissing) if watch_lags => C::Joining,
-        C::Fault(FaultKind::NotReady | FaultKind::Untested) | C::Cordoned if watch_lags => C::Changing,
+        C::Fault(FaultKind::NotReady | FaultKind::Untested) | C::Cordoned if watch_lags => {
+            C::Changing
+        }
         other => other,
     }
 }

@@ -8,7 +8,12 @@ pub(super) const RESTART_KUBELET: StepSpec = StepSpec {
     hint: "check `journalctl -u containerd -u kubelet` on the server",
     timeout_s: 420,
     variables: &["NODE"],
-    ..StepSpec::new(script!("restart-kubelet"), RunsOn::Target, Undo::NotNeeded, Phase::Ready)
+    ..StepSpec::new(
+        script!("restart-kubelet"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Ready,
+    )
 };
 
 pub(super) const RESTART_NETWORK: StepSpec = StepSpec {
@@ -17,7 +22,12 @@ pub(super) const RESTART_NETWORK: StepSpec = StepSpec {
     hint: "check the logs of the node's CNI and kube-proxy pods",
     timeout_s: 420,
     variables: &["NODE", "CNI"],
-    ..StepSpec::new(script!("restart-network"), RunsOn::Target, Undo::NotNeeded, Phase::Ready)
+    ..StepSpec::new(
+        script!("restart-network"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Ready,
+    )
 };
 
 pub(super) const REJOIN: StepSpec = StepSpec {
@@ -41,7 +51,12 @@ pub(super) const REMOVE_STALE_MEMBER: StepSpec = StepSpec {
     hint: "check `etcdctl member list` and the logs of the etcd pods",
     timeout_s: 300,
     variables: &["MEMBER", "MEMBER_HOST"],
-    ..StepSpec::new(script!("remove-stale-member"), RunsOn::Target, Undo::NotNeeded, Phase::Update)
+    ..StepSpec::new(
+        script!("remove-stale-member"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Update,
+    )
 };
 
 pub(super) const DEFRAGMENT_ETCD: StepSpec = StepSpec {
@@ -51,7 +66,12 @@ pub(super) const DEFRAGMENT_ETCD: StepSpec = StepSpec {
     outage: Outage::Etcd,
     // Compaction and defragmentation may each take 15 minutes.
     timeout_s: 2000,
-    ..StepSpec::new(script!("defragment-etcd"), RunsOn::Target, Undo::NotNeeded, Phase::Update)
+    ..StepSpec::new(
+        script!("defragment-etcd"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Update,
+    )
 };
 
 pub(super) const CLEAR_ETCD_ALARMS: StepSpec = StepSpec {
@@ -60,5 +80,10 @@ pub(super) const CLEAR_ETCD_ALARMS: StepSpec = StepSpec {
     hint: "check `etcdctl alarm list` and `etcdctl endpoint status`",
     timeout_s: 300,
     variables: &["ETCD", "QUOTA", "PERCENT"],
-    ..StepSpec::new(script!("clear-etcd-alarms"), RunsOn::Target, Undo::NotNeeded, Phase::Verify)
+    ..StepSpec::new(
+        script!("clear-etcd-alarms"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Verify,
+    )
 };

@@ -32,8 +32,8 @@ use crate::{
         release::{self, Release},
     },
     ops::{
-        Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, Reconfigure, RenewCerts, RepairPool,
-        ResizeControlPlanes, Return, SetEndpoint, SetSources, Upgrade,
+        Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, Reconfigure, RenewCerts,
+        RepairPool, ResizeControlPlanes, Return, SetEndpoint, SetSources, Upgrade,
     },
     plan::endpoint::EndpointRequest,
     run::{AnswerRequest, BlockedDrain, Reply, Run},
@@ -247,7 +247,10 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         format!("Renew certificates of {name}"),
         Review::new(RenewCerts { pool: name.clone() }),
     ));
-    let repair = RepairPool { pool: name.clone(), keep_members: false };
+    let repair = RepairPool {
+        pool: name.clone(),
+        keep_members: false,
+    };
     actions.push(Action::new(format!("Repair {name}"), Review::new(repair)));
     actions.extend(automation::settings(pool));
     actions.extend([control_planes(pool), endpoint(pool)]);

@@ -9,9 +9,9 @@ use super::{
 };
 use crate::{
     model::{
-        health::{FaultKind, NodeRemedy, Remedy},
         AutomationSettings, Bytes, Capacity, Diagnostic, Pool, Role,
         automation::{parse_duration, parse_memory_limit},
+        health::{FaultKind, NodeRemedy, Remedy},
     },
     ops::{Repair, Replace},
     status::{ServerCondition, ServerRow, automation::decisions},
@@ -149,15 +149,27 @@ pub fn for_server(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     let is_quarantined = ctx.status.snapshot.fleet.quarantined.contains_key(name);
     if let Some(pool) = &row.pool {
         let is_worker = row.role == Some(Role::Worker);
-        let repair = |reboot| Review::new(Repair { pool: pool.clone(), server: name.clone(), reboot });
+        let repair = |reboot| {
+            Review::new(Repair {
+                pool: pool.clone(),
+                server: name.clone(),
+                reboot,
+            })
+        };
         let remedy = row.fault.as_ref().map(|it| &it.remedy);
         if let Some(Remedy::Node(remedy)) = remedy {
-            actions.push(Action::new(format!("Repair {name}: {}", remedy.label()), repair(false)));
+            actions.push(Action::new(
+                format!("Repair {name}: {}", remedy.label()),
+                repair(false),
+            ));
         }
         if row.condition == ServerCondition::Fault(FaultKind::NotReady)
             && remedy != Some(&Remedy::Node(NodeRemedy::Reboot))
         {
-            actions.push(Action::new(format!("Reboot {name} without drain"), repair(true)));
+            actions.push(Action::new(
+                format!("Reboot {name} without drain"),
+                repair(true),
+            ));
         }
         let replace = Replace::new(pool.clone(), name.clone());
         actions.push(Action::new(

@@ -7,8 +7,10 @@ use serde::Serialize;
 use super::{DesiredJson, automation::AutomationJson, server::ServerJson};
 use crate::{
     model::{
-        etcd::EtcdStatus, health::{Fault, FaultKind},
-        BackupFailure, BackupStatus, Cni, Pool, Repos, StoredBackup, cluster_health::WarningEvent,
+        BackupFailure, BackupStatus, Cni, Pool, Repos, StoredBackup,
+        cluster_health::WarningEvent,
+        etcd::EtcdStatus,
+        health::{Fault, FaultKind},
         usage::Ratio,
     },
     status::{

@@ -9,14 +9,15 @@ use crate::model::{
     etcd::{EtcdAlarm, EtcdStatus},
 };
 
-
 impl PoolHealth<'_> {
     /// Returns the faults that concern no single server, most severe first.
     pub fn pool_faults(&self) -> Vec<Fault> {
         let etcd = self.etcd().ok().flatten();
         let control_plane = self.control_plane().ok();
         // Without a CNI, no pod can run yet.
-        let cluster = self.cluster().filter(|_| !self.observed.awaits_cni(self.pool));
+        let cluster = self
+            .cluster()
+            .filter(|_| !self.observed.awaits_cni(self.pool));
         let found = [
             etcd.and_then(|it| self.no_quorum(it)),
             etcd.and_then(|it| self.alarm(it)),
@@ -30,7 +31,9 @@ impl PoolHealth<'_> {
             self.unknown(),
         ];
         let found = found.into_iter().flatten();
-        found.map(|(kind, cause, remedy)| self.fault(kind, None, cause, remedy)).collect()
+        found
+            .map(|(kind, cause, remedy)| self.fault(kind, None, cause, remedy))
+            .collect()
     }
 
     /// Returns whether every check could run.
@@ -41,7 +44,11 @@ impl PoolHealth<'_> {
     fn no_quorum(&self, etcd: &EtcdStatus) -> Option<Diagnosis> {
         (!etcd.voters().has_quorum()).then(|| {
             let cause = format!("etcd has no quorum: {}", etcd.describe_unhealthy(self.pool));
-            (FaultKind::EtcdQuorum, cause, Remedy::Manual(etcd.quorum_hint(self.pool)))
+            (
+                FaultKind::EtcdQuorum,
+                cause,
+                Remedy::Manual(etcd.quorum_hint(self.pool)),
+            )
         })
     }
 
@@ -68,7 +75,11 @@ impl PoolHealth<'_> {
         let names: Vec<_> = extra.iter().map(ToString::to_string).collect();
         let cause = format!(
             "etcd has {} outside the pool's control planes: {}; {} are healthy",
-            if extra.len() == 1 { "a member" } else { "members" },
+            if extra.len() == 1 {
+                "a member"
+            } else {
+                "members"
+            },
             names.join(", "),
             etcd.voters()
         );
@@ -99,23 +110,37 @@ impl PoolHealth<'_> {
 
     fn vip_conflict(&self) -> Option<Diagnosis> {
         let vip = IpAddr::V4(self.pool.endpoint.vip()?);
-        let control_planes = self.pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+        let control_planes = self
+            .pool
+            .with_role(Role::ControlPlane)
+            .map(|(name, _)| name);
         let holders = control_planes.filter(|name| {
             let facts = self.observed.current_facts(name);
             facts.is_some_and(|it| it.interface_addresses().any(|address| address == vip))
         });
         let holders: Vec<_> = holders.map(ToString::to_string).collect();
         (holders.len() > 1).then(|| {
-            let cause = format!("several servers hold the virtual IP {vip}: {}", holders.join(", "));
+            let cause = format!(
+                "several servers hold the virtual IP {vip}: {}",
+                holders.join(", ")
+            );
             let hint = "allow VRRP (IP protocol 112 to 224.0.0.18) between the control planes";
-            (FaultKind::VipConflict, cause, Remedy::Manual(hint.to_owned()))
+            (
+                FaultKind::VipConflict,
+                cause,
+                Remedy::Manual(hint.to_owned()),
+            )
         })
     }
 
     fn missing_cni(&self, cluster: &ClusterStatus) -> Option<Diagnosis> {
         (cluster.lacks_cni_daemon_set && self.pool.cni == Cni::Flannel).then(|| {
             let cause = "Flannel's DaemonSet does not exist".to_owned();
-            (FaultKind::CniMissing, cause, Remedy::Pool("install Flannel again"))
+            (
+                FaultKind::CniMissing,
+                cause,
+                Remedy::Pool("install Flannel again"),
+            )
         })
     }
 
@@ -125,7 +150,10 @@ impl PoolHealth<'_> {
         let ssh = "check SSH and sudo on the control planes with `pooldeck server check`";
         let etcd = "check the etcd pods, and /etc/kubernetes/pki/etcd/healthcheck-client.crt";
         let (cause, hint) = match (self.control_plane(), self.etcd()) {
-            (Err(error), _) => (format!("cannot check etcd and the API servers: {error}"), ssh),
+            (Err(error), _) => (
+                format!("cannot check etcd and the API servers: {error}"),
+                ssh,
+            ),
             (_, Err(error)) => (format!("cannot check etcd: {error}"), etcd),
             (_, Ok(Some(status))) if status.alarms.is_none() && status.voters().has_quorum() => {
                 ("cannot read etcd's alarms".to_owned(), etcd)
@@ -136,16 +164,29 @@ impl PoolHealth<'_> {
             ),
             _ => return None,
         };
-        Some((FaultKind::HealthUnknown, cause, Remedy::Manual(hint.to_owned())))
+        Some((
+            FaultKind::HealthUnknown,
+            cause,
+            Remedy::Manual(hint.to_owned()),
+        ))
     }
 }
 
 fn size(etcd: &EtcdStatus) -> Option<Diagnosis> {
-    let fullest = etcd.fullest().filter(|_| !etcd.has_alarm(EtcdAlarm::NoSpace))?;
+    let fullest = etcd
+        .fullest()
+        .filter(|_| !etcd.has_alarm(EtcdAlarm::NoSpace))?;
     let percent = fullest.percent_of_quota();
     (percent >= ETCD_SIZE_WARNING_PERCENT).then(|| {
-        let cause = format!("etcd's database uses {percent}% of its quota of {}", fullest.quota);
-        (FaultKind::EtcdSize, cause, Remedy::Pool("compact and defragment etcd"))
+        let cause = format!(
+            "etcd's database uses {percent}% of its quota of {}",
+            fullest.quota
+        );
+        (
+            FaultKind::EtcdSize,
+            cause,
+            Remedy::Pool("compact and defragment etcd"),
+        )
     })
 }
 
@@ -165,7 +206,11 @@ fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
     let cause = format!(
         "admission webhook {}{more} rejects {}: its Service {} has no ready endpoint",
         webhook.name,
-        if webhook.rejects_pods { "new pods" } else { "the requests that it matches" },
+        if webhook.rejects_pods {
+            "new pods"
+        } else {
+            "the requests that it matches"
+        },
         webhook.service
     );
     let hint = format!(

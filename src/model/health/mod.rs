@@ -184,7 +184,10 @@ impl Fault {
     pub fn hint(&self) -> String {
         match (&self.remedy, &self.server) {
             (Remedy::Node(remedy), Some(server)) => {
-                format!("run `pooldeck server repair {server}` to {}", remedy.label())
+                format!(
+                    "run `pooldeck server repair {server}` to {}",
+                    remedy.label()
+                )
             }
             (Remedy::Pool(effect), _) => {
                 format!("run `pooldeck pool repair {}` to {effect}", self.pool)
@@ -229,15 +232,30 @@ pub struct PoolHealth<'a> {
 }
 
 impl<'a> PoolHealth<'a> {
-    pub const fn new(fleet: &'a Fleet, observed: &'a Observed, pool: &'a Pool, now: Timestamp) -> Self {
-        Self { fleet, observed, pool, now }
+    pub const fn new(
+        fleet: &'a Fleet,
+        observed: &'a Observed,
+        pool: &'a Pool,
+        now: Timestamp,
+    ) -> Self {
+        Self {
+            fleet,
+            observed,
+            pool,
+            now,
+        }
     }
 
     /// Returns the faults of the pool, most severe first, and then those of its members. Includes
     /// those that are not [persistent](Fault::is_persistent) yet.
     pub fn faults(&self) -> Vec<Fault> {
         let mut faults = self.pool_faults();
-        faults.extend(self.pool.members.keys().filter_map(|name| self.node_fault(name)));
+        faults.extend(
+            self.pool
+                .members
+                .keys()
+                .filter_map(|name| self.node_fault(name)),
+        );
         faults
     }
 
@@ -258,7 +276,8 @@ impl<'a> PoolHealth<'a> {
     pub fn control_plane(&self) -> Result<&'a ControlPlaneStatus, &'a str> {
         let cluster = self.observed.pools.get(&self.pool.name);
         let inspection = cluster.and_then(|it| it.inspection.as_deref());
-        let recent = inspection.filter(|it| self.now.duration_since(it.at).abs() < MAX_INSPECTION_AGE);
+        let recent =
+            inspection.filter(|it| self.now.duration_since(it.at).abs() < MAX_INSPECTION_AGE);
         match recent.map(|it| &it.result) {
             Some(Ok(status)) if status.covers(self.pool) => Ok(status),
             Some(Err(error)) => Err(error),
@@ -275,7 +294,8 @@ impl<'a> PoolHealth<'a> {
             return Ok(None);
         }
         let etcd = self.control_plane()?.etcd.as_ref();
-        etcd.map(|it| it.as_ref().map_err(String::as_str)).transpose()
+        etcd.map(|it| it.as_ref().map_err(String::as_str))
+            .transpose()
     }
 
     /// Counts the voters that remain if the control plane `server` loses power, while those in
@@ -292,9 +312,17 @@ impl<'a> PoolHealth<'a> {
         if !self.pool.is_control_plane(server) {
             return Ok(None);
         }
-        let is_off = |name: &&ServerName| fencing(self.fleet, self.observed, name, self.now) == Fencing::Off;
-        let control_planes = self.pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-        let down: Vec<_> = control_planes.filter(is_off).chain(also_down.iter().copied()).chain([server]).collect();
+        let is_off =
+            |name: &&ServerName| fencing(self.fleet, self.observed, name, self.now) == Fencing::Off;
+        let control_planes = self
+            .pool
+            .with_role(Role::ControlPlane)
+            .map(|(name, _)| name);
+        let down: Vec<_> = control_planes
+            .filter(is_off)
+            .chain(also_down.iter().copied())
+            .chain([server])
+            .collect();
         let etcd = self.etcd()?.filter(|it| it.voters().has_quorum());
         Ok(etcd.map(|it| it.voters_without(self.pool, &down)))
     }
@@ -302,11 +330,17 @@ impl<'a> PoolHealth<'a> {
     /// Returns the server that left the pool without cleanup and has this member's address. Its
     /// cleanup removes the member.
     pub fn former_control_plane(&self, member: &EtcdMember) -> Option<&'a ServerName> {
-        let host = member.host.parse().ok()?;
+        let host: std::net::IpAddr = member.host.parse().ok()?;
         let cleanups = self.fleet.pending_cleanups.iter();
-        let mut former = cleanups.filter(|(_, it)| it.pool == self.pool.name).map(|(name, _)| name);
+        let mut former = cleanups
+            .filter(|(_, it)| it.pool == self.pool.name)
+            .map(|(name, _)| name);
         former.find(|name| {
-            let facts = self.observed.servers.get(*name).and_then(|it| it.facts.as_ref());
+            let facts = self
+                .observed
+                .servers
+                .get(*name)
+                .and_then(|it| it.facts.as_ref());
             facts.is_some_and(|it| it.interface_addresses().any(|address| address == host))
         })
     }
@@ -315,7 +349,13 @@ impl<'a> PoolHealth<'a> {
         self.observed.reachable_cluster(&self.pool.name)
     }
 
-    fn fault(&self, kind: FaultKind, server: Option<&ServerName>, cause: String, remedy: Remedy) -> Fault {
+    fn fault(
+        &self,
+        kind: FaultKind,
+        server: Option<&ServerName>,
+        cause: String,
+        remedy: Remedy,
+    ) -> Fault {
         let cluster = self.observed.pools.get(&self.pool.name);
         let mut onsets = cluster.into_iter().flat_map(|it| &it.onsets);
         let onset = onsets.find(|it| it.kind == kind && it.server.as_ref() == server);

@@ -70,14 +70,24 @@ impl NodeCheck<'_> {
             _ => return None,
         };
         // A kubelet gets its certificate from the API server.
-        let remedy = self.expired_control_plane().unwrap_or(Remedy::Node(NodeRemedy::RenewCertificate));
+        let remedy = self
+            .expired_control_plane()
+            .unwrap_or(Remedy::Node(NodeRemedy::RenewCertificate));
         Some((FaultKind::KubeletCertificate, cause, remedy))
     }
 
     /// Returns the remedy if the certificates of a control plane have expired.
     fn expired_control_plane(&self) -> Option<Remedy> {
-        let PoolHealth { observed, pool, now, .. } = *self.health;
-        let mut deadlines = pool.members.keys().filter_map(|it| observed.renewal_deadline(pool, it));
+        let PoolHealth {
+            observed,
+            pool,
+            now,
+            ..
+        } = *self.health;
+        let mut deadlines = pool
+            .members
+            .keys()
+            .filter_map(|it| observed.renewal_deadline(pool, it));
         deadlines.any(|at| at <= now).then(|| {
             Remedy::Manual(format!(
                 "the control plane's certificates have expired; run `pooldeck pool renew-certs {}`",
@@ -111,7 +121,11 @@ impl NodeCheck<'_> {
         self.health.cluster()?;
         let Some(node) = self.node else {
             let cause = "Node object is missing".to_owned();
-            return Some((FaultKind::NodeMissing, cause, Remedy::Node(NodeRemedy::Register)));
+            return Some((
+                FaultKind::NodeMissing,
+                cause,
+                Remedy::Node(NodeRemedy::Register),
+            ));
         };
         if node.ready || node.lacks_cni && self.health.observed.awaits_cni(self.health.pool) {
             return None;
@@ -119,13 +133,24 @@ impl NodeCheck<'_> {
         let name = self.name;
         let restart = Remedy::Node(NodeRemedy::Restart);
         let (symptom, remedy) = match self.facts {
-            None => ("and SSH fails", Remedy::Manual("restore SSH access".to_owned())),
+            None => (
+                "and SSH fails",
+                Remedy::Manual("restore SSH access".to_owned()),
+            ),
             Some(facts) if facts.disk_total.0 > 0 && facts.disk_free < FULL_DISK => (
                 "and its disk is full",
-                Remedy::Manual(format!("free space in /var/lib, then run `pooldeck server repair {name}`")),
+                Remedy::Manual(format!(
+                    "free space in /var/lib, then run `pooldeck server repair {name}`"
+                )),
             ),
-            Some(facts) if facts.restart_failed.is_some() && facts.restart_failed >= node.not_ready_since => {
-                ("even after a restart of its kubelet", Remedy::Node(NodeRemedy::Reboot))
+            Some(facts)
+                if facts.restart_failed.is_some()
+                    && facts.restart_failed >= node.not_ready_since =>
+            {
+                (
+                    "even after a restart of its kubelet",
+                    Remedy::Node(NodeRemedy::Reboot),
+                )
             }
             Some(facts) if !facts.runs_kubelet() => ("and its kubelet is not running", restart),
             Some(_) if node.lacks_cni => (
@@ -147,14 +172,24 @@ impl NodeCheck<'_> {
 
     fn etcd_member(&self) -> Option<Diagnosis> {
         let (pool, name) = (self.health.pool, self.name);
-        let etcd = self.health.etcd().ok()?.filter(|_| self.is_control_plane())?;
+        let etcd = self
+            .health
+            .etcd()
+            .ok()?
+            .filter(|_| self.is_control_plane())?;
         let replace = format!("stop its kubelet, then run `pooldeck server replace {name}`");
         let (cause, remedy) = match etcd.member_on(pool, name).map(|it| (it, &it.status)) {
-            None => ("it is not a member of etcd".to_owned(), Remedy::Manual(replace)),
+            None => (
+                "it is not a member of etcd".to_owned(),
+                Remedy::Manual(replace),
+            ),
             Some((_, Err(error))) => (format!("etcd is down: {error}"), self.component_remedy()),
             Some((member, _)) if member.is_learner => (
                 "its etcd member is a learner, which does not vote".to_owned(),
-                Remedy::Manual(format!("run `etcdctl member promote {:x}`, or {replace}", member.id)),
+                Remedy::Manual(format!(
+                    "run `etcdctl member promote {:x}`, or {replace}",
+                    member.id
+                )),
             ),
             Some((member, _)) if !member.is_healthy() && etcd.voters().has_quorum() => (
                 "its etcd member cannot reach the leader".to_owned(),
@@ -171,8 +206,14 @@ impl NodeCheck<'_> {
         }
         let status = self.health.control_plane().ok();
         let (kind, cause) = match status.and_then(|it| it.api_servers.get(self.name)) {
-            Some(Err(error)) => (FaultKind::ApiServer, format!("its API server is not ready: {error}")),
-            _ => (FaultKind::ControlPlanePod, self.node?.control_plane_problem.clone()?),
+            Some(Err(error)) => (
+                FaultKind::ApiServer,
+                format!("its API server is not ready: {error}"),
+            ),
+            _ => (
+                FaultKind::ControlPlanePod,
+                self.node?.control_plane_problem.clone()?,
+            ),
         };
         Some((kind, cause, self.component_remedy()))
     }
@@ -193,14 +234,22 @@ impl NodeCheck<'_> {
     fn startup_taint(&self) -> Option<Diagnosis> {
         (self.node?.startup_taint && self.node?.ready).then(|| {
             let cause = "takes no pods because it has the startup taint".to_owned();
-            (FaultKind::Untested, cause, Remedy::Node(NodeRemedy::Register))
+            (
+                FaultKind::Untested,
+                cause,
+                Remedy::Node(NodeRemedy::Register),
+            )
         })
     }
 
     fn pod_network(&self) -> Option<Diagnosis> {
         let node = self.node.filter(|it| it.ready)?;
-        let cause = self.stale_pod_cidr(node).or_else(|| node.network_problem.clone())?;
-        let remedy = self.pool_remedy().unwrap_or(Remedy::Node(NodeRemedy::RestartNetwork));
+        let cause = self
+            .stale_pod_cidr(node)
+            .or_else(|| node.network_problem.clone())?;
+        let remedy = self
+            .pool_remedy()
+            .unwrap_or(Remedy::Node(NodeRemedy::RestartNetwork));
         Some((FaultKind::PodNetwork, cause, remedy))
     }
 
@@ -211,6 +260,8 @@ impl NodeCheck<'_> {
         let stale = self.facts?.interface_addresses().find(|address| {
             matches!(address, IpAddr::V4(it) if pool.pod_cidr.contains(it) && !assigned.contains(it))
         })?;
-        Some(format!("its pod network still uses {stale}, but its pod CIDR is {assigned}"))
+        Some(format!(
+            "its pod network still uses {stale}, but its pod CIDR is {assigned}"
+        ))
     }
 }

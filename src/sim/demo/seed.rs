@@ -11,8 +11,9 @@ use crate::{
         Server, ServerStatus,
     },
     sim::{
-        api, inspection,
+        api,
         fleet::SimFleet,
+        inspection,
         load::{LoadCurve, share},
         probe, proxmox,
         simulator::SimState,

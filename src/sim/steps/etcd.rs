@@ -46,8 +46,12 @@ fn unexpected(world: &SimState, call: &ScriptCall, id: u64) -> Vec<(String, Serv
 
 /// Fails like a write through kubectl during an alarm.
 pub fn accepts_writes(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
-    let alarm = world.api_on(&call.server).and_then(|id| world.clusters[&id].etcd_alarm);
-    alarm.map_or(Ok(()), |it| Err(ScriptExit::retry(&format!("etcd has the alarm {it}"))))
+    let alarm = world
+        .api_on(&call.server)
+        .and_then(|id| world.clusters[&id].etcd_alarm);
+    alarm.map_or(Ok(()), |it| {
+        Err(ScriptExit::retry(&format!("etcd has the alarm {it}")))
+    })
 }
 
 pub fn is_healthy(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {

@@ -88,12 +88,15 @@ fn step_key(call: &ScriptCall) -> [String; 3] {
 
 /// Returns whether the host is a Ready node.
 pub fn is_ready(world: &SimState, call: &ScriptCall) -> bool {
-    world.cluster_of(call.env("POOLDECK_POOL")).is_some_and(|id| {
-        let node = world.clusters[&id].nodes.get(call.server.as_str());
-        // A Node stays Ready for a while after its kubelet stops, so check the host too.
-        let host = world.machines.get(&call.server);
-        host.is_some_and(|it| it.is_alive_in(id, world.now())) && node.is_some_and(|it| it.ready)
-    })
+    world
+        .cluster_of(call.env("POOLDECK_POOL"))
+        .is_some_and(|id| {
+            let node = world.clusters[&id].nodes.get(call.server.as_str());
+            // A Node stays Ready for a while after its kubelet stops, so check the host too.
+            let host = world.machines.get(&call.server);
+            host.is_some_and(|it| it.is_alive_in(id, world.now()))
+                && node.is_some_and(|it| it.ready)
+        })
 }
 
 /// Returns whether the host is a Ready node and all control planes in `POOLDECK_ETCD` serve.

@@ -408,7 +408,10 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Init | Action::Join, Undo) | (Action::Reset, Apply) => kubeadm::reset(shell).await,
         (Action::RestartKubelet, Apply) => repair::restart_kubelet(shell).await,
         (
-            Action::RestartNetwork | Action::RemoveStaleMember | Action::DefragmentEtcd | Action::ClearEtcdAlarms,
+            Action::RestartNetwork
+            | Action::RemoveStaleMember
+            | Action::DefragmentEtcd
+            | Action::ClearEtcdAlarms,
             Apply,
         ) => repair::apply(shell, action).await,
         (Action::StopKubelet, Apply) => kubeadm::stop_kubelet(shell).await,

@@ -51,7 +51,9 @@ pub async fn smoke_test(shell: &Shell) -> Result<(), ScriptExit> {
             let works = is_up && host.is_some_and(|it| !it.faults.drops_pod_traffic);
             let cluster = cluster(world, call).map_err(retryable)?;
             require_same_node(cluster, call)?;
-            let Some(node) = node(cluster, call).filter(|node| works && node.ready && node.network_problem.is_none()) else {
+            let Some(node) = node(cluster, call)
+                .filter(|node| works && node.ready && node.network_problem.is_none())
+            else {
                 return Ok(false);
             };
             node.startup_taint = false;

@@ -14,13 +14,22 @@ use crate::{
 
 /// Returns the cluster of the script's host, whether or not its API is available.
 fn own_cluster<'a>(world: &'a mut SimState, call: &ScriptCall) -> Option<&'a mut SimCluster> {
-    let id = world.machines.get(&call.server)?.disk.kubernetes.as_ref()?.cluster;
+    let id = world
+        .machines
+        .get(&call.server)?
+        .disk
+        .kubernetes
+        .as_ref()?
+        .cluster;
     world.clusters.get_mut(&id)
 }
 
 pub fn is_up(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let serves = call.env("POOLDECK_ETCD").is_empty() || world.api_on(&call.server).is_some();
-    ScriptExit::require(serves && generic::is_ready(world, call), "the node is NotReady")
+    ScriptExit::require(
+        serves && generic::is_ready(world, call),
+        "the node is NotReady",
+    )
 }
 
 pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
@@ -37,7 +46,10 @@ pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
     }
     let now = shell.sim.clock.now();
     shell.machine(|host| host.boot.restart_failed = host.boot.kubelet.then_some(now));
-    Err(ScriptExit::fail("not healthy 60s after the restart", "see `pooldeck server show`"))
+    Err(ScriptExit::fail(
+        "not healthy 60s after the restart",
+        "see `pooldeck server show`",
+    ))
 }
 
 /// Applies a step whose check only needs its completion.
@@ -46,7 +58,8 @@ pub async fn apply(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
     shell.world(|world| {
         let has_quorum = world.api_on(&call.server).is_some();
         let now = world.now();
-        let cluster = own_cluster(world, call).filter(|_| has_quorum || action == Action::RestartNetwork);
+        let cluster =
+            own_cluster(world, call).filter(|_| has_quorum || action == Action::RestartNetwork);
         let cluster = cluster.ok_or_else(|| ScriptExit::retry("etcd is down or has no quorum"))?;
         match action {
             Action::RestartNetwork => {
@@ -64,7 +77,9 @@ pub async fn apply(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
                     host.boot.restarting_until = now + Duration::from_millis(400);
                 }
             }
-            _ if cluster.etcd_alarm == Some(EtcdAlarm::Corrupt) || cluster.etcd_size != ETCD_SIZE => {
+            _ if cluster.etcd_alarm == Some(EtcdAlarm::Corrupt)
+                || cluster.etcd_size != ETCD_SIZE =>
+            {
                 return Err(ScriptExit::fail("etcd still rejects writes", "check etcd"));
             }
             _ => cluster.etcd_alarm = None,

@@ -5,11 +5,15 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
-        BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, health::{FaultKind, PoolHealth}, release, usage::Utilization,
+        BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role,
+        health::{FaultKind, PoolHealth},
+        release,
+        usage::Utilization,
     },
     plan::{Request, control_planes},
     status::{
-        Health, PoolRow, PoolState, backups, certificate_expiries, downtime, format, runs::open_run_of,
+        Health, PoolRow, PoolState, backups, certificate_expiries, downtime, format,
+        runs::open_run_of,
     },
     store::snapshot::Snapshot,
 };
@@ -21,10 +25,21 @@ const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
 pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Alert> {
     let pool = &snapshot.fleet.pools[&row.name];
     let request = open_run_of(snapshot, &row.name).map(|run| &run.plan().request);
-    let mut alerts: Vec<_> = row.faults.iter().map(|fault| {
-        let alert = alert(pool, AlertKind::Fault(fault.kind), fault.cause.clone(), &fault.hint());
-        alert.with_health(PoolState::Fault(fault.kind).health()).since(fault.since)
-    }).collect();
+    let mut alerts: Vec<_> = row
+        .faults
+        .iter()
+        .map(|fault| {
+            let alert = alert(
+                pool,
+                AlertKind::Fault(fault.kind),
+                fault.cause.clone(),
+                &fault.hint(),
+            );
+            alert
+                .with_health(PoolState::Fault(fault.kind).health())
+                .since(fault.since)
+        })
+        .collect();
     if request.is_none() {
         alerts.extend(below_desired(pool));
         alerts.extend(incomplete_control_planes(pool, row));
@@ -84,15 +99,25 @@ fn api_unreachable(
 }
 
 /// Reports a control plane that is down, unless a run has stopped it.
-fn quorum(snapshot: &Snapshot, pool: &Pool, row: &PoolRow, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {
+fn quorum(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    row: &PoolRow,
+    cluster: &ClusterStatus,
+    now: Timestamp,
+) -> Option<Alert> {
     let message = row.quorum_warning()?;
     let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
     let mut control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
     control_planes.find(|name| {
-        let is_down = cluster.nodes.get(name.as_str()).is_none_or(|node| !node.is_kubelet_up());
+        let is_down = cluster
+            .nodes
+            .get(name.as_str())
+            .is_none_or(|node| !node.is_kubelet_up());
         let fault = health.node_fault(name).filter(|it| it.is_persistent(now));
         is_down && !downtime::is_rebooting(snapshot, name, now)
-            || fault.is_some_and(|it| it.kind == FaultKind::EtcdMember) && !downtime::is_changing(snapshot, name, now)
+            || fault.is_some_and(|it| it.kind == FaultKind::EtcdMember)
+                && !downtime::is_changing(snapshot, name, now)
     })?;
     let hint = format!(
         "repair or replace the failed control plane; see `pooldeck pool show {}`",

@@ -20,7 +20,11 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
         return blockers(run);
     };
     // A failed repair leaves nothing behind, and the fault has an alert of its own.
-    if matches!(run.plan().request, Request::Repair(_) | Request::RepairPool(_)) || failed_only_in_addons(run) {
+    if matches!(
+        run.plan().request,
+        Request::Repair(_) | Request::RepairPool(_)
+    ) || failed_only_in_addons(run)
+    {
         return Vec::new();
     }
     let (kind, error) = match outcome {

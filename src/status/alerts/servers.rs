@@ -35,9 +35,9 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
         ServerCondition::Fault(kind) => AlertKind::Fault(kind),
         // A host in a reboot loop alternates between timeouts and refusals. Use one alert ID, so
         // that an acknowledgement covers both.
-        ServerCondition::ConnectFailed(kind) if kind.is_offline() => {
-            AlertKind::Server(ServerCondition::ConnectFailed(ConnectErrorKind::Unreachable))
-        }
+        ServerCondition::ConnectFailed(kind) if kind.is_offline() => AlertKind::Server(
+            ServerCondition::ConnectFailed(ConnectErrorKind::Unreachable),
+        ),
         condition => AlertKind::Server(condition),
     };
     Some(match (&row.state, &row.maintenance) {

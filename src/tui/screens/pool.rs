@@ -401,7 +401,10 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
     };
     let version = status.pool(name).map(PoolRow::version_label);
     text.field("Kubernetes", &or_dash(version));
-    text.field("etcd", &or_dash(status.pool(name).map(|it| it.describe_etcd(pool))));
+    text.field(
+        "etcd",
+        &or_dash(status.pool(name).map(|it| it.describe_etcd(pool))),
+    );
     text.field(
         "Endpoint",
         &format!("{} ({})", pool.api(), pool.endpoint.label()),

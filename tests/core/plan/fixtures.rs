@@ -248,7 +248,10 @@ impl TestFleet {
                 budgets: Some(BTreeMap::new()),
                 volumes_known: true,
                 broken_webhooks: Some(Vec::new()),
-                inspection: Some(pooldeck::model::control_plane::Inspection::healthy(&after, now())),
+                inspection: Some(pooldeck::model::control_plane::Inspection::healthy(
+                    &after,
+                    now(),
+                )),
                 templates: Arc::new(vec![deployment("shop/app", resources(500, 1))]),
                 ..ClusterStatus::default()
             };

@@ -98,7 +98,7 @@ async fn recreated_node_is_reported_as_untested() {
     let status = settled_status(&site).await;
     assert_eq!(
         status.server(&server).unwrap().condition,
-        ServerCondition::Untested
+        ServerCondition::Fault(pooldeck::model::health::FaultKind::Untested)
     );
     captain.abort();
 }

@@ -234,7 +234,10 @@ impl TestSite {
                 let observed = snapshot.observed.pools.get(*pool);
                 observed.is_some_and(|it| {
                     let record = &snapshot.fleet.pools[*pool];
-                    let is_inspected = it.inspection.as_ref().is_some_and(|it| it.result.as_ref().map_or(true, |it| it.covers(record)));
+                    let is_inspected = it
+                        .inspection
+                        .as_ref()
+                        .is_some_and(|it| it.result.as_ref().map_or(true, |it| it.covers(record)));
                     !needs_api || it.error.is_none() && is_inspected
                 })
             };

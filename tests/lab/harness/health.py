@@ -1,0 +1,54 @@
+"""A scenario that injects a fault, expects its alert within a minute, and expects the repair to clear it."""
+
+import time
+
+from .lab import IMAGES, Scenario, eventually
+
+REPORT_SECONDS = 60
+
+
+class HealthScenario(Scenario):
+    # The control plane that runs kubectl.
+    admin = "s01"
+
+    def create(self, *args):
+        request = ("pool", "create", "web", *args)
+        eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300)
+        self.lab.pooldeck(*request, "--yes", "--wait")
+        # The captain exits a minute after its last client, unless a pool needs it.
+        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "propose")
+        self.await_healthy()
+
+    def k(self, *args, **options) -> str:
+        return self.lab.kubectl(self.admin, *args, **options)
+
+    def go(self, *args, code=0) -> str:
+        return self.lab.pooldeck(*args, "--yes", "--confirm", "web", "--wait", code=code)
+
+    def alerts(self) -> dict[str, dict]:
+        return {it["id"]: it for it in self.lab.json("alert", "list", code=None)["alerts"]}
+
+    def state(self) -> str:
+        return self.lab.pooldeck("pool", "show", "web").splitlines()[0].split(None, 1)[1]
+
+    def await_alert(self, alert_id: str) -> dict:
+        """Call this right after injecting the fault. Also checks that `doctor` and the pool's state agree."""
+        started = time.monotonic()
+        alert = eventually(f"{alert_id} is raised", lambda: self.alerts().get(alert_id), REPORT_SECONDS, interval=1)
+        print(f"[{alert_id} after {time.monotonic() - started:.0f} s: {alert['message']}; {alert['hint']}]", end=" ", flush=True)
+        self.assertNotEqual(self.state(), "ok")
+        self.assertIn(alert["hint"], " ".join(self.lab.pooldeck("doctor", code=None).split()))
+        return alert
+
+    def await_healthy(self, timeout=REPORT_SECONDS):
+        deadline = time.monotonic() + timeout
+        while time.monotonic() < deadline and (self.state() != "ok" or self.alerts()):
+            time.sleep(1)
+        self.assertEqual((self.state(), self.alerts()), ("ok", {}))
+
+    def start_pod(self, name: str, node: str, *command: str):
+        overrides = f'{{"spec":{{"nodeName":"{node}","terminationGracePeriodSeconds":0}}}}'
+        self.k("run", name, f"--image={IMAGES}/busybox:1", f"--overrides={overrides}", "--command", "--", *command)
+
+    def await_pod(self, name: str):
+        self.k("wait", "--for=condition=Ready", f"pod/{name}", "--timeout=90s")

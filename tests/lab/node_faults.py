@@ -1,0 +1,125 @@
+#!/usr/bin/env python3
+"""Faults of nodes, CoreDNS and webhooks: each is reported with its cause, and clears after its repair."""
+
+import json
+import tempfile
+import unittest
+
+from harness.health import HealthScenario
+from harness.lab import eventually, run
+
+PEER, NODE = "s03", "s04"
+CERTIFICATE = "/var/lib/kubelet/pki/kubelet-client-current.pem"
+WEBHOOK = """
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: site-policy}
+webhooks:
+  - name: pods.policy.example.org
+    sideEffects: None
+    admissionReviewVersions: [v1]
+    clientConfig: {service: {namespace: default, name: policy-engine}}
+    rules: [{apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods]}]
+"""
+
+
+class NodeFaults(HealthScenario):
+    servers = 4
+
+    def labels(self, node: str) -> dict:
+        return json.loads(self.k("get", "node", node, "-o", "jsonpath={.metadata.labels}"))
+
+    def repair(self, alert: dict, remedy: str, server=NODE):
+        self.assertEqual(alert["hint"], f"run `pooldeck server repair {server}` to {remedy}")
+        self.assertIn(remedy, self.go("server", "repair", server))
+        self.await_healthy()
+
+    def assert_pods_work(self):
+        self.start_pod("server", NODE, "httpd", "-f", "-h", "/www")
+        self.start_pod("client", PEER, "sleep", "3600")
+        self.await_pod("server")
+        self.await_pod("client")
+        address = self.k("get", "pod", "server", "-o", "jsonpath={.status.podIP}")
+        self.k("exec", "client", "--", "timeout", "5", "wget", "-qO-", f"http://{address}/")
+        self.k("delete", "pod", "server", "client")
+
+    def test_1_create(self):
+        self.create("--control-plane-server", "s01", "--server", PEER, "--server", NODE)
+        self.assert_pods_work()
+
+    def test_2_node_deleted_by_hand(self):
+        labels, cidr = self.labels(NODE), self.k("get", "node", NODE, "-o", "jsonpath={.spec.podCIDR}")
+        self.k("delete", "node", NODE)
+        self.repair(self.await_alert(f"{NODE}/node-missing"), "register its Node again")
+        self.assertNotEqual(self.k("get", "node", NODE, "-o", "jsonpath={.spec.podCIDR}"), cidr)
+        self.assertEqual(self.labels(NODE), labels)
+        self.assert_pods_work()
+
+    def test_3_kubelet_certificate_expired(self):
+        with tempfile.TemporaryDirectory() as work:
+            for name in ("ca.crt", "ca.key"):
+                with open(f"{work}/{name}", "w") as file:
+                    file.write(self.lab.sh("s01", f"cat /etc/kubernetes/pki/{name}") + "\n")
+            subject = f"/O=system:nodes/CN=system:node:{NODE}"
+            request = run("openssl", "req", "-new", "-newkey", "rsa:2048", "-nodes", "-keyout", f"{work}/key", "-subj", subject)[0]
+            expired = run("openssl", "x509", "-req", "-CA", f"{work}/ca.crt", "-CAkey", f"{work}/ca.key", "-days", "0", stdin=request)[0]
+            expired += run("cat", f"{work}/key")[0]
+        self.lab.ctl("exec", NODE, "sh", "-c", f"cat >{CERTIFICATE}; sleep 1; systemctl restart kubelet || :", stdin=expired)
+        alert = self.await_alert(f"{NODE}/kubelet-certificate")
+        self.assertIn("expired", alert["message"])
+        self.repair(alert, "renew its kubelet certificate")
+
+    # https://github.com/flannel-io/flannel/issues/2253
+    def test_4_sandboxes_fail_on_a_ready_node(self):
+        self.lab.sh(NODE, "rm /run/flannel/subnet.env")
+        self.start_pod("stuck", NODE, "sleep", "3600")
+        alert = self.await_alert(f"{NODE}/pod-network")
+        self.assertIn("subnet.env", alert["message"])
+        self.repair(alert, "restart its pod network")
+        self.await_pod("stuck")
+        self.k("delete", "pod", "stuck")
+
+    # https://github.com/kubernetes/kubeadm/issues/1162
+    def test_5_coredns_forwards_to_itself(self):
+        original = self.k("-n", "kube-system", "get", "configmap", "coredns", "-o", "jsonpath={.data.Corefile}")
+
+        def configure(corefile: str):
+            self.k("-n", "kube-system", "patch", "configmap", "coredns", "-p", json.dumps({"data": {"Corefile": corefile}}))
+            self.k("-n", "kube-system", "delete", "pods", "-l", "k8s-app=kube-dns", "--force")
+
+        configure(original.replace("/etc/resolv.conf", "127.0.0.1"))
+        self.assertIn("CoreDNS", self.await_alert("web/coredns")["message"])
+        configure(original)
+        self.await_healthy()
+
+    def test_6_webhook_without_a_backend(self):
+        self.k("apply", "-f", "-", stdin=WEBHOOK)
+        self.assertIn("pods.policy.example.org", self.await_alert("web/webhook")["message"])
+        preview = self.lab.pooldeck("server", "maintain", NODE, "--until", "1h", "--reason", "test", "--plan-only")
+        self.assertIn("pods.policy.example.org", preview)
+        self.k("delete", "validatingwebhookconfiguration", "site-policy")
+        self.await_healthy()
+
+    def test_7_worker_reset_by_hand(self):
+        self.lab.sh(NODE, "kubeadm reset --force")
+        self.repair(self.await_alert(f"{NODE}/not-joined"), "join it again")
+        self.assert_pods_work()
+
+    def test_8_control_plane_deleted_by_hand_is_healed_automatically(self):
+        labels = self.labels("s01")
+        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "1m")
+        self.k("delete", "node", "s01")
+        self.await_alert("s01/node-missing")
+        self.repair_by_itself()
+        self.assertEqual(self.labels("s01"), labels)
+        self.assertIn("control-plane", self.k("get", "node", "s01", "-o", "jsonpath={.spec.taints}"))
+
+    def repair_by_itself(self):
+        latest = lambda: max(self.lab.json("run", "list")["runs"], key=lambda it: it["id"])
+        eventually("auto-heal repairs it", lambda: "auto-heal" in latest()["title"] and latest()["outcome"], 300, interval=2)
+        self.assertEqual(latest()["outcome"], "succeeded")
+        self.await_healthy()
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
