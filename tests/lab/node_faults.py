@@ -30,7 +30,7 @@ class NodeFaults(HealthScenario):
         return json.loads(self.k("get", "node", node, "-o", "jsonpath={.metadata.labels}"))
 
     def repair(self, alert: dict, remedy: str, server=NODE):
-        self.assertEqual(alert["hint"], f"run `pooldeck server repair {server}` to {remedy}")
+        self.assertIn(f"run `pooldeck server repair {server}` to {remedy}", alert["hint"])
         self.assertIn(remedy, self.go("server", "repair", server))
         self.await_healthy()
 

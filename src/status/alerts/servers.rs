@@ -101,6 +101,10 @@ fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<S
     let explain = || format!("auto-heal: {}", automation::explain(&decision.verdict, now));
     // A decision with a hint has an alert of its own, so this one can offer the alternative.
     let hint = decision.verdict.hint.clone();
+    if let Some(fault) = &row.fault {
+        let status = hint.is_none().then(|| format!("; {}", explain()));
+        return Some(fault.hint() + &status.unwrap_or_default());
+    }
     Some(hint.map_or_else(explain, |hint| {
         runbook::power_on(snapshot, &row.name).unwrap_or(hint)
     }))

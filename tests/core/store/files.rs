@@ -108,7 +108,7 @@ fn rejects_older_format_without_modifying_it() {
     for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
         let reason = open_error(opened);
         assert!(
-            reason.contains("older pooldeck (store format 3, expected 8)")
+            reason.contains("older pooldeck (store format 3, expected 9)")
                 && reason.contains("recover --from-servers"),
             "{reason}"
         );
@@ -127,7 +127,7 @@ fn rejects_newer_format_without_modifying_it() {
     for opened in [SqliteStore::open(&file), SqliteStore::open_read_only(&file)] {
         let reason = open_error(opened);
         assert!(
-            reason.contains("newer pooldeck (store format 99, expected 8)"),
+            reason.contains("newer pooldeck (store format 99, expected 9)"),
             "{reason}"
         );
     }
