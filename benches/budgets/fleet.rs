@@ -9,9 +9,9 @@ use std::{
 use jiff::Timestamp;
 use pooldeck::{
     model::{
-        AutomationSettings, Bytes, Capacity, ClusterStatus, Cni, ConnectError, ConnectErrorKind,
-        ExpectedHardware, Facts, FileLocation, MachineId, Member, NodeStatus, Pool, Repos, Role,
-        Server, ServerName, ServerStatus, SshAccess, Usage,
+        AutomationSettings, Bytes, Capacity, Claim, ClusterStatus, Cni, ConnectError,
+        ConnectErrorKind, ExpectedHardware, Facts, FileLocation, MachineId, Member, NodeStatus,
+        Pool, Repos, Role, Server, ServerName, ServerStatus, SshAccess, Usage,
         pods::{EvictablePods, NamedPod},
         scheduling::{PodTemplate, Workload},
         usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
@@ -74,7 +74,7 @@ pub fn fill(store: &dyn Store, servers: u32, now: Timestamp, reachable: bool) {
         .map(|name| {
             (
                 cache_key::server(name),
-                Some(text(&server_status(name, now, 1, reachable))),
+                Some(text(&server_status(store, name, now, 1, reachable))),
             )
         })
         .collect();
@@ -100,11 +100,13 @@ pub fn record_second(store: &dyn Store, servers: u32, second: u32) {
     let mut values = BTreeMap::from([(cache_key::CAPTAIN.to_owned(), Some(text(&captain(now))))]);
     for probe in second * PROBES_PER_SECOND..(second + 1) * PROBES_PER_SECOND {
         let name = name((probe % servers) as usize);
-        let status = server_status(&name, now, noise(probe), true);
+        let status = server_status(store, &name, now, noise(probe), true);
         values.insert(cache_key::server(&name), Some(text(&status)));
     }
     let members: Vec<ServerName> = (0..POOLS * (WORKERS + 1)).map(name).collect();
-    let history = second.is_multiple_of(30).then(|| history(now, second / 30));
+    let history = second
+        .is_multiple_of(30)
+        .then(|| history(store, now, second / 30));
     for (n, members) in members.chunks(WORKERS + 1).enumerate() {
         let pool = pool(n, members);
         if second.is_multiple_of(10) {
@@ -127,11 +129,11 @@ fn noise(seed: u32) -> u32 {
 }
 
 /// Returns an hour of usage that has scrolled by `offset` points.
-fn history(now: Timestamp, offset: u32) -> UsageHistory {
+fn history(store: &dyn Store, now: Timestamp, offset: u32) -> UsageHistory {
     let (mut history, step) = (UsageHistory::default(), HistoryRange::Hour.step());
     for point in 0..=HistoryRange::POINTS {
         let at = now - step * i32::from(HistoryRange::POINTS - point);
-        let status = server_status(&name(0), at, noise(offset + u32::from(point)), true);
+        let status = server_status(store, &name(0), at, noise(offset + u32::from(point)), true);
         history.record(at, Utilization::of_server(&status, at), step);
     }
     history
@@ -163,12 +165,20 @@ fn server(name: &ServerName) -> Server {
 }
 
 fn server_status(
+    store: &dyn Store,
     name: &ServerName,
     now: Timestamp,
     variation: u32,
     reachable: bool,
 ) -> ServerStatus {
-    let [high, low] = name.as_str()[1..].parse::<u16>().unwrap().to_be_bytes();
+    let number: u16 = name.as_str()[1..].parse().unwrap();
+    let [high, low] = number.to_be_bytes();
+    let n = usize::from(number) / (WORKERS + 1);
+    let claim = (n < POOLS).then(|| Claim {
+        fleet: store.fleet().0,
+        pool: format!("pool{n:02}"),
+        ..Claim::default()
+    });
     let address = [10, 8, high, low].into();
     let error = (!reachable)
         .then(|| ConnectError::new(ConnectErrorKind::Unreachable, "Connection timed out", now));
@@ -179,6 +189,7 @@ fn server_status(
         error,
         facts: reachable.then(|| Facts {
             hostname: name.to_string(),
+            claim,
             machine: Some(MachineId(name.to_string())),
             capacity: capacity(),
             os: "debian12".to_owned(),
