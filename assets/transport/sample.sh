@@ -2,7 +2,7 @@
 # Prints one line of CPU and memory usage for each line on stdin, and exits at end of file. Needs no privileges.
 # Input: MARK. Output: `MARK KEY=VALUE;...`, with the keys of probe.sh and a `fingerprint`.
 # The fingerprint changes with the kubelet's PID, the IPv4 addresses and the listening TCP ports. Only the last two
-# start processes, so they are read every ten seconds, or when the input line is not empty.
+# start processes, so they are read every 20 seconds, or when the input line is not empty.
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 exec 2>/dev/null
 
@@ -40,7 +40,7 @@ while read -r refresh; do
     read_memory
     read_kubelet_pid
     if [ -n "$refresh" ] || [ "${uptime%.*}" -ge "$network_due" ]; then
-        network=$(network_checksum) network_due=$((${uptime%.*} + 10))
+        network=$(network_checksum) network_due=$((${uptime%.*} + 20))
     fi
     printf '%s boot_id=%s;uptime=%s;cpu_times=%s;load1=%s;memory=%s;memory_available=%s;fingerprint=%s\n' \
         "$MARK" "$boot" "$uptime" "$ticks" "$load" "$total" "$available" "$kubelet/$network"

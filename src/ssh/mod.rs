@@ -155,7 +155,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Measures CPU and memory usage without privileges. Parse the output with
     /// [`probe::parse_sample`].
     ///
-    /// The fingerprint in it may be ten seconds old unless `refresh` is set.
+    /// The fingerprint in it may be 20 seconds old unless `refresh` is set.
     fn sample(
         &self,
         server: &Server,
