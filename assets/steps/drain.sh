@@ -225,13 +225,17 @@ delete() {
 delete_now() { delete '"gracePeriodSeconds":0,'; }
 # The UID cannot be changed, so it acts as a precondition.
 remove_finalizers() { k patch pod -n "$namespace" "$name" --type=merge -p "{\"metadata\":{\"uid\":\"$uid\",\"finalizers\":null}}"; }
-# matching_pdbs NAMESPACE POD: prints `NAMESPACE/NAME HEALTHY EXPECTED` for each PDB that selects the pod.
+# matching_pdbs NAMESPACE POD: prints `NAMESPACE/NAME HEALTHY EXPECTED [unhealthy]` for each PDB that selects the pod.
 matching_pdbs() {
     k get pdb -n "$1" -o go-template='{{range .items}}{{if ne (print .spec.selector) "<nil>"}}{{.metadata.name}} {{.status.currentHealthy}} {{.status.expectedPods}} {{range $k, $v := .spec.selector.matchLabels}}{{$k}}={{$v}},{{end -}}
 {{range .spec.selector.matchExpressions}}{{if eq .operator "Exists"}}{{.key}}{{else if eq .operator "DoesNotExist"}}!{{.key}}{{else}}{{.key}} {{if eq .operator "In"}}in{{else}}notin{{end}} ({{range $i, $v := .values}}{{if $i}},{{end}}{{$v}}{{end}}){{end}},{{end}}
 {{end}}{{end}}' 2>/dev/null | while read -r name ready all selector; do
         # If the selector cannot be evaluated, assume that it matches.
-        found=$(k get pod -n "$1" -l "${selector%,}" --field-selector="metadata.name=$2" -o name 2>/dev/null) || found=unknown
-        [ -z "$found" ] || say "$1/$name $ready $all"
+        found=$(k get pod -n "$1" -l "${selector%,}" --field-selector="metadata.name=$2" \
+            -o 'jsonpath={range .items[*]}ready={.status.conditions[?(@.type=="Ready")].status}{end}' 2>/dev/null) || found=unknown
+        case $found in
+            ready=False) say "$1/$name $ready $all unhealthy" ;;
+            ?*) say "$1/$name $ready $all" ;;
+        esac
     done
 }

@@ -289,7 +289,11 @@ impl<'a> Scaler<'_, 'a> {
         let mut demands = Vec::new();
         if self.cluster.pending > 0 {
             let found = pods::scale_up(&self.scan.context, pool, spares, limit, room);
-            let count = (found.helped + found.remaining) as usize;
+            let count = if found.helpable > 0 {
+                found.helpable
+            } else {
+                found.misfits
+            } as usize;
             if count > 0 {
                 demands.push(Demand {
                     reason: format!("{} cannot be scheduled", format::count(count, "pod")),

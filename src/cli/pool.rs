@@ -21,7 +21,7 @@ use crate::{
         plural::count, usage::Ratio,
     },
     ops::ResizeControlPlanes,
-    plan::{Create, Destroy, Request, Resize},
+    plan::{Create, Destroy, Request, Resize, pods::PendingCauses},
     status::{
         FleetStatus, PoolRow, ResourceTotals, Total, addons, automation, backups,
         certificate_expiries,
@@ -342,6 +342,9 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         field("Last backup", backup_text(&row.backup, now)),
         field("Backups", BackupSettings::describe(pool.backups.as_ref())),
     ];
+    if let Some(cluster) = status.cluster(name, now).filter(|it| it.pending > 0) {
+        lines.push(field("Pending pods", PendingCauses::of(cluster)));
+    }
     for row in addons::rows(&status.snapshot, pool, now) {
         let settings = row.installed.settings.iter();
         let settings: Vec<_> = settings

@@ -1,6 +1,7 @@
 //! Read-only view of Kubernetes clusters. All writes go through step scripts.
 
 mod addons;
+mod claims;
 mod constraints;
 mod pdb;
 mod pods;

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use super::{
     constraints,
-    pods::{EvictionInfo, label_pairs},
+    pods::{CachedPod, label_pairs},
 };
 use crate::model::{pods, scheduling::Selector};
 
@@ -52,23 +53,38 @@ pub(super) fn active(
         .collect()
 }
 
-/// The PDBs that would block evicting `pod` (`NAMESPACE/NAME`) now.
+/// How the eviction API treats a pod.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Eviction<'a> {
+    /// No PDB covers the pod, or its PDB allows a disruption.
+    Allowed,
+    /// The pod is evicted without using a disruption of this PDB.
+    Exempt(&'a str),
+    Blocked(Vec<String>),
+}
+
+/// Predicts the eviction of the pod `name` (`NAMESPACE/NAME`).
 ///
 /// Source: kubernetes/pkg/registry/core/pod/storage/eviction.go.
-pub(super) fn blocking_pdbs(
-    pod: &str,
-    labels: &str,
-    eviction: &EvictionInfo,
-    budgets: &BTreeMap<String, CachedPdb>,
-) -> Vec<String> {
-    let Some((namespace, _)) = pod.split_once('/').filter(|_| !eviction.pending) else {
-        return Vec::new();
+pub(super) fn predict<'a>(
+    name: &str,
+    pod: &CachedPod,
+    budgets: &'a BTreeMap<String, CachedPdb>,
+    now: Timestamp,
+) -> Eviction<'a> {
+    let (Some((namespace, _)), Some(info)) = (name.split_once('/'), &pod.eviction) else {
+        return Eviction::Allowed;
     };
-    let all: Vec<_> = covering(namespace, labels, budgets).collect();
-    match &all[..] {
-        [(_, only)] if !only.blocks(eviction.ready) => Vec::new(),
-        // The API never evicts a pod that matches more than one PDB.
-        _ => all.into_iter().map(|(name, _)| name.clone()).collect(),
+    let all: Vec<_> = covering(namespace, &pod.labels, budgets).collect();
+    match all[..] {
+        [] => Eviction::Allowed,
+        [(name, _), ..] if info.pending || pod.terminating => Eviction::Exempt(name),
+        [(name, only)] if !info.is_healthy(now) && only.exempts_unhealthy_pods() => {
+            Eviction::Exempt(name)
+        }
+        [(_, only)] if only.allows_disruption => Eviction::Allowed,
+        // The API never evicts a running pod that matches more than one PDB.
+        _ => Eviction::Blocked(all.into_iter().map(|(name, _)| name.clone()).collect()),
     }
 }
 
@@ -84,15 +100,12 @@ pub(super) fn covering<'a>(
 }
 
 impl CachedPdb {
-    fn blocks(&self, ready: bool) -> bool {
+    /// The default policy, `IfHealthyBudget`, exempts them only while enough other pods are healthy.
+    const fn exempts_unhealthy_pods(&self) -> bool {
         let pods::BudgetStatus {
-            ready: count,
-            required: desired,
-            ..
+            ready, required, ..
         } = self.counts;
-        let evictable_unhealthy =
-            !ready && (self.always_evict_unhealthy || (count >= desired && desired > 0));
-        !self.allows_disruption && !evictable_unhealthy
+        self.always_evict_unhealthy || ready >= required && required > 0
     }
 
     /// Matches labels formatted as `app=pg,tier=db,`. An empty selector matches all pods and a
@@ -109,6 +122,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::k8s::pods::summarize_pod;
 
     fn make_pdb(selector: &Value, allowed: u32, policy: &str) -> CachedPdb {
         let all = json!({
@@ -117,13 +131,6 @@ mod tests {
             "status": {"disruptionsAllowed": allowed, "currentHealthy": 1, "desiredHealthy": 2, "expectedPods": 2}
         });
         summarize_pdb(&serde_json::from_value(all).unwrap())
-    }
-
-    fn pod(ready: bool) -> EvictionInfo {
-        EvictionInfo {
-            ready,
-            ..EvictionInfo::default()
-        }
     }
 
     #[test]
@@ -158,38 +165,62 @@ mod tests {
     }
 
     #[test]
-    fn blocks_the_same_pods_as_the_eviction_api() {
+    fn predicts_the_eviction_api() {
+        let now: Timestamp = "2026-11-21T12:00:00Z".parse().unwrap();
+        let pod = |phase: &str, ready: &str| json!({"metadata": {}, "status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]}});
+        let restarted = |at: &str| {
+            let mut pod = pod("Running", "True");
+            pod["status"]["containerStatuses"] = json!([{
+                "state": {"running": {"startedAt": at}},
+                "lastState": {"terminated": {"startedAt": "2026-11-21T11:00:00Z", "finishedAt": "2026-11-21T11:00:01Z"}}
+            }]);
+            pod
+        };
+        let (ready, crashed) = (pod("Running", "True"), pod("Running", "False"));
+        let pending = pod("Pending", "False");
+        let between_crashes = restarted("2026-11-21T11:59:58Z");
+        let recovered = restarted("2026-11-21T11:00:10Z");
+        let mut terminating = ready.clone();
+        terminating["metadata"] = json!({
+            "deletionTimestamp": now,
+            "ownerReferences": [{"kind": "StatefulSet", "controller": true}]
+        });
+
         let all = json!({});
-        let budgets = |list: Vec<(&str, CachedPdb)>| {
-            let named = list.into_iter().map(|(name, it)| (name.to_owned(), it));
-            named.collect::<BTreeMap<_, _>>()
-        };
-        let blocking = |budgets: &BTreeMap<String, CachedPdb>, pod: &EvictionInfo| {
-            blocking_pdbs("db/pg-1", "", pod, budgets)
-        };
-        let strict = budgets(vec![
-            ("db/pg", make_pdb(&all, 0, "")),
-            ("db-2/pg", make_pdb(&all, 0, "")),
-        ]);
-        assert_eq!(blocking(&strict, &pod(true)), ["db/pg"]);
-        assert_eq!(
-            blocking(&strict, &pod(false)),
-            ["db/pg"],
-            "the PDB is already below its minimum"
-        );
-        let pending = EvictionInfo {
-            pending: true,
-            ..pod(false)
-        };
-        assert!(blocking(&strict, &pending).is_empty());
-        let lax = budgets(vec![("db/pg", make_pdb(&all, 0, "AlwaysAllow"))]);
-        assert!(blocking(&lax, &pod(false)).is_empty());
-        let two = budgets(vec![
-            ("db/a", make_pdb(&all, 1, "")),
-            ("db/b", make_pdb(&all, 1, "")),
-        ]);
-        assert_eq!(blocking(&two, &pod(true)), ["db/a", "db/b"]);
-        let single = budgets(vec![("db/a", make_pdb(&all, 1, ""))]);
-        assert!(blocking(&single, &pod(true)).is_empty());
+        let (strict, open) = (make_pdb(&all, 0, ""), make_pdb(&all, 1, ""));
+        let lenient = make_pdb(&all, 0, "AlwaysAllow");
+        let mut healthy = make_pdb(&all, 0, "IfHealthyBudget");
+        healthy.counts.ready = 2;
+        let blocked =
+            |names: &[&str]| Eviction::Blocked(names.iter().map(|it| (*it).to_owned()).collect());
+        for (pod, budgets, expected) in [
+            (&ready, vec![], Eviction::Allowed),
+            (&ready, vec![&open], Eviction::Allowed),
+            (&ready, vec![&strict], blocked(&["db/a"])),
+            (&ready, vec![&lenient], blocked(&["db/a"])),
+            (&ready, vec![&open, &open], blocked(&["db/a", "db/b"])),
+            (&crashed, vec![&strict], blocked(&["db/a"])),
+            (&crashed, vec![&healthy], Eviction::Exempt("db/a")),
+            (&crashed, vec![&lenient], Eviction::Exempt("db/a")),
+            (
+                &crashed,
+                vec![&lenient, &lenient],
+                blocked(&["db/a", "db/b"]),
+            ),
+            (&between_crashes, vec![&lenient], Eviction::Exempt("db/a")),
+            (&recovered, vec![&lenient], blocked(&["db/a"])),
+            (&pending, vec![&strict, &strict], Eviction::Exempt("db/a")),
+            (&terminating, vec![&strict], Eviction::Exempt("db/a")),
+        ] {
+            let budgets = [&strict].into_iter().chain(budgets).cloned();
+            let names = ["db-2/a", "db/a", "db/b"].map(str::to_owned);
+            let budgets = names.into_iter().zip(budgets).collect();
+            let cached = summarize_pod(&serde_json::from_value(pod.clone()).unwrap());
+            assert_eq!(
+                predict("db/pg-1", &cached, &budgets, now),
+                expected,
+                "{pod} {budgets:?}"
+            );
+        }
     }
 }

@@ -2,14 +2,15 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
-    core::v1::{Pod, PodSpec},
+    core::v1::{ContainerStatus, Pod, PodSpec},
 };
 
 use super::{
     constraints,
-    pdb::{CachedPdb, blocking_pdbs},
+    pdb::{self, CachedPdb, Eviction},
     usage::PodDetails,
     volumes,
     volumes::CachedVolume,
@@ -49,6 +50,29 @@ pub(super) struct EvictionInfo {
     pub claims: Vec<String>,
     pub pending: bool,
     pub ready: bool,
+    /// When a container was last restarted after a run of less than [`STABLE_AFTER`].
+    pub restarted_at: Option<Timestamp>,
+}
+
+/// A container that exits sooner than this is considered to be crash-looping.
+const STABLE_AFTER: SignedDuration = SignedDuration::from_mins(1);
+
+impl EvictionInfo {
+    /// Returns whether the pod is Ready and likely to stay so. Without a readiness probe, a
+    /// crash-looping pod is Ready for a moment after each restart, and a drain outlasts that.
+    pub fn is_healthy(&self, now: Timestamp) -> bool {
+        self.ready
+            && self
+                .restarted_at
+                .is_none_or(|at| STABLE_AFTER <= now.duration_since(at))
+    }
+}
+
+fn restart_after_crash(container: &ContainerStatus) -> Option<Timestamp> {
+    let last = container.last_state.as_ref()?.terminated.as_ref()?;
+    let (started, finished) = (last.started_at.as_ref()?.0, last.finished_at.as_ref()?.0);
+    let running = container.state.as_ref()?.running.as_ref()?;
+    (finished.duration_since(started) < STABLE_AFTER).then_some(running.started_at.as_ref()?.0)
 }
 
 pub(super) fn summarize_pod(pod: &Pod) -> CachedPod {
@@ -163,7 +187,9 @@ fn eviction_info(pod: &Pod, pending: bool) -> Option<Box<EvictionInfo>> {
         .as_ref()
         .and_then(|status| status.conditions.as_ref());
     let mut conditions = conditions.into_iter().flatten();
+    let containers = pod.status.iter().flat_map(|it| &it.container_statuses);
     Some(Box::new(EvictionInfo {
+        restarted_at: containers.flatten().filter_map(restart_after_crash).max(),
         owner: owner_name(pod),
         has_local_data: pod.spec.as_ref().is_some_and(volumes::has_local_data),
         claims: volumes::claims(pod),
@@ -178,6 +204,7 @@ pub(super) fn drain_impact<'a>(
     budgets: Option<&BTreeMap<String, CachedPdb>>,
     volumes: Option<&BTreeMap<String, CachedVolume>>,
     nodes: &'a BTreeMap<String, NodeStatus>,
+    now: Timestamp,
 ) -> BTreeMap<&'a str, EvictablePods> {
     let volumes = volumes.map(volumes::by_claim).unwrap_or_default();
     let mut impact: BTreeMap<&str, EvictablePods> = BTreeMap::new();
@@ -189,6 +216,15 @@ pub(super) fn drain_impact<'a>(
         if pod.terminating && nodes.get(node).is_some_and(|node| node.ready) {
             continue;
         }
+        let blocked_by = match budgets.map(|all| pdb::predict(name, pod, all, now)) {
+            Some(Eviction::Blocked(names)) => names,
+            Some(Eviction::Exempt(budget)) => {
+                let exempt = &mut impact.entry(node).or_default().exempt;
+                *exempt.entry(budget.to_owned()).or_default() += 1;
+                Vec::new()
+            }
+            Some(Eviction::Allowed) | None => Vec::new(),
+        };
         let mut claimed = eviction.claims.iter();
         let named = NamedPod {
             name: name.clone(),
@@ -198,9 +234,8 @@ pub(super) fn drain_impact<'a>(
                 let volume = volumes.get(claim.as_str());
                 volume.is_some_and(|volume| volume.is_local_to(node))
             }),
-            blocked_by: budgets.map_or_else(Vec::new, |all| {
-                blocking_pdbs(name, &pod.labels, eviction, all)
-            }),
+            unhealthy: !blocked_by.is_empty() && !eviction.is_healthy(now),
+            blocked_by,
         };
         let owner = eviction.owner.as_deref().unwrap_or_default();
         if !eviction.pending
@@ -281,9 +316,15 @@ mod tests {
         };
         let pods = list.as_array().unwrap().iter().map(read).collect();
         let nodes = BTreeMap::from([("s01".to_owned(), NodeStatus::default())]);
-        drain_impact(&pods, Some(&BTreeMap::new()), volumes, &nodes)
-            .remove("s01")
-            .unwrap_or_default()
+        drain_impact(
+            &pods,
+            Some(&BTreeMap::new()),
+            volumes,
+            &nodes,
+            Timestamp::UNIX_EPOCH,
+        )
+        .remove("s01")
+        .unwrap_or_default()
     }
 
     fn owned_pod(name: &str, kind: &str, owner: &str, volumes: &Value) -> Value {

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{
+    claims::{Claims, provisions_on_demand, summarize_claim},
     constraints, pdb,
     pdb::CachedPdb,
     pods::{CachedPod, drain_impact, summarize_daemon_set, summarize_pod},
@@ -118,10 +119,11 @@ pub(super) struct CachedObjects<'a> {
     pub pods: &'a BTreeMap<String, CachedPod>,
     pub budgets: Option<&'a BTreeMap<String, CachedPdb>>,
     pub volumes: Option<&'a BTreeMap<String, CachedVolume>>,
+    pub claims: Option<Claims<'a>>,
     pub daemon_sets: Option<&'a BTreeMap<String, CachedPod>>,
 }
 
-/// Builds a status from the items of `kubectl get nodes,pods,pdb,pv,ds -A -o json
+/// Builds a status from the items of `kubectl get nodes,pods,pdb,pv,pvc,sc,ds -A -o json
 /// --show-managed-fields`.
 ///
 /// # Errors
@@ -145,6 +147,10 @@ pub fn from_objects(
             pods: &cache(objects, summarize_pod)?,
             budgets: Some(&cache(objects, pdb::summarize_pdb)?),
             volumes: Some(&cache(objects, summarize_volume)?),
+            claims: Some(Claims {
+                claims: &cache(objects, summarize_claim)?,
+                classes: &cache(objects, provisions_on_demand)?,
+            }),
             daemon_sets: Some(&cache(objects, summarize_daemon_set)?),
         },
         None,
@@ -201,7 +207,12 @@ pub(super) fn build_status(
                     .entry(table.intern(pod, false))
                     .or_default();
                 pending.count += 1;
-                pending.unschedulable += u32::from(pod.unschedulable);
+                let mut claims = pod.eviction.iter().flat_map(|it| &it.claims);
+                if (objects.claims).is_some_and(|all| claims.any(|it| all.blocks_scheduling(it))) {
+                    pending.awaiting_volume += 1;
+                } else if pod.unschedulable {
+                    pending.unschedulable += 1;
+                }
             }
         }
     }
@@ -212,7 +223,7 @@ pub(super) fn build_status(
         .iter()
         .flat_map(PodTemplate::node_label_keys)
         .collect();
-    let mut impact = drain_impact(pods, budgets, volumes, nodes);
+    let mut impact = drain_impact(pods, budgets, volumes, nodes, observed_at);
     for (name, node) in &mut status.nodes {
         node.labels
             .retain(|key, _| label_keys.contains(key.as_str()));
@@ -331,6 +342,7 @@ mod tests {
             pods: &pods,
             budgets: None,
             volumes: None,
+            claims: None,
             daemon_sets: None,
         };
         let status = build_status(objects, None, Timestamp::UNIX_EPOCH);

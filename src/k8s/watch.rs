@@ -12,15 +12,16 @@ use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
-    core::v1::{Event, Node, PersistentVolume, Pod},
+    core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod},
     policy::v1::PodDisruptionBudget,
+    storage::v1::StorageClass,
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, addons, pdb, pods, snapshot, usage, volumes, warnings::WarningCache,
+    ClusterApi, addons, claims, pdb, pods, snapshot, usage, volumes, warnings::WarningCache,
     watch_cache::WatchCache,
 };
 use crate::{
@@ -156,12 +157,15 @@ pub async fn stream_snapshots(
     let (mut nodes, mut pods) = (WatchCache::new(), WatchCache::new());
     let (mut budgets, mut volumes) = (WatchCache::new(), WatchCache::new());
     let mut daemon_sets = WatchCache::new();
+    let (mut claims, mut classes) = (WatchCache::new(), WatchCache::new());
     // Paginate, so that the full pod objects are never all in memory.
     let options = watcher::Config::default().page_size(250);
     let mut node_events = watch_all::<Node>(&client, options.clone());
     let mut pod_events = watch_all::<Pod>(&client, options.clone());
     let mut pdb_events = watch_all::<PodDisruptionBudget>(&client, options.clone());
     let mut volume_events = watch_all::<PersistentVolume>(&client, options.clone());
+    let mut claim_events = watch_all::<PersistentVolumeClaim>(&client, options.clone());
+    let mut class_events = watch_all::<StorageClass>(&client, options.clone());
     let mut daemon_set_events = watch_all::<DaemonSet>(&client, options.clone());
     // Filter on the server: about 90% of events are not warnings.
     let mut warning_events = watch_all::<Event>(&client, options.fields("type=Warning"));
@@ -181,18 +185,11 @@ pub async fn stream_snapshots(
         let result = tokio::select! {
             event = node_events.try_next() => apply_event(&mut nodes, event, snapshot::summarize_node),
             event = pod_events.try_next() => apply_event(&mut pods, event, pods::summarize_pod),
-            event = pdb_events.try_next() => {
-                changed |= invalidate_on_list_error(&mut budgets, &event);
-                apply_event(&mut budgets, event, pdb::summarize_pdb)
-            }
-            event = volume_events.try_next() => {
-                changed |= invalidate_on_list_error(&mut volumes, &event);
-                apply_event(&mut volumes, event, volumes::summarize_volume)
-            }
-            event = daemon_set_events.try_next() => {
-                changed |= invalidate_on_list_error(&mut daemon_sets, &event);
-                apply_event(&mut daemon_sets, event, pods::summarize_daemon_set)
-            }
+            event = pdb_events.try_next() => apply_optional(&mut budgets, &mut changed, event, pdb::summarize_pdb),
+            event = volume_events.try_next() => apply_optional(&mut volumes, &mut changed, event, volumes::summarize_volume),
+            event = claim_events.try_next() => apply_optional(&mut claims, &mut changed, event, claims::summarize_claim),
+            event = class_events.try_next() => apply_optional(&mut classes, &mut changed, event, claims::provisions_on_demand),
+            event = daemon_set_events.try_next() => apply_optional(&mut daemon_sets, &mut changed, event, pods::summarize_daemon_set),
             event = warning_events.try_next() => {
                 apply_with(event, |event| warnings.apply(event))
             }
@@ -234,6 +231,8 @@ pub async fn stream_snapshots(
                     pods,
                     budgets: budgets.items(),
                     volumes: volumes.items(),
+                    claims: (claims.items().zip(classes.items()))
+                        .map(|(claims, classes)| claims::Claims { claims, classes }),
                     daemon_sets: daemon_sets.items(),
                 },
                 warnings.recent(observed_at),
@@ -279,12 +278,16 @@ fn apply_with<K>(
     Ok(event.map(apply).filter(|_| is_response))
 }
 
-/// Marks the cache as unknown if listing failed. Returns whether it held data.
-fn invalidate_on_list_error<T: PartialEq, E>(
+/// Like [`apply_event`], for a kind that a snapshot can do without. If listing failed, marks the
+/// cache as unknown and sets `changed` if it held data.
+fn apply_optional<K: Resource, T: PartialEq>(
     cache: &mut WatchCache<T>,
-    event: &WatchResult<E>,
-) -> bool {
-    matches!(event, Err(watcher::Error::InitialListFailed(_))) && cache.invalidate()
+    changed: &mut bool,
+    event: WatchResult<Option<watcher::Event<K>>>,
+    summarize: fn(&K) -> T,
+) -> Result<Option<bool>, String> {
+    *changed |= matches!(event, Err(watcher::Error::InitialListFailed(_))) && cache.invalidate();
+    apply_event(cache, event, summarize)
 }
 
 /// Requests `/version`, the cheapest API call.

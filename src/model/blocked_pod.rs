@@ -27,6 +27,9 @@ pub enum BlockCause {
         name: String,
         ready: u32,
         total: u32,
+        /// The blocked pod itself is not Ready.
+        #[serde(default)]
+        unhealthy: bool,
     },
     /// The eviction API rejects any pod that has several PDBs.
     MultiplePdbs { names: Vec<String> },
@@ -118,8 +121,17 @@ impl fmt::Display for BlockCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let label = self.label();
         match self {
-            Self::Pdb { ready, total, .. } => {
-                write!(f, "{label} allows no disruption ({ready} of {total} ready)")
+            Self::Pdb {
+                ready,
+                total,
+                unhealthy,
+                ..
+            } => {
+                write!(f, "{label} allows no disruption ({ready} of {total} ready)")?;
+                if *unhealthy {
+                    f.write_str("; the pod is unhealthy, so waiting will not help")?;
+                }
+                Ok(())
             }
             Self::MultiplePdbs { .. } => write!(f, "{label} prevent any eviction"),
             Self::Finalizers { .. } => write!(f, "stopped, but held by {label}"),
@@ -162,16 +174,17 @@ impl BlockedPod {
     /// Parses a `POD OWNER CAUSE DETAIL...` record from `drain.sh`. Returns `None` if it is malformed.
     ///
     /// In `db/pg-1 StatefulSet/pg pdb db/pg 1 2`, the PDB `db/pg` blocks the eviction of `db/pg-1`,
-    /// and 1 of the PDB's 2 pods is Ready.
+    /// and 1 of the PDB's 2 pods is Ready. A final `unhealthy` would mean that `db/pg-1` is not.
     pub fn parse(record: &str) -> Option<Self> {
         let mut words = record.split_whitespace().map(str::to_owned);
         let (pod, owner, kind) = (words.next()?, words.next()?, words.next()?);
         let details: Vec<_> = words.collect();
         let cause = match (kind.as_str(), &details[..]) {
-            ("pdb", [name, ready, total]) => BlockCause::Pdb {
+            ("pdb", [name, ready, total, flags @ ..]) => BlockCause::Pdb {
                 name: name.clone(),
                 ready: ready.parse().ok()?,
                 total: total.parse().ok()?,
+                unhealthy: flags == ["unhealthy"],
             },
             ("multiple-pdbs", _) => BlockCause::MultiplePdbs { names: details },
             ("finalizers", _) => BlockCause::Finalizers { names: details },
@@ -206,7 +219,15 @@ impl BlockedPod {
     /// Formats the pod as the drain script prints it.
     pub fn to_line(&self) -> String {
         let details = match &self.cause {
-            BlockCause::Pdb { name, ready, total } => format!("{name} {ready} {total}"),
+            BlockCause::Pdb {
+                name,
+                ready,
+                total,
+                unhealthy,
+            } => {
+                let flag = if *unhealthy { " unhealthy" } else { "" };
+                format!("{name} {ready} {total}{flag}")
+            }
             BlockCause::MultiplePdbs { names } | BlockCause::Finalizers { names } => {
                 names.join(" ")
             }

@@ -3,7 +3,7 @@
 //! Only pods that would lose data or are blocked by a PodDisruptionBudget are listed by name. The
 //! rest are counted, because a pool can have 10,000 pods and clients read this every second.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +69,10 @@ pub struct EvictablePods {
     /// counts as a failure.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub jobs: BTreeSet<String>,
+    /// By PodDisruptionBudget: how many of its pods are evicted without using a disruption, because
+    /// they are Pending, terminating or covered by `unhealthyPodEvictionPolicy`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub exempt: BTreeMap<String, u32>,
 }
 
 impl EvictablePods {
@@ -95,6 +99,9 @@ pub struct NamedPod {
     /// a pod that matches more than one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub blocked_by: Vec<String>,
+    /// It is blocked although it is not Ready or is crash-looping.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unhealthy: bool,
 }
 
 /// Owner prefix of the entries created by [`NamedPod::unused_volume`].
@@ -173,7 +180,7 @@ mod tests {
                 name: "debug/shell".to_owned(),
                 ..NamedPod::default()
             }],
-            jobs: BTreeSet::new(),
+            ..EvictablePods::default()
         };
         let text = serde_json::to_string(&pods).unwrap();
         assert_eq!(text, r#"{"named":[{"name":"debug/shell"}]}"#);

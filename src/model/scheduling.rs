@@ -190,7 +190,10 @@ pub enum Unmodelled {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingPods {
     pub count: u32,
-    /// How many of them the scheduler has marked Unschedulable without nominating a node.
+    /// How many of them have a claim that is missing, or that no node would get a volume for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub awaiting_volume: u32,
+    /// How many of the others the scheduler has marked Unschedulable without nominating a node.
     pub unschedulable: u32,
 }
 

@@ -117,7 +117,11 @@ pub(super) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatu
             status.pending_requests = status.pending_requests.saturating_add(requests(pod));
             let pending = status.pending_pods.entry(id).or_default();
             pending.count += 1;
-            pending.unschedulable += 1;
+            if cluster.awaiting_volume.contains(&pod.workload.as_str()) {
+                pending.awaiting_volume += 1;
+            } else {
+                pending.unschedulable += 1;
+            }
         }
     }
     status.templates = Arc::new(distinct.iter().map(|it| it.template(cluster)).collect());

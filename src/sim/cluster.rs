@@ -126,6 +126,8 @@ pub struct SimCluster {
     pub namespace_labels: BTreeMap<String, BTreeMap<String, String>>,
     /// The namespace and requested storage of each PersistentVolumeClaim.
     pub volume_claims: Vec<(String, Bytes)>,
+    /// Fault injection: workloads whose pods stay Pending because their claim gets no volume.
+    pub awaiting_volume: Vec<&'static str>,
 }
 
 impl SimCluster {
@@ -153,6 +155,7 @@ impl SimCluster {
             recurring_warnings: Vec::new(),
             namespace_labels: BTreeMap::new(),
             volume_claims: Vec::new(),
+            awaiting_volume: Vec::new(),
         }
     }
 
@@ -307,6 +310,9 @@ impl SimCluster {
         }
         let mut requested = self.requested();
         for pod in self.pods.iter_mut().filter(|pod| pod.node.is_none()) {
+            if self.awaiting_volume.contains(&pod.workload.as_str()) {
+                continue;
+            }
             let fits = |(name, node): &(&String, &SimNode)| {
                 let (cpu, memory) = requested.get(*name).copied().unwrap_or_default();
                 let has_capacity = u64::from(node.allocatable.cores) * 1000 >= cpu + pod.millicores

@@ -10,7 +10,7 @@ use pooldeck::{
     run::BlockedPod,
 };
 
-/// The PDBs db/pg and db/all block pg-1, db/pg blocks pg-2, and nothing blocks shop-1.
+/// The PDBs db/pg and db/all block pg-1, db/pg blocks pg-2 and the unhealthy pg-3, and nothing blocks shop-1.
 const FAKE_KUBECTL: &str = r#"
 k() {
     case "$*" in
@@ -28,8 +28,9 @@ k() {
         "patch pod "*) echo "$*" >>"$LOG" ;;
         "delete --raw "*) echo "$* $(cat)" >>"$LOG" ;;
         "get pdb "*) printf 'pg 1 2 app=pg,\nall 1 2 tier in (db),\n' ;;
-        "get pod "*"app=pg "*pg-[12]*) echo pod/x ;;
-        "get pod "*"tier in (db) "*pg-1*) echo pod/x ;;
+        "get pod "*"app=pg "*pg-3*) echo ready=False ;;
+        "get pod "*"app=pg "*pg-[12]*) echo ready=True ;;
+        "get pod "*"tier in (db) "*pg-1*) echo ready=True ;;
     esac
 }
 "#;
@@ -78,6 +79,7 @@ fn each_cause_is_named_and_forced_only_by_its_own_override() {
     let delete_now = r#""gracePeriodSeconds":0,"preconditions":{"uid":"u1"}"#;
     for (pod, cause, change) in [
         ("s1 pg-2 evict", "pdb db/pg 1 2", delete),
+        ("s1 pg-3 evict", "pdb db/pg 1 2 unhealthy", delete),
         ("s1 pg-1 evict", "multiple-pdbs db/pg db/all", delete),
         (
             "s1 vm-1 evict",

@@ -204,6 +204,8 @@ struct PodJson {
     local_volume: bool,
     /// PodDisruptionBudgets that prevent its eviction.
     blocked_by: Vec<String>,
+    /// Whether it is blocked although it is not Ready or is crash-looping.
+    unhealthy: bool,
 }
 
 impl From<&AffectedPod> for PodJson {
@@ -215,6 +217,7 @@ impl From<&AffectedPod> for PodJson {
             local_data: pod.local_data,
             local_volume: pod.local_volume,
             blocked_by: pod.blocked_by.clone(),
+            unhealthy: pod.unhealthy,
         }
     }
 }

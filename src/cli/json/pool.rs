@@ -10,6 +10,7 @@ use crate::{
         BackupFailure, BackupStatus, Cni, Pool, Repos, StoredBackup, cluster_health::WarningEvent,
         usage::Ratio,
     },
+    plan::pods::PendingCauses,
     status::{
         CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, backups,
         certificate_expiries,
@@ -168,6 +169,8 @@ pub struct PoolDetailJson {
     /// Time of the last response from the API server.
     last_seen: Option<Timestamp>,
     pending_pods: Option<u32>,
+    /// What the Pending pods wait for.
+    pending_causes: Option<PendingCauses>,
     certificates: Vec<CertificateJson>,
     /// Kubernetes Warning events of the last hour.
     warnings: Option<Vec<WarningEvent>>,
@@ -211,6 +214,9 @@ impl PoolDetailJson {
             pending_pods: cluster
                 .filter(|it| it.last_seen.is_some())
                 .map(|it| it.pending),
+            pending_causes: cluster
+                .filter(|it| it.last_seen.is_some())
+                .map(PendingCauses::of),
             certificates: certificate_expiries(&status.snapshot, pool)
                 .iter()
                 .map(Into::into)

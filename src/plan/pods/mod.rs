@@ -4,6 +4,7 @@
 
 mod load;
 mod new_node;
+mod pending;
 mod rescheduling;
 pub(crate) mod risk;
 mod scaling;
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     load::PoolLoad,
+    pending::PendingCauses,
     rescheduling::Rescheduling,
     workload::{ActualPods, WorkloadImpact, WorkloadResult},
 };
@@ -313,6 +315,9 @@ impl PodImpact {
         let line = |(budgets, pods): (&[String], Vec<&AffectedPod>)| {
             let names = names(&pods, limit);
             match budgets {
+                [budget] if pods.iter().all(|it| it.pod.unhealthy) => format!(
+                    "{names}: PodDisruptionBudget {budget} allows no disruptions; the pods are unhealthy, so waiting will not help"
+                ),
                 [budget] => format!("{names}: PodDisruptionBudget {budget} allows no disruptions"),
                 more => format!(
                     "{names}: cannot be evicted with multiple PodDisruptionBudgets ({})",

@@ -67,11 +67,8 @@ impl Rescheduling {
                 let impact = workloads.entry(&template.workload).or_default();
                 impact.add(prediction);
                 result.pods += prediction.pods;
-                let budget = template
-                    .budget
-                    .as_ref()
-                    .and_then(|it| status.budgets.as_ref()?.get(it));
-                if budget.is_some_and(|it| it.ready.saturating_sub(it.required) < prediction.pods) {
+                let budget = template.budget.as_ref();
+                if budget.is_some_and(|it| is_paced(status, it, &names, prediction.pods)) {
                     impact.paced_by.clone_from(&template.budget);
                 }
             }
@@ -127,6 +124,24 @@ impl Rescheduling {
         };
         self.workloads.iter().map(actual).collect()
     }
+}
+
+/// Returns whether evicting `pods` from `nodes` takes more disruptions than `budget` allows at once.
+fn is_paced(status: &ClusterStatus, budget: &str, nodes: &[&str], pods: u32) -> bool {
+    let exempt: u32 = nodes
+        .iter()
+        .filter_map(|it| {
+            status
+                .nodes
+                .get(*it)?
+                .evictable
+                .as_ref()?
+                .exempt
+                .get(budget)
+        })
+        .sum();
+    let counts = status.budgets.as_ref().and_then(|it| it.get(budget));
+    counts.is_some_and(|it| it.ready.saturating_sub(it.required) < pods.saturating_sub(exempt))
 }
 
 /// Counts the evictable pods of each workload on the selected nodes.

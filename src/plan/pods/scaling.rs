@@ -21,10 +21,11 @@ const PRIORITY_CUTOFF: i32 = -10;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ScaleUp {
     pub servers: Vec<ServerName>,
-    /// Pods that could run once `servers` have joined.
-    pub helped: u32,
-    pub remaining: u32,
-    /// Names a workload with remaining pods, and why it is not helped.
+    /// Pods that another server would help, even if a limit leaves no room for it.
+    pub helpable: u32,
+    /// Pods that fit on none of the spares.
+    pub misfits: u32,
+    /// Names a workload that `servers` do not help, and why.
     pub reason: Option<String>,
 }
 
@@ -65,6 +66,10 @@ pub(crate) fn scale_up(
         node: new_node(context, pool, (name, capacity)),
     };
     let mut spares: Vec<Spare<'_>> = spares.iter().map(spare).collect();
+    let offered: Vec<_> = distinct(status, &waiting, &spares)
+        .into_iter()
+        .map(|it| spares[it].node.clone())
+        .collect();
     let weights = CapacityWeights::of(Capacity::default());
     let (mut nodes, mut left, mut budget) = (Vec::new(), waiting.clone(), max_added);
     while !left.is_empty() && nodes.len() < max_servers {
@@ -88,8 +93,12 @@ pub(crate) fn scale_up(
         result.servers.push(spare.name.clone());
         nodes.push(spare.node);
     }
-    result.remaining = total(&left);
-    result.helped = total(&waiting) - result.remaining;
+    let with_offered = Cluster::new(status, &offered);
+    let misfits = left
+        .iter()
+        .filter(|(id, _)| !(is_modelled(&status.templates[*id]) && with_offered.fits(*id)));
+    result.misfits = misfits.map(|(_, count)| count).sum();
+    result.helpable = total(&waiting) - result.misfits;
     result.reason = left.first().map(|(id, _)| {
         let candidates = distinct(status, &waiting, &spares)
             .into_iter()
@@ -130,6 +139,12 @@ fn unschedulable_pods(status: &ClusterStatus) -> Vec<(TemplateId, u32)> {
 
 fn deserves_capacity(pod: &PodTemplate) -> bool {
     pod.priority >= PRIORITY_CUTOFF && pod.is_evictable()
+}
+
+/// Returns whether a pod runs wherever the simulation places it. An unbound claim does not matter:
+/// unless its pod counts as awaiting a volume, it is bound once the pod fits a node.
+pub(super) const fn is_modelled(pod: &PodTemplate) -> bool {
+    matches!(pod.unmodelled, None | Some(Unmodelled::UnboundVolume))
 }
 
 /// Returns the index of the first of each set of spares that the pods cannot tell apart.
@@ -187,11 +202,7 @@ fn place(
     let mut progressed = true;
     while std::mem::take(&mut progressed) {
         left.retain_mut(|(id, count)| {
-            // With `WaitForFirstConsumer`, a claim is bound only once its pod fits a node.
-            let may_fit = matches!(
-                status.templates[*id].unmodelled,
-                None | Some(Unmodelled::UnboundVolume)
-            );
+            let may_fit = is_modelled(&status.templates[*id]);
             while *count > 0 && may_fit && cluster.schedule(*id) {
                 *count -= 1;
                 progressed = true;
@@ -263,7 +274,10 @@ pub(crate) fn scale_down_blocker(
         }
     }
     let cluster = Cluster::new(status, &[]);
-    for id in status.pending_pods.keys() {
+    for (id, pending) in &status.pending_pods {
+        if pending.awaiting_volume == pending.count {
+            continue;
+        }
         let pod = &status.templates[*id];
         // A pod that also fits elsewhere is waiting for something other than capacity.
         let fits_elsewhere = || {
@@ -335,7 +349,7 @@ mod tests {
     use crate::{
         k8s::snapshot::from_objects,
         model::{Bytes, Fleet, Observed},
-        plan::Site,
+        plan::{Site, pods::PendingCauses},
         sim::{Clock, fleet, populate::populate},
         store::{Store, sqlite::SqliteStore},
     };
@@ -368,7 +382,7 @@ mod tests {
 
     fn node(name: &str) -> Value {
         let status = json!({"allocatable": {"cpu": "4"}, "conditions": [{"type": "Ready", "status": "True"}]});
-        json!({"kind": "Node", "metadata": {"name": name}, "status": status})
+        json!({"kind": "Node", "metadata": {"name": name, "labels": {HOSTNAME_LABEL: name}}, "status": status})
     }
 
     fn pod(number: u32, cpu: &str, spec: &Value) -> Value {
@@ -389,19 +403,10 @@ mod tests {
             .zip([4, 32, 8, 8].map(|it| Capacity::new(it, Bytes::gib(32))))
             .collect();
         let only = |name| json!({"nodeSelector": {HOSTNAME_LABEL: name}});
-        for (count, cpu, spec, max_cores, servers, remaining, reason) in [
+        for (count, cpu, spec, max_cores, servers, misfits, reason) in [
             (1, "6", json!({}), u32::MAX, "s8", 0, ""),
             (3, "6", json!({}), u32::MAX, "s32", 0, ""),
-            (3, "6", json!({}), 20, "s8 t8", 1, "exceed a limit"),
-            (
-                1,
-                "6",
-                json!({"volumes": [{"name": "data", "ephemeral": {}}]}),
-                u32::MAX,
-                "s8",
-                0,
-                "",
-            ),
+            (3, "6", json!({}), 20, "s8 t8", 0, "exceed a limit"),
             (1, "6", only("t8"), u32::MAX, "t8", 0, ""),
             (1, "6", only("s4"), u32::MAX, "", 1, "insufficient CPU"),
             (1, "6", json!({"priority": -11}), u32::MAX, "", 0, ""),
@@ -420,8 +425,74 @@ mod tests {
                     .eq(servers.split_whitespace()),
                 "{found:?}"
             );
-            assert_eq!(found.remaining, remaining, "{found:?}");
+            assert_eq!(found.misfits, misfits, "{found:?}");
             assert!(found.reason.unwrap_or_default().contains(reason));
+        }
+    }
+
+    #[test]
+    fn scale_up_is_sized_only_for_pods_that_a_server_would_help() {
+        let names = ["s1", "s2", "s3"].map(|it| it.parse().unwrap());
+        let size = Capacity::new(4, Bytes::gib(32));
+        let spares: Vec<_> = names.iter().map(|it| (it, size)).collect();
+        let class = |name, provisioner, mode| json!({"kind": "StorageClass", "metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": mode});
+        let claim = |name, phase| json!({"kind": "PersistentVolumeClaim", "metadata": {"namespace": "x", "name": name}, "spec": {"storageClassName": name}, "status": {"phase": phase}});
+        let mounts = |name| json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": name}}]});
+        let cluster = [
+            pod(0, "4", &json!({"nodeName": "a"})),
+            pod(1, "4", &json!({"nodeName": "b"})),
+            pod(2, "3", &json!({})),
+            class("on-demand", "csi.example", "WaitForFirstConsumer"),
+            class("immediate", "csi.example", "Immediate"),
+            class(
+                "manual",
+                "kubernetes.io/no-provisioner",
+                "WaitForFirstConsumer",
+            ),
+            claim("on-demand", "Pending"),
+            claim("immediate", "Pending"),
+            claim("manual", "Pending"),
+            claim("unknown-class", "Pending"),
+            claim("bound", "Bound"),
+        ];
+        let (capacity, volume) = (
+            "2 wait for capacity",
+            "1 waits for capacity, 1 waits for a volume",
+        );
+        let other = "1 waits for capacity, 1 waits for something else";
+        for (spec, helpable, causes) in [
+            (mounts("on-demand"), 2, capacity),
+            (mounts("bound"), 2, capacity),
+            (mounts("immediate"), 1, volume),
+            (mounts("manual"), 1, volume),
+            (mounts("unknown-class"), 1, volume),
+            (mounts("missing"), 1, volume),
+            (json!({"nodeSelector": {"gpu": "yes"}}), 1, other),
+            (json!({"nodeSelector": {HOSTNAME_LABEL: "a"}}), 1, other),
+            (json!({"schedulerName": "custom"}), 1, other),
+            (
+                json!({"schedulingGates": [{"name": "quota"}]}),
+                1,
+                "1 waits for capacity, 1 waits for a scheduling gate",
+            ),
+        ] {
+            let objects = [&cluster[..], &[pod(3, "3", &spec)]].concat();
+            with_cluster(&objects, |context, pool| {
+                let found = scale_up(
+                    context,
+                    pool,
+                    &spares,
+                    9,
+                    Capacity::new(99, Bytes::gib(999)),
+                );
+                assert_eq!(
+                    (found.helpable, found.servers.len()),
+                    (helpable, helpable as usize),
+                    "{spec}"
+                );
+                let found = PendingCauses::of(&context.observed.pools[&pool.name]);
+                assert_eq!(found.to_string(), causes, "{spec}");
+            });
         }
     }
 

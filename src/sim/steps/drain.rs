@@ -139,7 +139,12 @@ fn evict_round(world: &mut SimState, call: &ScriptCall) -> Result<EvictionRound,
             let name = cluster.evict(*number, TERMINATION_TIME, now).err()?;
             let (ready, total) = cluster.ready_count(&name, now);
             let [ready, total] = [ready, total].map(|n| u32::try_from(n).unwrap_or(u32::MAX));
-            Some(BlockCause::Pdb { name, ready, total })
+            Some(BlockCause::Pdb {
+                name,
+                ready,
+                total,
+                unhealthy: ready == 0,
+            })
         });
         match cause.map(|cause| held(&pod, cause)) {
             None => {

@@ -7,7 +7,7 @@ use crate::{
     model::{
         BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, release, usage::Utilization,
     },
-    plan::{Request, control_planes},
+    plan::{Request, control_planes, pods::PendingCauses},
     status::{
         Health, PoolRow, backups, certificate_expiries, format, runs::open_run_of,
         servers::is_rebooting,
@@ -113,13 +113,18 @@ fn incomplete_control_planes(pool: &Pool, row: &PoolRow) -> Option<Alert> {
 }
 
 fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {
-    let message = match cluster.pending {
+    let pods = match cluster.pending {
         _ if !cluster.has_overdue_pods(now) => return None,
         1 => "1 pod is Pending".to_owned(),
         count => format!("{count} pods are Pending"),
     };
-    let hint = "add a server, or see `kubectl get events`";
-    Some(alert(pool, AlertKind::PodsPending, message, hint).since(cluster.pending_since))
+    let causes = PendingCauses::of(cluster);
+    let message = if causes.other == cluster.pending {
+        pods
+    } else {
+        format!("{pods}: {causes}")
+    };
+    Some(alert(pool, AlertKind::PodsPending, message, &causes.hint()).since(cluster.pending_since))
 }
 
 /// Usage above both the requests and 85% of allocatable memory tends to end in evictions.

@@ -415,6 +415,7 @@ fn pending_pods_fill_new_node_first() {
         let cluster = fixture.observed.pools.get_mut("web").unwrap();
         let queue = PendingPods {
             count: pending,
+            awaiting_volume: 0,
             unschedulable: pending,
         };
         cluster.pending_pods.insert(cluster.templates.len(), queue);

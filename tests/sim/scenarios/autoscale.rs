@@ -8,6 +8,7 @@ use pooldeck::{
         token::{Token, TokenRole},
     },
     sim::cluster::PodController,
+    status::{AlertKind, FleetStatus},
     store::{
         change::Change,
         decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
@@ -51,6 +52,28 @@ async fn burst_grows_the_pool_and_it_shrinks_to_its_minimum_after_the_cooldown()
     site.expect_runs(&["scale up", "scale down", "scale down"])
         .await;
     site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_that_wait_for_a_volume_do_not_size_a_scale_up() {
+    let site = start(1, 5, |it| it.autoscale = AutomationMode::Propose);
+    site.sim
+        .cluster("web", |it| it.awaiting_volume.push("db/records"));
+    site.sim
+        .deploy("web", "db/records", 3, None, (10_000, Bytes::gib(1)));
+    let pending = site
+        .wait_until("the alert is raised", |it| {
+            let mut alerts = FleetStatus::new(it.clone(), site.sim.clock.now()).alerts;
+            alerts.retain(|it| it.kind == AlertKind::PodsPending);
+            alerts.pop()
+        })
+        .await;
+    assert_eq!(pending.message, "3 pods are Pending: 3 wait for a volume");
+    assert!(!pending.hint.contains("add a server"));
+
+    set_pods(&site, 2, 10);
+    site.expect_decision(Autoscale, Proposed, "1 pod cannot be scheduled")
+        .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,56 @@
+//! Tells a pod that waits for a volume from one whose volume waits for a node.
+//!
+//! The scheduler marks both as Unschedulable, but another server helps only the second.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::{core::v1::PersistentVolumeClaim, storage::v1::StorageClass};
+
+/// The state of a `PersistentVolumeClaim`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum CachedClaim {
+    Bound,
+    /// Holds the name of the storage class that is to provide the volume.
+    Unbound(String),
+    /// Lost, being deleted, or waiting for a volume that someone must create.
+    Unavailable,
+}
+
+pub(super) fn summarize_claim(claim: &PersistentVolumeClaim) -> CachedClaim {
+    let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
+    let class = claim
+        .spec
+        .as_ref()
+        .filter(|it| it.volume_name.as_ref().is_none_or(String::is_empty))
+        .and_then(|it| it.storage_class_name.clone());
+    match (phase, class) {
+        _ if claim.metadata.deletion_timestamp.is_some() => CachedClaim::Unavailable,
+        (Some("Bound"), _) => CachedClaim::Bound,
+        (_, Some(class)) => CachedClaim::Unbound(class),
+        (_, None) => CachedClaim::Unavailable,
+    }
+}
+
+/// Returns whether the class creates a volume once its pod fits a node.
+pub(super) fn provisions_on_demand(class: &StorageClass) -> bool {
+    class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+        && class.provisioner != "kubernetes.io/no-provisioner"
+}
+
+/// A cluster's claims by `NAMESPACE/NAME`, and [`provisions_on_demand`] by storage class.
+#[derive(Clone, Copy)]
+pub(super) struct Claims<'a> {
+    pub claims: &'a BTreeMap<String, CachedClaim>,
+    pub classes: &'a BTreeMap<String, bool>,
+}
+
+impl Claims<'_> {
+    /// Returns whether the claim would keep its pod off a new node too.
+    pub fn blocks_scheduling(self, claim: &str) -> bool {
+        match self.claims.get(claim) {
+            Some(CachedClaim::Bound) => false,
+            Some(CachedClaim::Unbound(class)) => self.classes.get(class) != Some(&true),
+            Some(CachedClaim::Unavailable) | None => true,
+        }
+    }
+}
