@@ -58,7 +58,7 @@ without_data_objects() { grep -vE '^[^ ]+ (Namespace|CustomResourceDefinition|Pe
 object_references() {
     # This fails if an aggregated API is down, but still lists the others.
     served=$(k api-resources --no-headers 2>/dev/null || :)
-    say "$served" | grep -q ' ConfigMap$' || { say 'the API server is unreachable' >&2; return 1; }
+    say "$served" | grep -q ' ConfigMap$' || { say 'cannot read from the API server' >&2; return 1; }
     { say "$served" | awk '{ print "served", $(NF - 2), $NF }'; cat; } | awk '
         function group(version) { return sub(/\/.*/, "", version) ? version : "" }
         $1 == "served" { versions[group($2), $3] = $2; next }
@@ -85,7 +85,7 @@ delete_objects() {
 retain_volumes() {
     [ -n "$1" ] || return 0
     claims=$(k get pvc -A -o 'jsonpath={range .items[?(@.spec.volumeName)]}claim {.spec.volumeName} {.metadata.name} {.metadata.namespace} {.metadata.ownerReferences[*].name}{"\n"}{end}') ||
-        retry_later 'the API server is unreachable'
+        retry_later 'cannot read from the API server'
     for volume in $({ say "$1"; say "$claims"; } | awk '
         $1 != "claim" { listed[$2, $3, ($2 == "Namespace" ? "" : $4)]; named[$3, $4]; if ($2 == "CustomResourceDefinition") has_crd = 1; next }
         has_crd && NF > 4 { print $2; next }

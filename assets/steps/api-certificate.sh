@@ -14,7 +14,7 @@ check() {
 apply() {
     require_our_cluster
     [ -e /etc/kubernetes/pki/ca.key ] || fail 'the CA key is not on this server' "add $POOLDECK_ENDPOINT to apiserver.crt with your external CA, then resume the run"
-    config=$(cluster_configuration) || retry_later 'the API server is unreachable'
+    config=$(cluster_configuration) || retry_later 'cannot read from the API server'
     names=$(for name in $(say "$config" | yaml_query '{.apiServer.certSANs[*]}') $POOLDECK_SANS; do printf '"%s"\n' "$name"; done | sort -u | paste -sd ,)
     trap 'rm -rf "$work"' EXIT
     rm -rf "$work"

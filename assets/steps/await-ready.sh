@@ -1,4 +1,4 @@
-# shellcheck shell=sh
+# shellcheck shell=sh disable=SC2154 # startup-lib.sh sets `condition`
 # Sets a new node's labels, waits until it is Ready, and verifies its machine ID, address and version. For
 # an additional control plane, every etcd member in POOLDECK_ETCD must also list all of them as voters.
 # With POOLDECK_AWAITS_CNI=1 no node can be Ready yet, so one that lacks only its network is accepted.
@@ -45,29 +45,29 @@ node_summary() {
 }
 
 apply() {
-    limit=${POOLDECK_DEADLINE:-120}
-    found=$(node_summary) || retry_later 'the API server is unreachable' 'the step is retried automatically'
+    limit=120
+    found=$(node_summary) || retry_later 'cannot read from the API server'
     if [ -z "$found" ]; then
         say "waiting for node $POOLDECK_NODE"
-        wait_for create || retry_later "node \`$POOLDECK_NODE\` has not registered within $limit s" 'check `journalctl -u kubelet` on that server'
-        found=$(node_summary) || retry_later 'the API server is unreachable' 'the step is retried automatically'
+        wait_for create "$limit" || retry_later "node \`$POOLDECK_NODE\` has not registered within $limit s" 'check `journalctl -u kubelet` on that server'
+        found=$(node_summary) || retry_later 'cannot read from the API server'
     fi
     machine=${found%% *}
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'check for two servers with the same name or a cloned /etc/machine-id'
-    k patch node "$POOLDECK_NODE" --type=merge -p "{\"metadata\":{\"annotations\":{\"pooldeck/joined\":\"true\"},\"labels\":{$(labels_json)}}}" >/dev/null || retry_later 'failed to label the node' 'the step is retried automatically'
+    k_write 'label the node' patch node "$POOLDECK_NODE" --type=merge -p "{\"metadata\":{\"annotations\":{\"pooldeck/joined\":\"true\"},\"labels\":{$(labels_json)}}}"
     # A registered node no longer needs its bootstrap token. Delete it while waiting for Ready.
     [ "$POOLDECK_ROLE" = control-plane ] || { k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null & token=$!; }
     [ -z "${POOLDECK_ETCD:-}" ] || delete_join_secrets
     case ${POOLDECK_AWAITS_CNI:-0}:$found in
         *' True') ;;
-        1:*) wait_until "$limit" is_ready_for_cni || not_ready ;;
+        1:*) await_progress "$limit" is_ready_for_cni false || not_ready ;;
         *)
             say "waiting until node $POOLDECK_NODE is Ready"
-            wait_for condition=Ready || not_ready
+            await_progress "$limit" is_ready cni_progress || not_ready
             ;;
     esac
     wait_until "$limit" all_members_vote || retry_later "not all etcd members became voters within $limit s: $(all_members_vote)" 'check `crictl logs` of etcd on that server'
-    [ -z "${token:-}" ] || wait "$token" || retry_later 'failed to delete the bootstrap token' 'the step is retried automatically'
+    [ -z "${token:-}" ] || wait "$token" || retry_later 'failed to delete the bootstrap token'
 }
 # Deletes a control-plane join's bootstrap token, the uploaded certificates and the token that would expire them.
 delete_join_secrets() {
@@ -75,7 +75,7 @@ delete_join_secrets() {
     expiry=$(k -n kube-system get secret kubeadm-certs --ignore-not-found -o 'jsonpath={.metadata.ownerReferences[0].name}') &&
         k -n kube-system delete secret kubeadm-certs $expiry --ignore-not-found >/dev/null &&
         k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null ||
-        retry_later 'failed to delete the bootstrap token and uploaded certificates' 'the step is retried automatically'
+        retry_later 'failed to delete the bootstrap token and uploaded certificates'
 }
 labels_json() {
     comma=
@@ -84,31 +84,44 @@ labels_json() {
         comma=,
     done
 }
-wait_for() { kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for="$1" "node/$POOLDECK_NODE" --timeout="${limit}s" >/dev/null 2>&1; }
-# Prints the status and message of the Ready condition.
-readiness() { k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={range .status.conditions[?(@.type=="Ready")]}{.status} {.message}{end}'; }
+# wait_for CONDITION SECONDS
+wait_for() { kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for="$1" "node/$POOLDECK_NODE" --timeout="$2s" >/dev/null 2>&1; }
+is_ready() { wait_for condition=Ready 5; }
 # The runtime's reason code appears only inside the message.
 is_ready_for_cni() { readiness | grep -qE '^(True|False .*NetworkPluginNotReady)'; }
+# Another CNI can be in any namespace, and may need kube-proxy.
+cni_namespace() { [ "$POOLDECK_CNI" != flannel ] || say kube-flannel; }
+cni_progress() { is_ready_for_cni && daemon_progress "$(cni_namespace)"; }
+
+# Ends the step with the cause: the host, the CNI's pod, or its DaemonSet.
 not_ready() {
-    condition=$(readiness) || retry_later 'the API server is unreachable'
+    require_responsive_node
+    message="node \`$POOLDECK_NODE\` is not Ready" pods=$(daemon_selector "$(cni_namespace)")
     case $condition in
-        False*) ! is_pulling --field-selector "spec.nodeName=$POOLDECK_NODE" || keep_waiting "node $POOLDECK_NODE is still pulling images" ;;
+        True*) keep_waiting "node $POOLDECK_NODE has just become Ready" ;;
+        # The kubelet puts several errors in brackets.
+        'False ['*) host_failed ;;
+        *NetworkPluginNotReady*) ;;
+        *) host_failed ;;
     esac
-    # Another CNI may need longer to start.
-    case $POOLDECK_CNI:$condition in
-        flannel:False*) give_up=fail ;;
-        *) give_up=retry_later ;;
-    esac
-    "$give_up" "node \`$POOLDECK_NODE\` is not Ready within $limit s
-$(pod_warnings --field-selector "spec.nodeName=$POOLDECK_NODE"; say "${condition#* }")" 'check `journalctl -u kubelet` on that server'
+    rejections=$(daemon_rejections "$(cni_namespace)") || :
+    if hint=$(pod_hint "$pods"); then
+        time_out "$message" "$({ pod_warnings "$pods"; say "$rejections"; node_pressure; say "${condition#* }"; } | grep .)" "$hint"
+    fi
+    [ -z "$rejections" ] || time_out "$message" "$rejections" "$(api_hint "$rejections")"
+    if [ "$POOLDECK_CNI" = flannel ] && [ -n "$(k get pods -A "$pods" -o name)" ]; then
+        time_out "$message" "${condition#* }" "Flannel's pod is Ready; check /etc/cni/net.d and \`journalctl -u containerd\` on the server"
+    fi
+    time_out "$message" "${condition#* }" "check that the CNI's DaemonSet has a pod on the node: its selector and tolerations, kube-controller-manager and kube-scheduler"
 }
+host_failed() { time_out "$message" "$(say "${condition#* }"; node_pressure)" 'check `journalctl -u containerd -u kubelet` on the server'; }
 
 undo() {
     ! pool_is_destroyed || { say 'the cluster no longer exists'; return 0; }
     machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') ||
-        retry_later 'the API server is unreachable' 'the step is retried automatically'
+        retry_later 'cannot read from the API server'
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || { say "this machine has no Node object"; return 0; }
-    k delete node "$POOLDECK_NODE" --ignore-not-found || retry_later 'failed to delete the node' 'the step is retried automatically'
+    k_write 'delete the node' delete node "$POOLDECK_NODE" --ignore-not-found
     # The pod garbage collector would take a minute to remove them, including the pod of an interrupted smoke test.
     k -n kube-system delete pods --field-selector "spec.nodeName=$POOLDECK_NODE" --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
 }

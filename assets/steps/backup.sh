@@ -115,7 +115,7 @@ add_configuration() {
     if ! cluster_configuration >"$folder/kubeadm.yaml" ||
         ! k_local -n kube-system get configmap kubelet-config -o 'jsonpath={.data.kubelet}' >"$folder/kubelet.yaml"; then
         # Another control plane can take a complete one, and retention must not replace those with this.
-        [ -z "${POOLDECK_SCHEDULED:-}" ] || retry_later 'the API server is unreachable' 'check kube-apiserver on this server'
+        [ -z "${POOLDECK_SCHEDULED:-}" ] || retry_later 'cannot read from the API server' 'check kube-apiserver on this server'
         say 'the API server is unreachable: kubeadm.yaml is empty in this backup'
         : >"$folder/kubeadm.yaml"
         cat /var/lib/kubelet/config.yaml >"$folder/kubelet.yaml"

@@ -44,7 +44,7 @@ $removed" 'migrate the clients; the API server counts requests until it restarts
 # Prints the flags and mount paths of the manifests on stdin. kubeadm mounts whichever CA directories the host has.
 manifest_settings() { sed -nE '/mountPath: .*(ca-certificates|\/etc\/pki)/d; s/^[[:space:]]*- (mountPath: |(--))/\2/p'; }
 require_no_manual_edits() {
-    configured=$(kubeadm_config) || retry_later 'the API server is unreachable'
+    configured=$(kubeadm_config) || retry_later 'cannot read from the API server'
     configured=$(say "$configured" | sed -n 's/^kubernetesVersion: //p')
     if has_marker regenerate-manifests || { has_marker 'checked-.*' && [ "$running $(kubeadm version -o short)" != "$configured $configured" ]; }; then
         say 'not comparing the manifests with kubeadm-config, because an earlier change is unfinished'

@@ -26,7 +26,7 @@ undo() {
     # Keep the claim while changes remain: it records which fleet must clean them up.
     if [ -s "$STATE/made" ] || [ -e "$STATE/kept" ]; then
         list_leftovers || :
-        fail 'the rollback left changes on this server' 'the server is pending cleanup; the captain retries it automatically'
+        fail 'the rollback left changes on this server' 'if it stays pending cleanup, run `pooldeck server clean`'
     fi
     rm -rf "$STATE/made" "$STATE/claim" /etc/motd.d/pooldeck
     remove_state_copies

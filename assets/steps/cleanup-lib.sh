@@ -70,11 +70,11 @@ pod_shims() {
 }
 # Private images must not leak to the next pool.
 remove_images() {
-    images=$(ctr_list images) || retry_later 'failed to list containerd images' 'the step is retried automatically'
+    images=$(ctr_list images) || retry_later 'failed to list containerd images'
     [ -n "$images" ] || return 0
     say 'removing container images'
     # shellcheck disable=SC2086 # word splitting is intended
-    timeout 300 ctr -n k8s.io images rm --sync $images >/dev/null || retry_later 'failed to remove container images' 'the step is retried automatically'
+    timeout 300 ctr -n k8s.io images rm --sync $images >/dev/null || retry_later 'failed to remove container images'
 }
 remove_mounts() {
     # Deepest first. /var/lib/kubelet itself may be a separate disk and stays mounted.
@@ -217,7 +217,7 @@ remove_chains() {
             }
             /^COMMIT/ && n { print table; printf "%s%s%sCOMMIT\n", chains, rules, ends }' >"/run/pooldeck/chains.$tool"
         [ ! -s "/run/pooldeck/chains.$tool" ] || "$tool-restore" -w 10 --noflush <"/run/pooldeck/chains.$tool" ||
-            { rm -f "/run/pooldeck/chains.$tool"; retry_later "$tool: failed to remove chains" 'the step is retried automatically'; }
+            { rm -f "/run/pooldeck/chains.$tool"; retry_later "$tool: failed to remove chains"; }
         rm -f "/run/pooldeck/chains.$tool"
     done
 }

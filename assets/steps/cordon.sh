@@ -25,23 +25,23 @@ check() {
 }
 
 apply() {
-    state=$(node_state) || retry_later 'the API server is unreachable' 'the step is retried automatically'
+    state=$(node_state) || retry_later 'cannot read from the API server'
     ! has_conflict "$state" ||
-        fail "node \`$POOLDECK_NODE\` is cordoned by an operator or another run" "if nobody is working on it, run \`kubectl uncordon $POOLDECK_NODE\` and resume the run"
+        fail "node \`$POOLDECK_NODE\` is cordoned by an operator or another run" "if nobody is working on it, run \`kubectl uncordon $POOLDECK_NODE\` and try again"
     case $state in
         '') say "node \`$POOLDECK_NODE\` not found"; return 0 ;;
         */true/) say 'already cordoned outside pooldeck; unchanged'; return 0 ;;
     esac
     require_same_node
     operator=$(printf %s "$POOLDECK_HOLDER" | tr -d '"\\')
-    k patch node "$POOLDECK_NODE" --type=merge -p "{\"spec\":{\"unschedulable\":true},\"metadata\":{\"annotations\":{\"pooldeck/cordoned\":\"$POOLDECK_RUN\",\"pooldeck/cordoned-by\":\"$operator\"}}}" || retry_later 'failed to cordon the node' 'the step is retried automatically'
+    k_write 'cordon the node' patch node "$POOLDECK_NODE" --type=merge -p "{\"spec\":{\"unschedulable\":true},\"metadata\":{\"annotations\":{\"pooldeck/cordoned\":\"$POOLDECK_RUN\",\"pooldeck/cordoned-by\":\"$operator\"}}}"
 }
 
 undo() {
-    state=$(node_state) || retry_later 'the API server is unreachable' 'the step is retried automatically'
+    state=$(node_state) || retry_later 'cannot read from the API server'
     case $state in
         */"$POOLDECK_RUN") ;;
         *) say 'not cordoned by this run; unchanged'; return 0 ;;
     esac
-    k patch node "$POOLDECK_NODE" --type=merge -p '{"spec":{"unschedulable":null},"metadata":{"annotations":{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}' || retry_later 'failed to uncordon the node' 'the step is retried automatically'
+    k_write 'uncordon the node' patch node "$POOLDECK_NODE" --type=merge -p '{"spec":{"unschedulable":null},"metadata":{"annotations":{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}'
 }

@@ -80,7 +80,7 @@ local_claims() {
 
 apply() {
     require_same_node
-    deadline=$(deadline) || retry_later 'the API server is unreachable'
+    deadline=$(deadline) || write_failed 'record the start of the drain' "$deadline"
     volumes=$(local_claims) || retry_later 'failed to list PersistentVolumes'
     started=$(uptime_seconds)
     idle_since=$started
@@ -142,14 +142,14 @@ unconfirmed_pods() {
     done
 }
 
-# Prints the Unix time at which this drain times out.
+# Prints the Unix time at which this drain times out, or the error of a rejected write.
 deadline() {
     since=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/drain-started}') || return
     case $since in
         "$POOLDECK_RUN."*) since=${since##*.} ;;
         *)
             since=$(date +%s)
-            k annotate node "$POOLDECK_NODE" --overwrite "pooldeck/drain-started=$POOLDECK_RUN.$since" >/dev/null || return
+            response=$(k annotate node "$POOLDECK_NODE" --overwrite "pooldeck/drain-started=$POOLDECK_RUN.$since" 2>&1) || { say "$response"; return 1; }
             ;;
     esac
     echo $((since + POOLDECK_DEADLINE))

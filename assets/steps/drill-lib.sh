@@ -7,7 +7,7 @@ find_drill_namespace() { k get namespace "$(drill_namespace)" --ignore-not-found
 drill_is_deleted() { drill_found=$(find_drill_namespace) && [ -z "$drill_found" ]; }
 
 delete_drill() {
-    k delete namespace "$(drill_namespace)" --ignore-not-found --wait=false || retry_later 'the API server is unreachable'
+    k_write "delete the drill's namespace" delete namespace "$(drill_namespace)" --ignore-not-found --wait=false
     wait_until 40 drill_is_deleted && return 0
     # Pods on a node that is down never finish terminating. They have no state, so removing them is safe.
     k_drill delete pods --all --force --grace-period=0 --wait=false >/dev/null 2>&1 || :

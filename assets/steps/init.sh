@@ -31,7 +31,7 @@ apply() {
     kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
     [ -z "${failed:-}" ] || kubeadm_failed init fail
-    wait_until 60 k get --raw=/readyz || retry_later 'the API is not ready yet' 'the step is retried automatically'
+    wait_until 60 k get --raw=/readyz || retry_later 'the API is not ready yet' 'check the logs in /var/log/pods on the server'
     k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
     set_marker initialised
 }

@@ -17,7 +17,7 @@ apply() {
     umask 077
     mkdir -p "$addon_dir"
     log=$addon_dir/output
-    previous=$(addon_field objects) && previous_helm=$(addon_field helm) || retry_later 'the API server is unreachable'
+    previous=$(addon_field objects) && previous_helm=$(addon_field helm) || retry_later 'cannot read from the API server'
     [ -z "$previous$previous_helm" ] || [ "$previous_helm" = "${POOLDECK_HELM_NAMESPACE:-}" ] ||
         fail "$POOLDECK_ADDON was installed with another method or Helm namespace" 'disable the add-on, then enable it again'
     configured=$(say "${POOLDECK_CONFIGURE:-}" | list_objects default) || fail "cannot read the configuration of $POOLDECK_ADDON" 'correct `configure` in its definition'
@@ -49,7 +49,7 @@ without() {
 claim_objects() {
     columns='K:.kind,N:.metadata.name,P:.metadata.labels.pod-security\.kubernetes\.io/enforce,M:.metadata.managedFields[*].manager'
     found=$(say "$1" | without "$previous" | on_objects get --ignore-not-found --no-headers -o "custom-columns=$columns") ||
-        retry_later 'the API server is unreachable'
+        retry_later 'cannot read from the API server'
     existing=$(say "$found" | awk '
         !NF || $1 == "Namespace" && $3 == "<none>" { next }
         $1 !~ /^(Namespace|CustomResourceDefinition|PersistentVolume|PersistentVolumeClaim)$/ || ("," $4 ",") !~ /,pooldeck,/ { print $1, $2 }')
@@ -84,15 +84,14 @@ install_chart() {
     namespace=$POOLDECK_HELM_NAMESPACE
     [ -e "$addon_dir/chart.tgz" ] || retry_later "the chart of $POOLDECK_ADDON is missing" "for a manual run, copy it to $addon_dir/chart.tgz"
     find_helm
-    release=$(k -n "$namespace" get secrets -l "owner=helm,name=$POOLDECK_ADDON" -o name) || retry_later 'the API server is unreachable'
+    release=$(k -n "$namespace" get secrets -l "owner=helm,name=$POOLDECK_ADDON" -o name) || retry_later 'cannot read from the API server'
     [ -z "$release" ] || [ -n "$previous_helm" ] ||
         fail "the Helm release $POOLDECK_ADDON already exists in the namespace $namespace" 'uninstall it, or give the add-on another name; the cluster is unchanged'
     [ -z "$configured" ] || claim_objects "$configured"
     set_addon_field helm "$namespace"
     set_addon_field record "$POOLDECK_ADDON_RECORD"
     # Helm refuses to continue after it was interrupted.
-    k -n "$namespace" delete secrets -l "owner=helm,name=$POOLDECK_ADDON,status in (pending-install,pending-upgrade)" >/dev/null ||
-        retry_later 'the API server is unreachable'
+    k_write 'delete an interrupted Helm release' -n "$namespace" delete secrets -l "owner=helm,name=$POOLDECK_ADDON,status in (pending-install,pending-upgrade)"
     say "${POOLDECK_HELM_VALUES:-}" >"$addon_dir/values.yaml"
     if [ -n "$previous" ]; then
         next=$(run_helm "$namespace" template "$POOLDECK_ADDON" "$addon_dir/chart.tgz" --is-upgrade --values "$addon_dir/values.yaml" 2>/dev/null | list_objects "$namespace" || :)

@@ -102,7 +102,7 @@ leave_etcd() {
         say "removed etcd member $own through $other"
         return 0
     done
-    keep_waiting 'etcd member removal failed on all peers' 'check etcd quorum; the step is retried'
+    keep_waiting 'etcd member removal failed on all peers' 'check etcd quorum'
 }
 
 undo() {

@@ -23,8 +23,15 @@ exit_with() {
 # fail MESSAGE HINT: a permanent failure.
 fail() { exit_with 1 "$@"; }
 # retry_later MESSAGE [HINT]: a transient failure (EX_TEMPFAIL). The step is retried with backoff, and fails when the
-# first line of MESSAGE occurs for the third time.
+# first line of MESSAGE occurs for the third time. The hint is shown then too, so it must not promise a retry.
 retry_later() { exit_with 75 "$@"; }
+# time_out MESSAGE CAUSE HINT: a wait stopped making progress. The plan may let the operator choose to wait again.
+time_out() {
+    report timeout "$1"
+    [ -z "$2" ] || report error "$2"
+    report hint "$3"
+    exit 1
+}
 # keep_waiting MESSAGE [HINT]: an expected wait. The step is retried until its deadline.
 keep_waiting() {
     [ -z "${2:-}" ] || report hint "$2"
@@ -254,6 +261,29 @@ redact_urls() { sed 's|://[^/ ]*@|://|g'; }
 
 # kubectl as cluster admin, on a control plane.
 k() { kubectl --kubeconfig /etc/kubernetes/admin.conf --request-timeout=15s "$@"; }
+# k_write ACTION ARGUMENT...: like k without output, but ends the step with the API server's error if the request fails.
+k_write() {
+    k_action=$1
+    shift
+    k_response=$(k "$@" 2>&1) || write_failed "$k_action" "$k_response"
+}
+# write_failed ACTION RESPONSE
+write_failed() { retry_later "failed to $1${2:+
+$(one_line "$2")}" "$(api_hint "$2")"; }
+# Policy engines reject a request with many lines of text.
+one_line() { printf %s "$1" | tr -s '[:space:]' ' ' | cut -c -800; }
+# api_hint RESPONSE: prints the next action after a failed request. Only the API server's message identifies the cause.
+api_hint() {
+    case $1 in
+        *'failed calling webhook'*) say 'repair or remove that admission webhook, or exempt these objects from it' ;;
+        *'admission webhook'* | *ValidatingAdmissionPolicy*) say 'exempt these objects from that admission policy' ;;
+        *'violates PodSecurity'*) say "relax the namespace's \`pod-security.kubernetes.io/enforce\` label" ;;
+        *' quota'*) say 'raise or remove that ResourceQuota' ;;
+        *etcdserver:*) say "check etcd with \`pooldeck pool show $POOLDECK_POOL\`" ;;
+        '' | *'Unable to connect'* | *'was refused'* | *'connection refused'*) say 'check kube-apiserver on the control planes' ;;
+        *) say 'fix the error that the API server reports' ;;
+    esac
+}
 # Like k, but against this host's API server, whatever the state of the endpoint.
 k_local() { k --server=https://127.0.0.1:6443 --tls-server-name=kubernetes "$@"; }
 # Prints kubeadm's ClusterConfiguration as YAML. store_cluster_configuration replaces it with the text on stdin.
@@ -329,25 +359,15 @@ pod_warnings() {
     k get pods -A "$@" -o 'jsonpath={range .items[*]}{.metadata.namespace} {.metadata.name} {.metadata.uid} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}' |
         grep -v ' True$' | head -n 3 | while read -r pod_namespace pod_name pod_uid _; do
         {
-            k -n "$pod_namespace" get pod "$pod_name" -o 'jsonpath={.status.containerStatuses[*].lastState.terminated.message}' | grep . | tail -n 1
+            k -n "$pod_namespace" get pod "$pod_name" -o 'jsonpath={.status.initContainerStatuses[*].lastState.terminated.message}{.status.containerStatuses[*].lastState.terminated.message}' | grep . | tail -n 1
             k -n "$pod_namespace" get events --field-selector "type=Warning,involvedObject.uid=$pod_uid" \
                 -o 'jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}' | awk 'NF && !seen[$1]++' | tail -n 2
         } | sed -E "s/ \"[0-9a-f]{64}\"//; s/^/pod $pod_name: /"
     done
 }
-# is_pulling SELECTOR...: whether a matching Pending pod has started an image pull that has neither finished nor failed.
-is_pulling() {
-    for pod_uid in $(k get pods -A "$@" -o 'jsonpath={.items[?(@.status.phase=="Pending")].metadata.uid}'); do
-        k get events -A --field-selector "involvedObject.uid=$pod_uid" -o 'jsonpath={range .items[*]}{.reason} {.involvedObject.fieldPath}{"\n"}{end}' | awk '
-            $1 == "Pulling" { started[$2] = 1 }
-            $1 == "Pulled" || $1 == "Failed" { ended[$2] = 1 }
-            END { for (container in started) if (!(container in ended)) exit 0; exit 1 }' && return 0
-    done
-    return 1
-}
 # Fails if the Node named POOLDECK_NODE is no longer the planned machine.
 require_same_node() {
-    machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') || retry_later 'the API server is unreachable'
+    machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') || retry_later 'cannot read from the API server'
     [ -z "$machine" ] || [ "$machine" = "$POOLDECK_MACHINE_ID" ] ||
         fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'the node was replaced outside pooldeck; create a new plan'
 }

@@ -12,9 +12,8 @@ apply() {
     sleep 15
     log=$(k_drill logs load 2>&1) || retry_later "failed to read the load generator's log
 $log" "check that the pod \`load\` still exists in the namespace $(drill_namespace)"
-    phase=$(k_drill get pod load -o 'jsonpath={.status.phase}') || retry_later 'the API server is unreachable'
-    k annotate namespace "$(drill_namespace)" --overwrite "pooldeck/drill-report=$(say "$log" | summarize "$phase")" >/dev/null ||
-        retry_later 'the API server is unreachable'
+    phase=$(k_drill get pod load -o 'jsonpath={.status.phase}') || retry_later 'cannot read from the API server'
+    k_write 'save the report' annotate namespace "$(drill_namespace)" --overwrite "pooldeck/drill-report=$(say "$log" | summarize "$phase")"
 }
 
 # summarize POD_PHASE: turns the generator's log, in which windows can be out of order, into a DrillReport

@@ -14,6 +14,5 @@ apply() {
 }
 # Without validation, kubectl does not download the OpenAPI schema from an API server that has just started.
 apply_objects() {
-    k apply --server-side --force-conflicts --field-manager=pooldeck --validate=false -f - ||
-        retry_later 'failed to install Flannel' 'check that admission policies allow privileged pods in the namespace `kube-flannel`'
+    k_write 'install Flannel' apply --server-side --force-conflicts --field-manager=pooldeck --validate=false -f -
 }

@@ -29,7 +29,7 @@ apply() {
 pull_images() {
     rm -rf "$work"
     mkdir -p "$work"
-    config=$(kubeadm_config) || retry_later 'the API server is unreachable'
+    config=$(kubeadm_config) || retry_later 'cannot read from the API server'
     say "$config" | sed "s/^kubernetesVersion: .*/kubernetesVersion: $POOLDECK_VERSION/" >"$work/kubeadm.yaml"
     listed=$(timeout 20 kubeadm config images list --config "$work/kubeadm.yaml" 2>"$work/log") ||
         fail "$(with_cause "kubeadm $POOLDECK_VERSION rejects the cluster's configuration" "$work/log" '^error')" 'check the ConfigMap kube-system/kubeadm-config'

@@ -41,13 +41,13 @@ check() {
 }
 
 apply() {
-    config=$(cluster_configuration) || keep_waiting 'the API server is unreachable'
+    config=$(cluster_configuration) || keep_waiting 'cannot read from the API server'
     say "$config" | patch_yaml "{\"controlPlaneEndpoint\":\"$POOLDECK_API\"}" | store_cluster_configuration || retry_later 'failed to update kubeadm-config'
     for map in $kubeconfig_maps; do
-        json=$(config_map "$map") || keep_waiting 'the API server is unreachable'
+        json=$(config_map "$map") || keep_waiting 'cannot read from the API server'
         [ -z "$json" ] || say "$json" | with_endpoint | k replace -f - || retry_later "failed to update $map"
     done
-    sets=$(daemon_sets) || keep_waiting 'the API server is unreachable'
+    sets=$(daemon_sets) || keep_waiting 'cannot read from the API server'
     [ -z "$sets" ] || say "$sets" | while read -r namespace name selector; do
         containers=
         [ "$namespace" != kube-flannel ] || containers=",\"spec\":{\"containers\":[{\"name\":\"kube-flannel\",\"env\":[
@@ -63,7 +63,7 @@ apply() {
 restart_pods() {
     deadline=$(($(uptime_seconds) + 120))
     while sleep 2; do
-        unfinished=$(unfinished_pods "$1" "$2") || keep_waiting 'the API server is unreachable'
+        unfinished=$(unfinished_pods "$1" "$2") || keep_waiting 'cannot read from the API server'
         [ -n "$unfinished" ] || return 0
         starting=$(say "$unfinished" | sed -n 's/^starting //p' | head -n 1)
         if [ -z "$starting" ]; then

@@ -22,7 +22,7 @@ obsolete_nodes() {
 }
 
 apply() {
-    nodes=$(list_nodes) || keep_waiting 'the API server is unreachable'
+    nodes=$(list_nodes) || keep_waiting 'cannot read from the API server'
     for node in $(say "$nodes" | obsolete_nodes "$POOLDECK_NODES"); do
         k_local delete node "$node" --ignore-not-found || retry_later 'failed to delete a Node'
         # The pod garbage collector would take a minute.
@@ -42,7 +42,7 @@ apply() {
 }
 
 reconcile_cordons() {
-    nodes=$(list_nodes) || keep_waiting 'the API server is unreachable'
+    nodes=$(list_nodes) || keep_waiting 'cannot read from the API server'
     say "$nodes" | while read -r node _ restored; do
         current=$(for cordon in ${POOLDECK_CORDONS:-}; do [ "${cordon%=*}" != "$node" ] || say "${cordon#*=}"; done)
         case $current in

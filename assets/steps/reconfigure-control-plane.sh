@@ -44,7 +44,7 @@ regenerate_certificate() {
     rm -rf "$work/pki"
     mkdir -p "$work/pki/etcd"
     for ca in ca.crt ca.key etcd/ca.crt etcd/ca.key; do ln -s "$pki/$ca" "$work/pki/$ca"; done
-    config=$(kubeadm_config) || keep_waiting 'the API server is unreachable'
+    config=$(kubeadm_config) || keep_waiting 'cannot read from the API server'
     cat >"$work/kubeadm.yaml" <<END
 $(say "$config" | sed "s|^certificatesDir: .*|certificatesDir: $work/pki|")
 ---

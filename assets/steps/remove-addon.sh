@@ -11,18 +11,18 @@ check() {
 
 apply() {
     require_our_cluster
-    objects=$(addon_field objects) && namespace=$(addon_field helm) || retry_later 'the API server is unreachable'
+    objects=$(addon_field objects) && namespace=$(addon_field helm) || retry_later 'cannot read from the API server'
     if [ -n "$namespace" ]; then uninstall_chart; else delete_objects "$objects"; fi
     await 30 all_gone || keep_waiting "$(say "$reason" | tail -n 1)" 'check the finalizers of that object'
     delete_unbound_claims
-    k -n kube-system delete configmap "$addon_record" --ignore-not-found >/dev/null || retry_later 'the API server is unreachable'
+    k_write "delete the add-on's record" -n kube-system delete configmap "$addon_record" --ignore-not-found
     rm -rf "$addon_dir"
     say "removed $POOLDECK_ADDON"
 }
 
 uninstall_chart() {
     find_helm
-    release=$(k -n "$namespace" get secrets -l "owner=helm,name=$POOLDECK_ADDON" -o name) || retry_later 'the API server is unreachable'
+    release=$(k -n "$namespace" get secrets -l "owner=helm,name=$POOLDECK_ADDON" -o name) || retry_later 'cannot read from the API server'
     own=
     if [ -n "$release" ]; then
         # The record lacks the objects of an installation that failed.
@@ -43,7 +43,7 @@ delete_unbound_claims() {
     say "$objects" | awk '$2 == "PersistentVolumeClaim" { print $4, $3 }' | while read -r claim_namespace claim; do
         state=$(k -n "$claim_namespace" get pvc "$claim" --ignore-not-found -o 'jsonpath={.status.phase}/{.spec.volumeName}' </dev/null) &&
             { [ "$state" != Pending/ ] || k -n "$claim_namespace" delete pvc "$claim" --wait=false </dev/null; } || exit 1
-    done || retry_later 'the API server is unreachable'
+    done || retry_later 'failed to delete unbound claims'
 }
 
 all_gone() {

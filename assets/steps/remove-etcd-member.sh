@@ -19,7 +19,7 @@ require_other_endpoint() {
     [ "$(getent ahostsv4 "$host" | cut -d ' ' -f 1 | sort -u)" != "$POOLDECK_NODE_IP" ] ||
         fail "the API endpoint $host leads only to $POOLDECK_NODE" "$hint"
     holders=$(k_local -n kube-system get pods -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName}{"\n"}{end}') ||
-        retry_later 'the API server is unreachable'
+        retry_later 'cannot read from the API server'
     [ "$(say "$holders" | awk '$1 ~ /^kube-vip/ { print $2 }' | sort -u)" != "$POOLDECK_NODE" ] ||
         fail "kube-vip runs only on $POOLDECK_NODE" 'copy its manifest to a control plane that stays, then resume the run'
 }
@@ -28,7 +28,7 @@ apply() {
     ! is_own_address "$POOLDECK_NODE_IP" || keep_waiting 'no other control plane is available to remove this member'
     if [ -n "${POOLDECK_LOST:-}" ]; then
         ready=$(k_local get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') ||
-            retry_later 'the API server is unreachable'
+            retry_later 'cannot read from the API server'
         [ "$ready" != True ] || fail "node \`$POOLDECK_NODE\` is Ready again" 'nothing needs to be replaced'
     elif [ -z "${POOLDECK_CLEANUP:-}" ]; then
         require_other_endpoint

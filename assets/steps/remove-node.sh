@@ -15,10 +15,10 @@ apply() {
         fail "the BMC no longer confirms that $POOLDECK_NODE is powered off" "power it off, then run \`pooldeck server replace $POOLDECK_NODE\`"
     # A node that has recovered must be drained instead of force-removed.
     if [ -n "${POOLDECK_LOST:-}" ]; then
-        ready=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || retry_later 'the API server is unreachable' 'the step is retried automatically'
+        ready=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || retry_later 'cannot read from the API server'
         [ "$ready" != True ] || fail "node \`$POOLDECK_NODE\` is Ready again" 'repeat the request; the node can now be drained'
     fi
-    k delete node "$POOLDECK_NODE" --ignore-not-found || retry_later 'failed to delete the node' 'the step is retried automatically'
+    k_write 'delete the node' delete node "$POOLDECK_NODE" --ignore-not-found
     # shellcheck disable=SC2086 # two words or none
     k delete pods -A --field-selector "spec.nodeName=$POOLDECK_NODE" ${POOLDECK_LOST:+--force --grace-period=0} --wait=false 2>/dev/null ||
         say 'failed to delete its pods; the garbage collector removes them within a minute'

@@ -1,8 +1,10 @@
-# shellcheck shell=sh
+# shellcheck shell=sh disable=SC2154 # startup-lib.sh sets `output` and `status`
 # Proves that a new node can run a networked pod, then removes its startup taint. Runs on a control plane.
 # The pod on another node is a CoreDNS replica, so the test starts nothing on existing nodes.
 # The result is an annotation on the Node. It is written last, so an interrupted test is repeated and its pod removed.
+# Failed traffic is a permanent failure. A pod that does not start is a timeout, because waiting may still help.
 pod=pooldeck-smoke-$POOLDECK_NODE
+test_pod=--field-selector=metadata.namespace=kube-system,metadata.name=$pod
 taint=pooldeck/startup
 
 check() {
@@ -11,65 +13,52 @@ check() {
 }
 
 apply() {
-    limit=${POOLDECK_DEADLINE:-90}
-    deadline=$(($(uptime_seconds) + limit))
+    limit=90
     require_same_node
     say "starting a test pod on $POOLDECK_NODE"
-    poll create_pod || test_failed 'the test pod was rejected' 'allow the pod in the namespace `kube-system`'
-    poll_while_pulling pod_is_running --field-selector "spec.nodeName=$POOLDECK_NODE" || test_failed 'the test pod did not start' 'check `journalctl -u containerd -u kubelet` on that server, and the `smoke_image` setting'
+    await_progress "$limit" create_pod false || pod_was_rejected
+    await_progress "$limit" pod_is_running pod_progress || pod_did_not_start
     say 'waiting for CoreDNS on another node'
-    poll_while_pulling find_peers -l k8s-app=kube-dns || test_failed 'no CoreDNS pod is Ready on another node' 'check `kubectl -n kube-system describe pods -l k8s-app=kube-dns`' dns_events
+    await_progress "$limit" find_peers dns_progress || { abandon_test; dns_timed_out 'no CoreDNS pod is Ready on another node'; }
     peers=$output
     say 'testing pod, Service and DNS traffic'
-    poll test_traffic || case $status in
+    await_progress "$limit" test_traffic proxy_progress || case $status in
         11) test_failed 'the test pod cannot reach a pod on another node' "allow the CNI's traffic between the nodes (Flannel: UDP port 8472) and forwarding from the pod CIDR; for a new subnet, check \`node_networks\` and run \`pooldeck pool set-sources $POOLDECK_POOL\`" ;;
-        12) test_failed 'the test pod cannot reach a Service' 'check kube-proxy on that node, and that its firewall forwards traffic from the pod CIDR' ;;
+        12) service_failed ;;
         13) test_failed 'the test pod cannot resolve cluster DNS' "check the CoreDNS logs and the kubelet's clusterDNS setting" ;;
         14) test_failed 'full-size packets between pods are lost' 'give the nodes, and the network between them, the same MTU' ;;
         *) test_failed 'cannot run commands in the test pod' 'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`' ;;
     esac
-    delete_pod && remove_taint && k annotate node "$POOLDECK_NODE" --overwrite "pooldeck/smoke-tested=$POOLDECK_RUN" >/dev/null ||
-        retry_later 'the API server is unreachable'
+    response=$({ delete_pod && remove_taint; } 2>&1) || write_failed 'remove the test pod and the startup taint' "$response"
+    k_write 'annotate the node' annotate node "$POOLDECK_NODE" --overwrite "pooldeck/smoke-tested=$POOLDECK_RUN"
     say "node $POOLDECK_NODE passed the smoke test"
 }
 
-# poll COMMAND: repeats it until it succeeds or the deadline passes. Sets `output` and `status` from the last attempt.
-poll() {
-    while :; do
-        output=$("$1" 2>&1) && return 0
-        status=$?
-        [ "$(uptime_seconds)" -lt "$deadline" ] || return 1
-        sleep 0.5
-    done
-}
-# poll_while_pulling COMMAND SELECTOR...: like poll, but extends the deadline while a matching pod pulls an image.
-poll_while_pulling() {
-    condition=$1
-    shift
-    until poll "$condition"; do
-        is_pulling "$@" || return 1
-        say 'waiting for an image pull'
-        deadline=$(($(uptime_seconds) + limit))
-    done
-}
+# A pod on a node that is down has no events, like one that is about to start.
+pod_progress() { readiness | grep -qE '^(True|False)' && starting_pod "$test_pod"; }
+# Only Services need kube-proxy, which can start later than the test pod.
+proxy_progress() { [ "$status" = 12 ] && daemon_progress kube-system; }
 
 # The pod meets the `restricted` Pod Security Standard.
 create_pod() {
     k -n kube-system create --validate=false -f - <<EOT && return 0
 {"apiVersion": "v1", "kind": "Pod",
- "metadata": {"name": "$pod", "labels": {"app.kubernetes.io/name": "pooldeck-smoke"}},
+ "metadata": {"name": "$pod", "labels": {"app.kubernetes.io/name": "pooldeck-smoke", "pooldeck/run": "$POOLDECK_RUN"}},
  "spec": {"nodeName": "$POOLDECK_NODE", "tolerations": [{"operator": "Exists"}],
   "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 0,
   "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
   "containers": [{"name": "smoke", "image": "$POOLDECK_SMOKE_IMAGE", "imagePullPolicy": "IfNotPresent", "command": ["sleep", "3600"],
    "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}}]}}
 EOT
-    # An interrupted attempt may have left its pod.
+    # The pod of this run's previous attempt may still be starting. Any other is a leftover.
+    case $(k -n kube-system get pod "$pod" --ignore-not-found -o 'jsonpath={.metadata.labels.pooldeck/run}{.metadata.deletionTimestamp} {.status.phase}') in
+        "$POOLDECK_RUN Pending" | "$POOLDECK_RUN Running") return 0 ;;
+    esac
     delete_pod
     return 1
 }
 delete_pod() { k -n kube-system delete pod "$pod" --ignore-not-found --wait=false >/dev/null; }
-pod_is_running() { k -n kube-system wait --for=condition=Ready "pod/$pod" --timeout=10s >/dev/null 2>&1; }
+pod_is_running() { k -n kube-system wait --for=condition=Ready "pod/$pod" --timeout=5s >/dev/null 2>&1; }
 
 # Prints the addresses of the Ready CoreDNS pods on other nodes.
 find_peers() {
@@ -101,19 +90,41 @@ test_traffic() {
 # `kubectl taint` fails if the taint is already gone.
 remove_taint() {
     [ "$POOLDECK_ROLE" = worker ] || return 0
-    k taint node "$POOLDECK_NODE" "$taint-" >/dev/null 2>&1 && return 0
+    k taint node "$POOLDECK_NODE" "$taint-" >/dev/null && return 0
     left=$(k get node "$POOLDECK_NODE" -o "jsonpath={.spec.taints[?(@.key==\"$taint\")].key}") && [ -z "$left" ]
 }
 
-node_events() { pod_warnings --field-selector "spec.nodeName=$POOLDECK_NODE"; }
-dns_events() { pod_warnings -l k8s-app=kube-dns; }
-# test_failed MESSAGE HINT [EVENTS_COMMAND]: fails permanently, unless an outage of the API or the node explains it.
-test_failed() {
-    ready=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') ||
-        retry_later 'the API server is unreachable'
-    cause=$({ say "$output" | grep -v '^command terminated' | tail -n 3; "${3:-node_events}"; } | grep . || :)
+abandon_test() {
     delete_pod || :
-    [ "$ready" != Unknown ] || retry_later "node \`$POOLDECK_NODE\` stopped responding" "check the server's power and network connection"
+    require_responsive_node
+}
+pod_was_rejected() {
+    abandon_test
+    time_out 'the test pod was rejected' "$(one_line "$output")" "$(api_hint "$output")"
+}
+# The pod's events must be read before it is deleted.
+pod_did_not_start() {
+    cause=$(pod_warnings "$test_pod"; node_pressure; pod_warnings "$(daemon_selector '')") || :
+    case $(unready_pods "$test_pod") in
+        *' image') hint='check the `smoke_image` setting, and that the node can reach its registry' ;;
+        *' crash') hint='use a BusyBox image as `smoke_image`' ;;
+        *) hint=$(pod_hint "$(daemon_selector '')") || hint='check the CNI plugins and `journalctl -u containerd -u kubelet` on the server' ;;
+    esac
+    abandon_test
+    time_out 'the test pod did not start' "$cause" "$hint"
+}
+service_failed() {
+    message='the test pod cannot reach a Service'
+    if rejections=$(daemon_rejections kube-system); then
+        abandon_test
+        time_out "$message" "$rejections" "$(api_hint "$rejections")"
+    fi
+    test_failed "$message" "$(pod_hint "$(daemon_selector kube-system)" || say 'check kube-proxy on that node, and that its firewall forwards traffic from the pod CIDR')"
+}
+# test_failed MESSAGE HINT: fails permanently, unless an outage of the API or the node explains it.
+test_failed() {
+    cause=$({ say "$output" | grep -v '^command terminated' | tail -n 3; pod_warnings --field-selector "spec.nodeName=$POOLDECK_NODE"; } | grep . || :)
+    abandon_test
     fail "$1${cause:+
 $cause}" "$2"
 }

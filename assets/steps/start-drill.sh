@@ -22,7 +22,7 @@ apply() {
     say "starting the load generator on $POOLDECK_NODE"
     create generator_pod
     expect load_succeeds 'the sample service does not answer reliably' 'check cluster DNS, kube-proxy and NetworkPolicies; nothing was rebooted'
-    k annotate namespace "$(drill_namespace)" --overwrite pooldeck/drill-started=true >/dev/null || retry_later 'the API server is unreachable'
+    k_write 'record the start of the drill' annotate namespace "$(drill_namespace)" --overwrite pooldeck/drill-started=true
 }
 
 undo() { delete_drill; }
@@ -33,13 +33,13 @@ create() {
 $(say "$output" | grep -v 'serverside-applied$')" "check the cluster's admission policies and quotas"
 }
 
-# expect CONDITION MESSAGE HINT: waits for 90 seconds, and longer while an image is being pulled.
+# expect CONDITION MESSAGE HINT: waits for 90 seconds, and longer while a pod is starting.
 expect() {
     deadline=$(($(uptime_seconds) + 90))
     until "$1"; do
         if [ "$(uptime_seconds)" -ge "$deadline" ]; then
-            ! is_pulling --field-selector "metadata.namespace=$(drill_namespace)" || keep_waiting "pulling $POOLDECK_DRILL_IMAGE"
-            find_drill_namespace >/dev/null || retry_later 'the API server is unreachable'
+            ! starting=$(starting_pod --field-selector "metadata.namespace=$(drill_namespace)") || keep_waiting "$starting"
+            find_drill_namespace >/dev/null || retry_later 'cannot read from the API server'
             fail "$2
 $(pod_warnings --field-selector "metadata.namespace=$(drill_namespace)"; k_drill logs load --tail=3 2>/dev/null || :)" "$3"
         fi

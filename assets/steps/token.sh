@@ -14,7 +14,7 @@ certificate_key() {
 # A new API server gets its flags from kubeadm-config. Without this one, it could not read any Secret.
 require_shared_encryption() {
     [ -n "$(encryption_config /etc/kubernetes/manifests/kube-apiserver.yaml)" ] || return 0
-    configured=$(cluster_configuration) || retry_later 'the API server is unreachable'
+    configured=$(cluster_configuration) || retry_later 'cannot read from the API server'
     say "$configured" | grep -q 'encryption-provider-config' ||
         fail 'encryption at rest is only in the manifest of kube-apiserver' 'add its flag and volume to `cluster_configuration`, and run `pooldeck pool reconfigure`'
 }

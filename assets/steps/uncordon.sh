@@ -16,7 +16,7 @@ check() {
 }
 
 apply() {
-    state=$(node_state) || retry_later 'the API server is unreachable' 'the step is retried automatically'
+    state=$(node_state) || retry_later 'cannot read from the API server'
     case $state in
         '') fail "node \`$POOLDECK_NODE\` not found" 'check `journalctl -u kubelet` on that server' ;;
         */"$POOLDECK_CORDONED") ;;
@@ -24,5 +24,5 @@ apply() {
         *) say "not cordoned; unchanged"; return 0 ;;
     esac
     require_same_node
-    k patch node "$POOLDECK_NODE" --type=merge -p '{"spec":{"unschedulable":null},"metadata":{"annotations":{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}' || retry_later 'failed to uncordon the node' 'the step is retried automatically'
+    k_write 'uncordon the node' patch node "$POOLDECK_NODE" --type=merge -p '{"spec":{"unschedulable":null},"metadata":{"annotations":{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}'
 }

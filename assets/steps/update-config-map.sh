@@ -43,7 +43,7 @@ check() {
 }
 
 apply() {
-    current=$(stored) || keep_waiting 'the API server is unreachable'
+    current=$(stored) || keep_waiting 'cannot read from the API server'
     case $current in
         '' | '<no value>') fail "the cluster has no ConfigMap kube-system/$POOLDECK_CONFIG_MAP" 'cancel the run and remove the override' ;;
     esac

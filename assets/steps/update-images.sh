@@ -36,7 +36,7 @@ await_rollouts() {
     deadline=$(($(uptime_seconds) + ${POOLDECK_DEADLINE:-45}))
     say 'waiting for Flannel, kube-proxy and CoreDNS'
     while :; do
-        unfinished=$(list_unfinished) || keep_waiting 'the API server is unreachable'
+        unfinished=$(list_unfinished) || keep_waiting 'cannot read from the API server'
         [ -n "$unfinished" ] || return 0
         [ "$(uptime_seconds)" -lt "$deadline" ] || break
         sleep 2
@@ -48,19 +48,19 @@ $(pod_warnings --field-selector "metadata.name=$broken")" 'cancel the run, corre
 }
 
 check() {
-    config=$(k -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}') || inconclusive 'the API server is unreachable'
+    config=$(k -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}') || inconclusive 'cannot read from the API server'
     say "$config" | grep -qxF "imageRepository: $POOLDECK_IMAGES" || { unsatisfied 'kubeadm uses another registry'; return; }
     for workload in $workloads; do
-        image=$(current_image "$workload") || inconclusive 'the API server is unreachable'
+        image=$(current_image "$workload") || inconclusive 'cannot read from the API server'
         [ "$image" = "$(moved_image "$image")" ] || { unsatisfied "$workload uses $image"; return; }
     done
-    unfinished=$(list_unfinished) || inconclusive 'the API server is unreachable'
+    unfinished=$(list_unfinished) || inconclusive 'cannot read from the API server'
     [ -z "$unfinished" ] || unsatisfied "pod ${unfinished%% *} is not updated and Ready"
 }
 
 apply() {
     for workload in $workloads; do
-        image=$(current_image "$workload") || keep_waiting 'the API server is unreachable'
+        image=$(current_image "$workload") || keep_waiting 'cannot read from the API server'
         [ -z "$image" ] || k -n kube-system set image "$workload" "${workload#*/}=$(moved_image "$image")" ||
             retry_later "failed to update $workload"
     done

@@ -26,7 +26,7 @@ apply() {
 }
 
 run_kubeadm() {
-    config=$(kubeadm_config) || keep_waiting 'the API server is unreachable'
+    config=$(kubeadm_config) || keep_waiting 'cannot read from the API server'
     if has_marker kubeadm-upgrade-apply || ! say "$config" | grep -qxF "kubernetesVersion: $POOLDECK_VERSION"; then
         set_marker kubeadm-upgrade-apply
         set -- apply "$POOLDECK_VERSION" --yes

@@ -11,7 +11,7 @@ apply() {
     mv -f "$STATE/copy.new" "$STATE/copy.db"
     write_file "$STATE/copy.of" 600 "$POOLDECK_FLEET $POOLDECK_REVISION"
     # This runs without the lock, so the claim may have been released in the meantime.
-    [ -e "$STATE/claim" ] || { remove_state_copies; fail 'the claim was released during the upload' 'the backup is retried on another server'; }
+    [ -e "$STATE/claim" ] || { remove_state_copies; fail 'the claim was released during the upload' 'no action is needed'; }
     say "saved $(wc -c <"$STATE/copy.db") bytes"
 }
 

@@ -2,10 +2,12 @@
 # Verifies that the cluster has exactly the nodes in POOLDECK_NODES, that those in POOLDECK_ADDED are Ready at the pool's
 # version, and that CoreDNS is available. With POOLDECK_AWAITS_CNI=1, nothing has to be Ready. Apply only waits.
 # Nodes in POOLDECK_NODES_LOST are ignored: a force-removed server may register again before it is cleaned.
-check() {
+check() { verify 1; }
+# verify MIN_DNS_REPLICAS
+verify() {
     found=$(cluster_summary 2>&1) || inconclusive "$found"
     problems=$(printf '%s\n' "$found" | awk -v nodes="$POOLDECK_NODES" -v lost="${POOLDECK_NODES_LOST:-}" -v version="$POOLDECK_VERSION" \
-        -v added=" ${POOLDECK_ADDED:-} " -v awaits_cni="${POOLDECK_AWAITS_CNI:-0}" '
+        -v added=" ${POOLDECK_ADDED:-} " -v awaits_cni="${POOLDECK_AWAITS_CNI:-0}" -v min_dns="$1" '
         BEGIN { n = split(nodes, list, " "); for (i = 1; i <= n; i++) expected[list[i]] = 1
             n = split(lost, list, " "); for (i = 1; i <= n; i++) ignored[list[i]] = 1 }
         $1 == "dns" { dns = $2 }
@@ -17,7 +19,7 @@ check() {
         $3 != version { print "node `" $2 "` has " $3 ", expected " version }
         END {
             for (name in expected) print "node `" name "` is missing"
-            if (dns < 1 && !awaits_cni) print "CoreDNS is not available"
+            if (dns < min_dns && !awaits_cni) print "CoreDNS is not available"
         }')
     [ -z "$problems" ] || { unsatisfied "$problems"; return; }
     say "verified the nodes of the pool: $POOLDECK_NODES"
@@ -32,11 +34,9 @@ cluster_summary() {
 
 apply() {
     say 'waiting for the nodes and CoreDNS'
-    deadline=$(($(uptime_seconds) + ${POOLDECK_DEADLINE:-120}))
-    until reason=$(check); do
-        [ "$(uptime_seconds)" -lt "$deadline" ] || retry_later "$reason" 'check `kubectl get nodes` and the pods in `kube-system`'
-        sleep 0.5
-    done
-    # The check that follows decides. Exit 75 makes a flapping node a retry instead of a failure.
-    return 75
+    # The check that follows decides.
+    ! await_progress 120 check dns_progress || verify_again
+    # Waiting longer could help CoreDNS, but not a node that is missing or has failed since its test.
+    reason=$(verify 0) || retry_later "$reason" 'check `kubectl get nodes`'
+    dns_timed_out 'CoreDNS is not available'
 }

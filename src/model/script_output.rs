@@ -14,6 +14,8 @@ const CAUSE_LINES: usize = 3;
 pub enum RecordTag {
     /// Why the script failed.
     Error,
+    /// Replaces the first `Error` record if a wait stopped making progress.
+    Timeout,
     /// What the operator can do about the preceding error.
     Hint,
     /// As the last line: the attempt ends without an error, but the step needs more time.
@@ -66,17 +68,23 @@ pub fn display(line: &str) -> Option<String> {
 /// lines. A script that died without an error record (`set -e`) is described by its last line.
 pub fn diagnose(output: &str) -> Diagnostic {
     let (mut log, mut error, mut hint) = (Vec::new(), Vec::new(), None);
-    let mut in_error = false;
+    let (mut in_error, mut kind) = (false, ErrorKind::StepFailed);
     for line in output.lines().filter(|line| !line.trim().is_empty()) {
         let record = parse(line);
         match record {
             Some((RecordTag::Error, text)) if in_error => error.push(text.to_owned()),
-            Some((RecordTag::Error, text)) => (error, hint) = (vec![text.to_owned()], None),
+            Some((tag @ (RecordTag::Error | RecordTag::Timeout), text)) => {
+                (error, hint) = (vec![text.to_owned()], None);
+                kind = match tag {
+                    RecordTag::Timeout => ErrorKind::Timeout,
+                    _ => ErrorKind::StepFailed,
+                };
+            }
             Some((RecordTag::Hint, text)) => hint = Some(text.to_owned()),
             Some((RecordTag::Finding, _)) => (),
             _ => log.extend(display(line)),
         }
-        in_error = matches!(record, Some((RecordTag::Error, _)));
+        in_error = matches!(record, Some((RecordTag::Error | RecordTag::Timeout, _)));
     }
     log.dedup();
     let message = error.first().cloned().or_else(|| log.pop());
@@ -87,7 +95,7 @@ pub fn diagnose(output: &str) -> Diagnostic {
     Diagnostic {
         kind: match output.lines().last().and_then(parse) {
             Some((RecordTag::Progress, _)) if error.is_empty() => ErrorKind::InProgress,
-            _ => ErrorKind::StepFailed,
+            _ => kind,
         },
         message: message.unwrap_or_else(|| "the script produced no output".to_owned()),
         cause: (!cause.is_empty()).then(|| cause.join("\n")),
@@ -110,6 +118,15 @@ mod tests {
         assert_eq!(
             diagnose("::progress:: not yet\nKilled").kind,
             ErrorKind::StepFailed
+        );
+    }
+
+    #[test]
+    fn timeout_record_sets_the_kind() {
+        let expected = Diagnostic::new(ErrorKind::Timeout, "not Ready").with_cause("why");
+        assert_eq!(
+            diagnose("log\n::timeout:: not Ready\n::error:: why"),
+            expected
         );
     }
 

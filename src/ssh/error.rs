@@ -179,7 +179,7 @@ pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportErr
         ),
         Kind::Disconnected => (
             format!("lost the SSH connection to {name}"),
-            "pooldeck reconnects automatically; check the network if this persists".to_owned(),
+            "check the network if this persists".to_owned(),
         ),
         Kind::InvalidResponse => (
             format!("unexpected response from {name}"),

@@ -33,7 +33,7 @@ impl From<ProbeError> for Diagnostic {
             ProbeError::NoOutput => {
                 "check that the SSH user's login shell can run `sh -c 'echo ok'`"
             }
-            ProbeError::Truncated => "the probe is retried automatically",
+            ProbeError::Truncated => "check the network and the server's load if this persists",
         })
     }
 }

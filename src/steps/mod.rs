@@ -119,7 +119,7 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 14] = [
+pub const LIBRARIES: [&str; 15] = [
     "lib",
     "etcd-lib",
     "packages-lib",
@@ -132,6 +132,7 @@ pub const LIBRARIES: [&str; 14] = [
     "certificates-lib",
     "rollout-lib",
     "addon-lib",
+    "startup-lib",
     "drill-lib",
     "cleanup-lib",
 ];
@@ -162,6 +163,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("install-lib"),
     script!("certificates-lib"),
     script!("rollout-lib"),
+    script!("startup-lib"),
     script!("drill-lib"),
     script!("probe"),
     script!("token"),

@@ -15,5 +15,6 @@ mod pool_usage;
 mod recovery_scripts;
 mod run;
 mod scheduler;
+mod startup_scripts;
 mod store;
 mod tidy;

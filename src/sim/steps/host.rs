@@ -116,7 +116,7 @@ pub async fn unclaim(shell: &Shell) -> Result<(), ScriptExit> {
     if undone == Some(false) {
         return Err(ScriptExit::fail(
             "the rollback left changes on this server",
-            "the captain retries the cleanup automatically",
+            "if it stays pending cleanup, run `pooldeck server clean`",
         ));
     }
     shell.machine(|machine| {
