@@ -252,6 +252,9 @@ impl<T: Transport> Engine<T> {
                 ),
             }
         }
+        if job.verb == ScriptVerb::Undo && step.action.spec().awaits_pods {
+            step.timeout_s = step.action.spec().timeout_s;
+        }
         let env = state.run_env(run, holder, now);
         let secret_script = StepTask::<T>::secret_script_for(&step, job.verb, &env);
         let needs_control_plane =

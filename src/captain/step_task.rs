@@ -476,7 +476,10 @@ impl<T: Transport> StepTask<T> {
                 return Ok(Ok((None, RecordTag::Progress.record("interrupted"))));
             } else {
                 let text = format!("timed out after {}s", self.step.timeout_s);
-                return Ok(Ok((None, text)));
+                // The last log lines become the cause.
+                output.retain(|line| script_output::parse(line).is_none());
+                output.push(RecordTag::Timeout.record(&text));
+                return Ok(Ok((None, output.join("\n"))));
             };
             match result {
                 // Our own fence may have rejected the previous controller's unit. Treat it as never

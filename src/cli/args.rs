@@ -12,8 +12,8 @@ use jiff::Timestamp;
 use super::flags::{self, CommandFlags, DisplayFlags, GlobalFlags};
 use crate::{
     model::{
-        BackupLocation, Bytes, Cni, Diagnostic, Note, PoolName, RunId, ServerName, SizeChange,
-        note::parse_expiry, power::PowerAction, usage::HistoryRange,
+        BackupLocation, Bytes, Cni, Diagnostic, Note, PoolName, ReadyTimeout, RunId, ServerName,
+        SizeChange, note::parse_expiry, power::PowerAction, usage::HistoryRange,
     },
     plan::IfBlocked,
     status::time_zone,
@@ -591,6 +591,9 @@ pub enum SettingsCommand {
         /// Servers that auto-heal may act on per hour; with 0 it only proposes
         #[arg(long, group = "change", value_name = "N")]
         max_repairs_per_hour: Option<u32>,
+        /// How long to wait for a node whose pods are still starting (initially 15m)
+        #[arg(long, group = "change", value_name = "DURATION")]
+        ready_timeout: Option<ReadyTimeout>,
     },
 }
 

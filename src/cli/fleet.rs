@@ -10,11 +10,13 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &SettingsCommand) -> CliResul
             warm_spares,
             reserve_spares,
             max_repairs_per_hour,
+            ready_timeout,
         } => {
             let update = FleetSettingsUpdate {
                 warm_spares,
                 reserve_spares,
                 max_repairs_per_hour,
+                ready_timeout,
             };
             let opened = session::open_writable(ctx)?;
             session::ensure_captain(ctx, &opened)?;
@@ -44,5 +46,6 @@ fn show(ctx: &mut CliContext<'_>) -> CliResult {
             spares().count()
         ),
         format!("max-repairs-per-hour  {}", settings.max_repairs_per_hour),
+        format!("ready-timeout         {}", settings.ready_timeout),
     ])
 }

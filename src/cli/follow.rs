@@ -72,6 +72,8 @@ pub fn follow(
             ctx.note(format!("run {id} needs operator action"))?;
             ctx.hint(if *stopped {
                 "clear the emergency stop with `pooldeck stop --clear`".to_owned()
+            } else if run.has_timed_out() {
+                run.resume_hint()
             } else {
                 format!("see `pooldeck run show {id}`")
             })?;

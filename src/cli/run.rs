@@ -184,7 +184,7 @@ fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<S
     if run.is_open() {
         if let Some((by, reason)) = &run.paused {
             lines.push(format!("paused by {by}: {reason}"));
-            lines.push(format!("hint: continue with `pooldeck run resume {id}`"));
+            lines.push(format!("hint: {}", run.resume_hint()));
         }
         let captain = snapshot.captain.as_ref();
         if let Some(reason) = captain.and_then(|captain| captain.blocked_reason.as_ref()) {

@@ -83,7 +83,7 @@ pub use self::{
     script::{Script, ScriptVerb},
     server::{ExpectedHardware, FileLocation, Server, SshAccess},
     server_state::{PendingCleanup, ServerState, server_state, state_if_enabled},
-    settings::{FleetSettings, FleetSettingsUpdate},
+    settings::{FleetSettings, FleetSettingsUpdate, ReadyTimeout},
     ssh_option::SshOption,
 };
 

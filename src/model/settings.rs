@@ -1,9 +1,12 @@
 //! Settings that apply to the whole fleet.
 
-use std::fmt;
+use std::{fmt, str::FromStr};
 
+use jiff::SignedDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::{Diagnostic, automation::parse_duration};
 
 /// Fleet-wide settings, and the output of `fleet show`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -15,6 +18,9 @@ pub struct FleetSettings {
     pub reserve_spares: u32,
     /// Servers that auto-heal may act on per hour.
     pub max_repairs_per_hour: u32,
+    #[serde(rename = "ready_timeout_seconds")]
+    #[schemars(with = "u32")]
+    pub ready_timeout: ReadyTimeout,
 }
 
 impl Default for FleetSettings {
@@ -23,7 +29,49 @@ impl Default for FleetSettings {
             warm_spares: 0,
             reserve_spares: 1,
             max_repairs_per_hour: 3,
+            ready_timeout: ReadyTimeout(15 * 60),
         }
+    }
+}
+
+/// How long a step may wait for a node whose pods are still starting: from one minute to one day.
+///
+/// Parses and displays as `15m`, and is serialized in seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "i64")]
+pub struct ReadyTimeout(u32);
+
+impl ReadyTimeout {
+    pub const fn seconds(self) -> u32 {
+        self.0
+    }
+}
+
+impl TryFrom<i64> for ReadyTimeout {
+    type Error = Diagnostic;
+
+    fn try_from(seconds: i64) -> Result<Self, Diagnostic> {
+        match u32::try_from(seconds) {
+            Ok(seconds @ 60..=86_400) => Ok(Self(seconds)),
+            _ => Err(Diagnostic::invalid_input(
+                "the ready timeout is out of range",
+                "use a duration from 1m to 24h",
+            )),
+        }
+    }
+}
+
+impl FromStr for ReadyTimeout {
+    type Err = Diagnostic;
+
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        parse_duration(text)?.as_secs().try_into()
+    }
+}
+
+impl fmt::Display for ReadyTimeout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:#}", SignedDuration::from_secs(self.0.into()))
     }
 }
 
@@ -33,6 +81,7 @@ pub struct FleetSettingsUpdate {
     pub warm_spares: Option<u32>,
     pub reserve_spares: Option<u32>,
     pub max_repairs_per_hour: Option<u32>,
+    pub ready_timeout: Option<ReadyTimeout>,
 }
 
 impl FleetSettingsUpdate {
@@ -43,6 +92,7 @@ impl FleetSettingsUpdate {
             max_repairs_per_hour: self
                 .max_repairs_per_hour
                 .unwrap_or(old.max_repairs_per_hour),
+            ready_timeout: self.ready_timeout.unwrap_or(old.ready_timeout),
         }
     }
 }
@@ -56,7 +106,8 @@ impl fmt::Display for FleetSettingsUpdate {
         ];
         let changed = values
             .into_iter()
-            .filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+            .filter_map(|(name, value)| Some(format!("{name}={}", value?)))
+            .chain(self.ready_timeout.map(|it| format!("ready-timeout={it}")));
         f.write_str(&changed.collect::<Vec<_>>().join(" "))
     }
 }

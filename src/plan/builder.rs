@@ -150,6 +150,7 @@ pub(crate) fn verify_pool(
     let verify = builder.add(Action::VerifyPool, name, needs, env);
     builder.policy(verify).scope = StepScope::Pool;
     builder.policy(verify).on_failure = OnFailure::Stop;
+    builder.policy(verify).pauses_on_timeout = !change.incoming.is_empty();
     Some(verify)
 }
 
@@ -417,7 +418,11 @@ pub(crate) fn join_servers(
         // Deleting a Node needs the API server, which undoing init removes.
         builder.policy(init).undo = UndoRule::After(ready.clone());
     }
-    [ready, tests].concat()
+    let waits = [ready, tests].concat();
+    for step in &waits {
+        builder.policy(*step).pauses_on_timeout = true;
+    }
+    waits
 }
 
 /// Adds a smoke test after each of the steps that wait for a node to be Ready.

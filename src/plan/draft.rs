@@ -13,7 +13,9 @@ use super::{
     repos::{ResolvedRepos, untested},
     reservation::Reservation,
 };
-use crate::model::{Cni, Fleet, PlanId, Pool, Role, ServerName, addon::Capability, release};
+use crate::model::{
+    Cni, Fleet, PlanId, Pool, ReadyTimeout, Role, ServerName, addon::Capability, release,
+};
 
 /// A plan without its ID.
 pub(crate) struct Draft {
@@ -266,8 +268,23 @@ impl Draft {
         }
     }
 
-    /// Records the current generations and computes the plan ID.
-    pub fn finish(self, fleet: &Fleet) -> Plan {
+    /// Sets the time limit of the steps that wait for pods.
+    fn apply_ready_timeout(&mut self, timeout: ReadyTimeout) {
+        for step in &mut self.steps {
+            if step.action.spec().awaits_pods {
+                step.timeout_s = timeout.seconds();
+            }
+        }
+        if self.steps.iter().any(|it| it.policy.pauses_on_timeout) {
+            self.note_rollback(format!(
+                "the run pauses if a new node stalls, or is not Ready after {timeout}"
+            ));
+        }
+    }
+
+    /// Applies the fleet's settings, records the current generations and computes the plan ID.
+    pub fn finish(mut self, fleet: &Fleet) -> Plan {
+        self.apply_ready_timeout(fleet.settings.ready_timeout);
         let pool = self.pool.as_ref();
         let generations = Generations {
             pool: pool.map_or(0, |pool| pool.generation),

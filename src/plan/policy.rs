@@ -112,6 +112,10 @@ pub struct StepPolicy {
     pub scope: StepScope,
     #[serde(skip_serializing_if = "is_default")]
     pub on_failure: OnFailure,
+    /// A timeout pauses an operator's run instead of applying `on_failure`. An automatic run has
+    /// nobody to ask, and can try another server.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pauses_on_timeout: bool,
     /// Recorded when the step is verified.
     #[serde(skip_serializing_if = "is_default")]
     pub on_success: Vec<StateChange>,

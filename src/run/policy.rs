@@ -106,6 +106,11 @@ impl Run {
             return Vec::new();
         }
         let message = step_failure(step, reason).message;
+        let on_failure = if self.pauses_for_timeout(step, reason) {
+            OnFailure::Pause
+        } else {
+            step.policy.on_failure
+        };
         let reason = reason.clone().context(step.action.name());
         let revert = || EventKind::RemovalReverted {
             server: server.clone(),
@@ -116,7 +121,7 @@ impl Run {
             cause: RollbackCause::Failure,
         };
         let breaks_group = !rolling_back && !self.must_finish() && self.is_required(server);
-        match step.policy.on_failure {
+        match on_failure {
             OnFailure::Stop => Vec::new(),
             OnFailure::Pause | OnFailure::Abort if rolling_back => vec![revert()],
             OnFailure::Abort => vec![revert(), roll_back()],
@@ -139,12 +144,42 @@ impl Run {
         }
     }
 
+    /// See [`StepPolicy::pauses_on_timeout`](crate::plan::StepPolicy::pauses_on_timeout).
+    fn pauses_for_timeout(&self, step: &Step, reason: &Diagnostic) -> bool {
+        step.policy.pauses_on_timeout
+            && reason.kind == ErrorKind::Timeout
+            && self.automation().is_none()
+            && self.rollback.is_none()
+    }
+
+    /// Returns whether the run has paused because a new node took too long, so that resuming it
+    /// means waiting again.
+    pub fn has_timed_out(&self) -> bool {
+        self.paused_failures()
+            .any(|(step, reason)| self.pauses_for_timeout(step, reason))
+    }
+
+    /// Lists the operator's choices for a paused run.
+    pub fn resume_hint(&self) -> String {
+        let id = self.id();
+        if self.has_timed_out() {
+            format!(
+                "keep waiting with `pooldeck run resume {id}`, or roll back with `pooldeck run cancel {id}`"
+            )
+        } else if self.rollback.is_some() {
+            format!("continue the rollback with `pooldeck run resume {id}`")
+        } else {
+            format!("run `pooldeck run resume {id}` or `pooldeck run cancel {id}`")
+        }
+    }
+
     /// Returns the failed steps that resuming the run will retry.
     pub(super) fn paused_failures(&self) -> impl Iterator<Item = (&Step, &Diagnostic)> {
         self.progress()
             .filter_map(|(step, progress)| match &progress.state {
                 StepState::Failed { reason }
-                    if step.policy.on_failure == OnFailure::Pause
+                    if (step.policy.on_failure == OnFailure::Pause
+                        || self.pauses_for_timeout(step, reason))
                         && self.rollback.is_none()
                         && self.step_direction(step) == Direction::Forward =>
                 {
@@ -407,7 +442,11 @@ impl Run {
         }
         events.extend(self.waiting.keys().filter(unattended).map(end_wait));
 
-        let failures: Vec<_> = self.paused_failures().collect();
+        // The rollback itself undoes a new server that timed out.
+        let failures: Vec<_> = self
+            .paused_failures()
+            .filter(|(step, _)| step.policy.on_failure == OnFailure::Pause)
+            .collect();
         events.extend(
             failures
                 .iter()

@@ -274,9 +274,9 @@ impl SimCluster {
         for (name, node) in &mut self.nodes {
             let machine = machines.get(name.as_str());
             let alive = machine.filter(|machine| machine.is_alive_in(id, now));
-            if alive.is_some() {
+            if let Some(machine) = alive {
                 node.last_heartbeat = now;
-                node.ready = self.cni.is_some();
+                node.ready = self.cni.is_some() && machine.faults.cni_at(now).is_none();
             } else if now.duration_since(node.last_heartbeat) > NODE_MONITOR_GRACE {
                 node.ready = false;
             }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 use crate::model::{ConnectErrorKind, ScriptVerb};
 
 /// How a script misbehaves.
@@ -56,6 +58,15 @@ impl ApiFault {
     pub const DELAY: Duration = Duration::from_secs(6);
 }
 
+/// Why a node's CNI pod is not running, which keeps the node NotReady.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CniFault {
+    /// The pod is starting until this time.
+    SlowUntil(Timestamp),
+    /// An admission webhook rejects the pod.
+    Rejected,
+}
+
 /// A fault of a server's sshd or network path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkFault {
@@ -94,12 +105,19 @@ pub struct HostFaults {
     pub connect_error: Option<ConnectErrorKind>,
     pub link: Option<LinkFault>,
     pub scripts: Vec<ScheduledFault>,
+    pub cni: Option<CniFault>,
     /// The node becomes Ready, but its pods cannot reach other nodes.
     pub drops_pod_traffic: bool,
     pub bmc_unreachable: bool,
 }
 
 impl HostFaults {
+    /// Returns what keeps the CNI pod from running at `now`.
+    pub fn cni_at(&self, now: Timestamp) -> Option<CniFault> {
+        self.cni
+            .filter(|it| !matches!(it, CniFault::SlowUntil(end) if *end <= now))
+    }
+
     /// Returns a command's latency and connection error. `busy` is the number of open sessions.
     pub fn link(
         &self,

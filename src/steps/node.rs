@@ -27,9 +27,9 @@ pub(super) const NETWORK: StepSpec = StepSpec {
 pub(super) const AWAIT_READY: StepSpec = StepSpec {
     description: "Label the node and wait until it is Ready",
     label: "starting",
-    hint: "check `journalctl -u kubelet` on the server",
-    // The node's first pods may have to pull images.
-    timeout_s: 300,
+    hint: "check the node's conditions and pods with `kubectl describe node`",
+    timeout_s: API_RESTART_SECONDS,
+    awaits_pods: true,
     waits_only: true,
     after: &[Action::Init, Action::Join],
     variables: &["NODE", "CNI", "MACHINE_ID", "NODE_IP", "VERSION"],
@@ -45,9 +45,9 @@ pub(super) const AWAIT_READY: StepSpec = StepSpec {
 pub(super) const SMOKE_TEST: StepSpec = StepSpec {
     description: "Test pod, Service and DNS traffic from the node, then remove its startup taint",
     label: "testing",
-    hint: "check the firewalls between the nodes, and `journalctl -u kubelet` on the server",
-    // The script gives up after 90 seconds unless the API or the node is down.
+    hint: "check `kubectl -n kube-system get pods,events`, and the firewalls between the nodes",
     timeout_s: API_RESTART_SECONDS,
+    awaits_pods: true,
     applies_to: AppliesTo::Joining,
     after: &[Action::AwaitReady],
     variables: &["NODE", "MACHINE_ID", "SMOKE_IMAGE"],
@@ -62,7 +62,7 @@ pub(super) const SMOKE_TEST: StepSpec = StepSpec {
 pub(super) const CORDON: StepSpec = StepSpec {
     description: "Mark the node unschedulable",
     label: "cordoning",
-    hint: "check that the pool's Kubernetes API is reachable, then retry",
+    hint: "check that the pool's Kubernetes API is reachable and accepts writes",
     timeout_s: API_RESTART_SECONDS,
     variables: &["NODE", "MACHINE_ID"],
     effect: NodeEffect::Cordons,
@@ -94,7 +94,7 @@ pub(super) const DRAIN: StepSpec = StepSpec {
 pub(super) const UNCORDON: StepSpec = StepSpec {
     description: "Mark the node schedulable",
     label: "uncordoning",
-    hint: "check that the pool's Kubernetes API is reachable, then retry",
+    hint: "check that the pool's Kubernetes API is reachable and accepts writes",
     timeout_s: API_RESTART_SECONDS,
     after: &[Action::Cordon, Action::Drain, Action::AwaitReady],
     variables: &["NODE", "MACHINE_ID"],
@@ -110,7 +110,7 @@ pub(super) const UNCORDON: StepSpec = StepSpec {
 pub(super) const REMOVE_NODE: StepSpec = StepSpec {
     description: "Delete the Node object",
     label: "leaving",
-    hint: "check that the pool's Kubernetes API is reachable, then retry",
+    hint: "check that the pool's Kubernetes API is reachable and accepts writes",
     applies_to: AppliesTo::Leaving,
     after: &[Action::StopKubelet],
     variables: &["NODE", "MACHINE_ID"],
@@ -127,6 +127,7 @@ pub(super) const VERIFY_POOL: StepSpec = StepSpec {
     label: "verifying",
     hint: "check `kubectl get nodes` for a node that is NotReady or has another version",
     timeout_s: API_RESTART_SECONDS,
+    awaits_pods: true,
     waits_only: true,
     variables: &["VERSION"],
     ..StepSpec::new(

@@ -24,6 +24,9 @@ pub struct StepSpec {
     pub needs_token: bool,
     /// Time limit of `apply`, in seconds. At least ten times the duration measured in the lab.
     pub timeout_s: u32,
+    /// `apply` waits for as long as pods are starting. The fleet's ready timeout replaces
+    /// `timeout_s`, which then limits only `undo`.
+    pub awaits_pods: bool,
     /// How many steps of this kind a run may execute at once.
     pub max_parallel: Option<usize>,
     /// The step mainly inspects or waits, so its duration is typical even if it changed nothing.
@@ -50,6 +53,7 @@ impl StepSpec {
             effect: NodeEffect::None,
             needs_token: false,
             timeout_s: 60,
+            awaits_pods: false,
             max_parallel: None,
             waits_only: false,
             applies_to: AppliesTo::AnyMember,

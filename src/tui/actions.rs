@@ -341,8 +341,8 @@ fn endpoint(pool: &Pool) -> Action {
 fn fleet_settings(status: &FleetStatus) -> Action {
     let now = status.snapshot.fleet.settings;
     let text = format!(
-        "Now: {} warm, {} in reserve for healing, {} repairs per hour.",
-        now.warm_spares, now.reserve_spares, now.max_repairs_per_hour
+        "Now: {} warm, {} in reserve for healing, {} repairs per hour, ready timeout {}.",
+        now.warm_spares, now.reserve_spares, now.max_repairs_per_hour, now.ready_timeout
     );
     let dialog = Dialog::new("Fleet settings".to_owned(), &text, |_, values| {
         let invalid = || Diagnostic::invalid_input("expected a whole number", "type 0 or more");
@@ -355,6 +355,9 @@ fn fleet_settings(status: &FleetStatus) -> Action {
             warm_spares: number(values[0])?,
             reserve_spares: number(values[1])?,
             max_repairs_per_hour: number(values[2])?,
+            ready_timeout: (!values[3].is_empty())
+                .then(|| values[3].parse())
+                .transpose()?,
         };
         if update == FleetSettingsUpdate::default() {
             return Err(invalid());
@@ -365,7 +368,8 @@ fn fleet_settings(status: &FleetStatus) -> Action {
         dialog
             .field("Warm spares", "unchanged")
             .field("Reserve spares", "unchanged")
-            .field("Repairs per hour", "unchanged"),
+            .field("Repairs per hour", "unchanged")
+            .field("Ready timeout", "unchanged"),
     )
 }
 
@@ -772,7 +776,9 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
     }
 
     if run.paused.is_some() || run.waiting.keys().any(|it| run.blocked_drain(it).is_none()) {
-        let verb = if run.paused.is_some() && run.failure.is_none() {
+        let verb = if run.has_timed_out() {
+            "Keep waiting in"
+        } else if run.paused.is_some() && run.failure.is_none() {
             "Resume"
         } else {
             "Retry"

@@ -8,9 +8,18 @@ use crate::{
     model::ScriptVerb,
     sim::{
         cluster::{SimCluster, SimNode},
+        fault::CniFault,
+        host::SimHost,
         simulator::SimState,
     },
 };
+
+// The limits of `await_progress` in startup-lib.sh.
+const ATTEMPT: Duration = Duration::from_mins(1);
+const STALLED_AFTER: Duration = Duration::from_mins(2);
+const REJECTED_AFTER: Duration = Duration::from_secs(30);
+
+const STARTING: &str = "pod kube-flannel/kube-flannel-ds is starting";
 
 /// Returns the cluster served by this host, or an unknown result if its API is down.
 pub fn cluster<'a>(
@@ -91,7 +100,10 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
 pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
     let (call, name) = (&shell.call, shell.env("POOLDECK_NODE").to_owned());
     shell.print(&format!("waiting for node {name}"));
-    for _ in 0..600 {
+    let (poll, mut elapsed, mut idle) =
+        (Duration::from_millis(200), Duration::ZERO, Duration::ZERO);
+    let not_ready = format!("node `{name}` is not Ready");
+    while idle < STALLED_AFTER {
         let ready = shell.world(|world| {
             let now = world.now();
             let Some(node) = node(cluster(world, call).map_err(retryable)?, call) else {
@@ -120,11 +132,48 @@ pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
         if ready {
             return Ok(());
         }
-        shell.sim.clock.sleep(Duration::from_millis(200)).await;
+        shell.sim.clock.sleep(poll).await;
+        (elapsed, idle) = (elapsed + poll, idle + poll);
+        match shell.world(|world| running_host(world, &name)?.faults.cni_at(world.now())) {
+            Some(CniFault::SlowUntil(_)) if elapsed >= ATTEMPT => {
+                return Err(ScriptExit::in_progress(STARTING));
+            }
+            Some(CniFault::SlowUntil(_)) => {
+                if idle == elapsed {
+                    shell.print(STARTING);
+                }
+                idle = Duration::ZERO;
+            }
+            Some(CniFault::Rejected) if idle >= REJECTED_AFTER => {
+                return Err(ScriptExit::time_out(
+                    &not_ready,
+                    "DaemonSet kube-flannel/kube-flannel-ds: Error creating: failed calling webhook \"pods.policy.example.org\"",
+                    "repair or remove that admission webhook, or exempt these objects from it",
+                ));
+            }
+            _ => (),
+        }
     }
-    Err(ScriptExit::retry(&format!(
-        "node `{name}` is not Ready within 120 s"
-    )))
+    Err(
+        if shell.world(|world| running_host(world, &name).is_some()) {
+            ScriptExit::time_out(
+                &not_ready,
+                "cni plugin not initialized",
+                "check the CNI's DaemonSet",
+            )
+        } else {
+            ScriptExit::retry(&format!("node `{name}` stopped responding"))
+        },
+    )
+}
+
+/// Returns the host if its kubelet is running and connected to a cluster.
+fn running_host<'a>(world: &'a SimState, name: &str) -> Option<&'a SimHost> {
+    let host = world.machines.get(name)?;
+    let mut clusters = world.clusters.keys();
+    clusters
+        .any(|id| host.is_alive_in(*id, world.now()))
+        .then_some(host)
 }
 
 /// Describes a foreign cordon on a node that the step must cordon itself.
@@ -276,7 +325,16 @@ pub async fn remove(shell: &Shell) -> Result<(), ScriptExit> {
 }
 
 pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    has_expected_nodes(world, call)?;
     let now = world.now();
+    let dns = cluster(world, call)?
+        .pods
+        .iter()
+        .any(|pod| pod.workload == "kube-system/coredns" && pod.ready_at <= now);
+    ScriptExit::require(dns || awaits_cni(call), "CoreDNS is not available")
+}
+
+fn has_expected_nodes(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let cluster = cluster(world, call)?;
     let list = |key| -> Vec<&str> { call.env(key).split_whitespace().collect() };
     let (expected, ignored) = (list("POOLDECK_NODES"), list("POOLDECK_NODES_LOST"));
@@ -304,12 +362,7 @@ pub fn is_pool_healthy(world: &mut SimState, call: &ScriptCall) -> Result<(), Sc
         .iter()
         .filter(|name| !cluster.nodes.contains_key(**name));
     problems.extend(missing.map(|name| format!("node `{name}` is missing")));
-    ScriptExit::require(problems.is_empty(), &problems.join("\n"))?;
-    let dns = cluster
-        .pods
-        .iter()
-        .any(|pod| pod.workload == "kube-system/coredns" && pod.ready_at <= now);
-    ScriptExit::require(dns || awaits_cni(call), "CoreDNS is not available")
+    ScriptExit::require(problems.is_empty(), &problems.join("\n"))
 }
 
 /// Returns the output of a successful pool verification.
@@ -324,13 +377,18 @@ pub async fn verify(shell: &Shell) -> Result<(), ScriptExit> {
     shell.print("waiting for the nodes and CoreDNS");
     for _ in 0..240 {
         match shell.world(|world| is_pool_healthy(world, &shell.call)) {
-            Ok(()) => break,
+            // The check that follows decides the result.
+            Ok(()) => return Err(ScriptExit::in_progress("verifying the result")),
             Err(error) if error.code == 1 => {
                 shell.sim.clock.sleep(Duration::from_millis(500)).await;
             }
             Err(error) => return Err(retryable(error)),
         }
     }
-    // The check that follows decides the result.
-    Err(ScriptExit::retry("the pool is not verified yet"))
+    shell.world(|world| has_expected_nodes(world, &shell.call).map_err(retryable))?;
+    Err(ScriptExit::time_out(
+        "CoreDNS is not available",
+        "no node has room for it",
+        "see `kubectl -n kube-system describe pods -l k8s-app=kube-dns`",
+    ))
 }

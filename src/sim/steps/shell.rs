@@ -42,6 +42,15 @@ impl ScriptExit {
         }
     }
 
+    /// A wait that stopped making progress.
+    pub fn time_out(message: &str, cause: &str, hint: &str) -> Self {
+        let rest = Self::fail(cause, hint);
+        Self {
+            text: [RecordTag::Timeout.record(message), rest.text].join("\n"),
+            ..rest
+        }
+    }
+
     /// A temporary failure.
     pub fn retry(message: &str) -> Self {
         Self {

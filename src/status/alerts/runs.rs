@@ -130,8 +130,7 @@ fn blockers(run: &Run) -> Vec<Alert> {
     }
     if let Some((by, reason)) = &run.paused {
         let message = format!("paused by {by}: {reason}");
-        let hint = format!("run `pooldeck run resume {id}` or `pooldeck run cancel {id}`");
-        let paused = alert(AlertKind::Paused, message, hint);
+        let paused = alert(AlertKind::Paused, message, run.resume_hint());
         alerts.push(paused.with_health(Health::Maintenance).since(run.paused_at));
     }
     alerts

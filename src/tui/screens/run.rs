@@ -407,6 +407,9 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
                 );
             } else if let Some((by, reason)) = &run.paused {
                 text.finding(Health::Maintenance, &format!("Paused by {by}: {reason}"));
+                if run.has_timed_out() {
+                    text.styled("Resume to keep waiting, or cancel to roll back.", theme.dim);
+                }
             } else if let Some(reason) = snapshot
                 .captain
                 .as_ref()

@@ -30,6 +30,7 @@ mod recovery;
 mod restore;
 pub mod rollout;
 mod simulator;
+mod slow_nodes;
 mod sources;
 mod spares;
 mod ssh_agent;

@@ -13,6 +13,8 @@ fn fleet_settings_are_validated_merged_and_audited() {
     for (options, code) in [
         ("", 2),
         ("--warm-spares=-1", 2),
+        ("--ready-timeout 10s", 2),
+        ("--ready-timeout 30m", 0),
         ("--reserve-spares 2", 0),
         ("--warm-spares 1", 0),
     ] {
@@ -20,7 +22,7 @@ fn fleet_settings_are_validated_merged_and_audited() {
     }
     assert_eq!(
         fleet.json("fleet show"),
-        json!({"warm_spares": 1, "reserve_spares": 2, "max_repairs_per_hour": 3})
+        json!({"warm_spares": 1, "reserve_spares": 2, "max_repairs_per_hour": 3, "ready_timeout_seconds": 1800})
     );
     assert!(
         fleet
