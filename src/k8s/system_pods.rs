@@ -283,6 +283,7 @@ mod tests {
             pods: &pods,
             budgets: None,
             volumes: None,
+            claims: None,
             daemon_sets: Some(&daemon_sets),
         };
         crate::k8s::snapshot::build_status(objects, warnings, NOW.parse().unwrap())

@@ -126,7 +126,7 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 14] = [
+pub const LIBRARIES: [&str; 15] = [
     "lib",
     "etcd-lib",
     "packages-lib",
@@ -139,6 +139,7 @@ pub const LIBRARIES: [&str; 14] = [
     "certificates-lib",
     "rollout-lib",
     "addon-lib",
+    "startup-lib",
     "drill-lib",
     "cleanup-lib",
 ];
@@ -170,6 +171,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("install-lib"),
     script!("certificates-lib"),
     script!("rollout-lib"),
+    script!("startup-lib"),
     script!("drill-lib"),
     script!("probe"),
     script!("token"),

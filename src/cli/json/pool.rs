@@ -13,6 +13,7 @@ use crate::{
         health::{Fault, FaultKind},
         usage::Ratio,
     },
+    plan::pods::PendingCauses,
     status::{
         CertificateExpiry, FleetStatus, PoolRow, ResourceTotals, Total, backups,
         certificate_expiries,
@@ -175,6 +176,8 @@ pub struct PoolDetailJson {
     /// Time of the last response from the API server.
     last_seen: Option<Timestamp>,
     pending_pods: Option<u32>,
+    /// What the Pending pods wait for.
+    pending_causes: Option<PendingCauses>,
     certificates: Vec<CertificateJson>,
     /// Kubernetes Warning events of the last hour.
     warnings: Option<Vec<WarningEvent>>,
@@ -220,6 +223,9 @@ impl PoolDetailJson {
             pending_pods: cluster
                 .filter(|it| it.last_seen.is_some())
                 .map(|it| it.pending),
+            pending_causes: cluster
+                .filter(|it| it.last_seen.is_some())
+                .map(PendingCauses::of),
             certificates: certificate_expiries(&status.snapshot, pool)
                 .iter()
                 .map(Into::into)

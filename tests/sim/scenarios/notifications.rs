@@ -148,7 +148,7 @@ async fn missing_data_does_not_resolve_an_alert() {
     it.site
         .sim
         .machine(&it.worker, |host| host.boot.kubelet = false);
-    assert_eq!(it.watch(100).await, ["", "FIRING notready"]);
+    assert_eq!(it.watch(100).await, ["", "FIRING not-ready"]);
     it.site
         .sim
         .set_api_fault("web", Some(ApiFault::Unavailable));

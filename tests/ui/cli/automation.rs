@@ -45,7 +45,7 @@ fn invalid_settings_change_nothing() {
 fn dead_worker_is_replaced_in_two_steps() {
     let fleet = fleet_with_pool();
     for (command, message) in [
-        ("repair s02", "is healthy"),
+        ("repair s02", "no fault is observed"),
         (
             "replace s01 --keep-node",
             "does not apply to the control plane",

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 73] = [
+const COMMANDS: [(&str, Requires); 74] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -57,6 +57,7 @@ const COMMANDS: [(&str, Requires); 73] = [
     ("pool show web", Requires::Nothing),
     ("pool kubeconfig web", Requires::TestedElsewhere),
     ("pool backup web", Requires::Yes),
+    ("pool repair web", Requires::Name),
     ("pool backups web --from /", Requires::TestedElsewhere),
     (
         "pool restore web --from server:s01",

@@ -89,7 +89,7 @@ const FAULTS: [(&str, Fault); 25] = [
     }),
     ("web/certificate", |_| ()),
     ("s18/needs-cleanup", |_| ()),
-    ("s22/notready", |it| node(it).ready = false),
+    ("s22/not-ready", |it| node(it).ready = false),
     ("s22/cordoned", |it| node(it).cordoned = true),
     ("s22/no-node", |it| {
         it.observed
