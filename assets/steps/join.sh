@@ -6,6 +6,7 @@
 # Facts: POOLDECK_KUBEADM refers to discovery.conf and the kubelet drop-in; the discovery token also serves
 # the TLS bootstrap; kubelet.conf exists before a join succeeds, so the check requires kubelet's client certificate.
 # POOLDECK_ETCD lists the etcd members after a control-plane join, with this server last.
+# POOLDECK_REJOIN=1: the server is a member that was reset, so its Node may still exist.
 work=/run/pooldeck/join
 
 check() {
@@ -37,11 +38,18 @@ apply() {
 \"clusters\":[{\"name\":\"pool\",\"cluster\":{\"server\":\"$server\",\"certificate-authority-data\":\"$ca\"}}],
 \"users\":[{\"name\":\"join\",\"user\":{\"token\":\"$token\"}}],
 \"contexts\":[{\"name\":\"join\",\"context\":{\"cluster\":\"pool\",\"user\":\"join\"}}]}"
+    [ -z "${POOLDECK_REJOIN:-}" ] || wait_until 120 node_is_down || :
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" join --config "$work/kubeadm.yaml" --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
     [ -z "${failed:-}" ] || kubeadm_failed join retry_later
     set_marker joined
+}
+# kubeadm refuses to take over a Node that is Ready. A bootstrap token may read Nodes for that check.
+node_is_down() {
+    ready=$(kubectl --kubeconfig "$work/discovery.conf" --request-timeout=5s get --raw "/api/v1/nodes/$POOLDECK_SERVER" 2>/dev/null |
+        yaml_query '{.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) || :
+    [ "$ready" != True ]
 }
 # Unlike the credentials, these files are meant for the disk: the API server reads them at every start.
 receive_files() {

@@ -276,3 +276,52 @@ struct AlarmList {
 struct AlarmEntry {
     alarm: EtcdAlarm,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::etcd::Voters;
+
+    /// Member 3 never started, member 4 is a learner, and
+    /// member 5 is an earlier installation of member 1's server.
+    const OUTPUT: &str = r#"members ok {"members":[{"ID":"1","name":"a","peerURLs":["https://10.0.0.1:2380"]},{"ID":"2","name":"b","peerURLs":["https://b.example:2380"]},{"ID":"3","peerURLs":["https://10.0.0.9:2380"]},{"ID":"4","peerURLs":["https://10.0.0.4:2380"],"isLearner":true},{"ID":"5","name":"a","peerURLs":["https://10.0.0.1:2390"]}]}
+quota ok 8000
+alarms ok {"header":{},"alarms":[{"memberID":"1","alarm":"NOSPACE"}]}
+member/10.0.0.1 ok {"header":{"member_id":"1"},"leader":"1","dbSize":"4000"}
+member/b.example ok {"header":{"member_id":"2"},"dbSize":"900","dbSizeQuota":"1000"}
+member/10.0.0.9 failed no route to host"#;
+
+    #[test]
+    fn member_is_healthy_only_if_it_answers_itself_and_has_a_leader() {
+        let etcd = Responses(OUTPUT).etcd().unwrap();
+        assert_eq!(
+            etcd.voters(),
+            Voters {
+                healthy: 1,
+                total: 4
+            }
+        );
+        assert!(etcd.has_alarm(EtcdAlarm::NoSpace));
+        assert_eq!(
+            etcd.members[0].status.as_ref().unwrap().percent_of_quota(),
+            50
+        );
+        assert_eq!(etcd.fullest().unwrap().percent_of_quota(), 90);
+        assert_eq!(etcd.members[2].status, Err("no route to host".to_owned()));
+        assert!(etcd.members[4].status.is_err());
+    }
+
+    #[test]
+    fn missing_or_invalid_responses_are_unknown() {
+        for output in [
+            "",
+            "members ok {}",
+            "members ok {\"members\":[]}",
+            "members failed refused",
+        ] {
+            assert!(Responses(output).etcd().is_err(), "{output}");
+        }
+        let without_alarms = OUTPUT.replace("alarms ok", "alarms failed");
+        assert_eq!(Responses(&without_alarms).etcd().unwrap().alarms, None);
+    }
+}

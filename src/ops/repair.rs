@@ -208,13 +208,14 @@ impl Repair {
             NodeRemedy::Register if context.observed.awaits_cni(pool) => vec![register, label],
             NodeRemedy::Register => vec![register, network, label],
             NodeRemedy::Rejoin => {
-                let join = env::join(
+                let mut join = env::join(
                     name,
                     member,
                     &[],
                     &pool.repos,
                     !context.observed.awaits_cni(pool),
                 );
+                join.extend(flag("REJOIN", true));
                 vec![(Action::Rejoin, join), network, label]
             }
             NodeRemedy::Reboot => {

@@ -28,6 +28,7 @@ pub fn kind(run: &Run) -> Option<&'static str> {
         match (&run.plan().request, run.plan().policy.leaving.is_empty()) {
             (Request::Repair(repair), _) if repair.reboot => "heal: reboot",
             (Request::Repair(_), _) => "heal: restart",
+            (Request::RepairPool(_), _) => "heal: pool",
             (Request::ResizeControlPlanes(_), _) => "heal: control plane",
             (Request::Replace(it), _) if run.plan().pool.as_ref()?.is_control_plane(&it.server) => {
                 "heal: control plane"

@@ -1,0 +1,367 @@
+//! Faults of etcd and of nodes: their alerts, the quorum check, and their repairs.
+
+use std::{num::NonZeroUsize, time::Duration};
+
+use pooldeck::{
+    model::{
+        Automation, AutomationMode, Bytes, ConnectErrorKind, Diagnostic, ServerName,
+        cluster_health::BrokenWebhook, etcd::EtcdAlarm, power::PowerAction,
+    },
+    ops::{Reboot, Repair, RepairPool, Request},
+    plan::{Action, Confirmation},
+    run::{Outcome, StepState, StepTimings},
+    status::{Alert, FleetStatus, PoolState, review::PlanReview},
+    store::{
+        command::{CommandKind, CommandResult},
+        decision::DecisionState,
+    },
+};
+use tokio::time::{Instant, sleep};
+
+use crate::support::{
+    automation::sleep_minutes,
+    control_planes::{VIP, create_with, resize_to},
+    site::{TestSite, resize, step_state},
+};
+
+const POOL: &str = "ha";
+const STALE_ID: u64 = 0xdead_beef;
+
+/// Returns a site with a captain, and a healthy pool with one worker.
+async fn site(control_planes: u8) -> TestSite {
+    let site = TestSite::uniform(&[], 6);
+    site.captain();
+    let run = site
+        .start(create_with(POOL, control_planes, Some(VIP)))
+        .await;
+    site.expect_success(run).await;
+    sleep_minutes(1).await;
+    assert_eq!(status(&site).pools[0].state, PoolState::Ok);
+    site
+}
+
+fn status(site: &TestSite) -> FleetStatus {
+    FleetStatus::new(site.snapshot(), site.sim.clock.now())
+}
+
+fn add_stale_member(site: &TestSite) {
+    let host = "198.19.0.230".to_owned();
+    site.sim
+        .cluster(POOL, |it| it.stale_members.insert(STALE_ID, host))
+        .unwrap();
+}
+
+fn reboot(server: &ServerName) -> Request {
+    Request::Reboot(Reboot {
+        pool: POOL.parse().unwrap(),
+        max_unavailable: NonZeroUsize::MIN,
+        update_os: false,
+        servers: vec![server.clone()],
+    })
+}
+
+fn repair_pool() -> Request {
+    let (pool, keep_members) = (POOL.parse().unwrap(), false);
+    RepairPool { pool, keep_members }.into()
+}
+
+fn repair(server: &ServerName) -> Request {
+    let (pool, server) = (POOL.parse().unwrap(), server.clone());
+    Repair {
+        pool,
+        server,
+        reboot: false,
+    }
+    .into()
+}
+
+/// Returns the alert, which must be raised within a minute and make the pool unhealthy.
+async fn expect_alert(site: &TestSite, id: &str) -> Alert {
+    let started = Instant::now();
+    let alert = site
+        .wait_until(id, |_| status(site).alert(&id.parse().unwrap()).cloned())
+        .await;
+    assert!(
+        started.elapsed() <= Duration::from_mins(1),
+        "{id}: {:?}",
+        started.elapsed()
+    );
+    assert_ne!(status(site).pools[0].state, PoolState::Ok);
+    alert
+}
+
+async fn expect_repair(site: &TestSite, request: Request) {
+    site.expect_success(site.start(request).await).await;
+    sleep_minutes(1).await;
+    let status = status(site);
+    assert_eq!(
+        (status.pools[0].state, &status.alerts[..]),
+        (PoolState::Ok, &[][..])
+    );
+    site.assert_consistent();
+}
+
+async fn refusal(site: &TestSite, request: Request) -> String {
+    site.try_start(&request).await.unwrap_err().summary()
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_member_never_lets_a_reboot_lose_quorum() {
+    let site = site(3).await;
+    let target = site.control_planes(POOL)[2].clone();
+    let plan = site.plan(&reboot(&target)).await.unwrap();
+    let checks = PlanReview::new(&plan, &StepTimings::default()).checks;
+    assert!(checks.iter().any(|it| it.text == "etcd keeps quorum"));
+
+    // The member appears after the confirmation, so only the step's own check can notice it.
+    site.delay_next_cordon(POOL);
+    let run = site.start(reboot(&target)).await;
+    add_stale_member(&site);
+    for _ in 0..300 {
+        sleep(Duration::from_secs(1)).await;
+        assert!(
+            site.sim.with(|world| world.cluster_of(POOL)).is_some(),
+            "etcd lost quorum"
+        );
+    }
+    let StepState::Failed { reason } = step_state(&site.run(run), Action::Reboot, &target) else {
+        panic!("the reboot did not fail");
+    };
+    assert!(
+        reason.summary().contains("deadbeef at 198.19.0.230"),
+        "{reason}"
+    );
+    site.submit(CommandKind::Cancel(run)).await;
+    site.wait_for_outcome(run).await;
+
+    assert!(
+        refusal(&site, reboot(&target))
+            .await
+            .contains("2 of 4 etcd voters")
+    );
+    assert!(
+        refusal(&site, resize_to(POOL, 5))
+            .await
+            .contains("deadbeef")
+    );
+    expect_repair(&site, repair_pool()).await;
+    expect_repair(&site, reboot(&target)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirmation_inspects_etcd_again() {
+    let site = site(3).await;
+    let request = reboot(&site.control_planes(POOL)[0]);
+    let plan = Box::new(site.plan(&request).await.unwrap());
+    add_stale_member(&site);
+    let typed = Some(POOL.to_owned());
+    let result = site.submit(CommandKind::Confirm { plan, typed }).await;
+    assert!(
+        matches!(&result, CommandResult::Rejected(it) if it.message.contains("lose quorum")),
+        "{result:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_loss_that_ends_quorum_needs_the_name_of_the_pool() {
+    let site = site(3).await;
+    let server = site.control_planes(POOL)[0].clone();
+    let cycle = |typed: &str| CommandKind::Power {
+        server: server.clone(),
+        action: PowerAction::Cycle,
+        typed: Some(typed.to_owned()),
+    };
+    add_stale_member(&site);
+    let result = site.submit(cycle(server.as_str())).await;
+    assert!(
+        matches!(&result, CommandResult::Rejected(it) if it.message.contains("quorum")),
+        "{result:?}"
+    );
+    assert!(matches!(
+        site.submit(cycle(POOL)).await,
+        CommandResult::Done(_)
+    ));
+}
+
+#[tokio::test(start_paused = true)]
+async fn auto_heal_clears_an_alarm_but_only_proposes_to_remove_a_member() {
+    let site = site(3).await;
+    site.configure(POOL, |it| it.auto_heal = AutomationMode::Auto);
+    site.sim.cluster(POOL, |it| {
+        (it.etcd_alarm, it.etcd_size) = (Some(EtcdAlarm::NoSpace), Bytes::gib(2))
+    });
+    assert!(
+        expect_alert(&site, "ha/etcd-alarm")
+            .await
+            .hint
+            .contains("pool repair ha")
+    );
+    assert!(
+        refusal(&site, resize(POOL, "+16"))
+            .await
+            .contains("NOSPACE")
+    );
+    site.expect_runs(&["heal: pool"]).await;
+    sleep_minutes(1).await;
+    assert_eq!(status(&site).pools[0].state, PoolState::Ok);
+
+    add_stale_member(&site);
+    expect_alert(&site, "ha/etcd-extra-member").await;
+    site.expect_decision(
+        Automation::AutoHeal,
+        DecisionState::Proposed,
+        "needs confirmation",
+    )
+    .await;
+    sleep_minutes(70).await;
+    assert_eq!(site.automatic_runs(), ["heal: pool"]);
+    assert_ne!(
+        site.plan(&repair_pool()).await.unwrap().summary.confirm,
+        Confirmation::Yes
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn nearly_full_database_is_repaired_and_corruption_is_not() {
+    let site = site(1).await;
+    site.sim
+        .cluster(POOL, |it| it.etcd_size = Bytes(1800 << 20));
+    assert!(
+        expect_alert(&site, "ha/etcd-size")
+            .await
+            .message
+            .contains("87%")
+    );
+    expect_repair(&site, repair_pool()).await;
+    site.sim
+        .cluster(POOL, |it| it.etcd_alarm = Some(EtcdAlarm::Corrupt));
+    assert!(
+        expect_alert(&site, "ha/etcd-alarm")
+            .await
+            .hint
+            .contains("pool restore")
+    );
+    assert!(refusal(&site, repair_pool()).await.contains("CORRUPT"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_node_fault_gets_its_own_remedy() {
+    let site = site(1).await;
+    let worker = site.workers(POOL)[0].clone();
+    let expect = async |kind: &str, remedy: &str| {
+        let alert = expect_alert(&site, &format!("{worker}/{kind}")).await;
+        assert!(alert.hint.ends_with(remedy), "{alert:?}");
+        expect_repair(&site, repair(&worker)).await;
+    };
+    site.sim
+        .cluster(POOL, |it| it.nodes.remove(worker.as_str()));
+    expect("node-missing", "register its Node again").await;
+    site.sim
+        .machine(&worker, |it| it.disk.certificates.kubelet_expired = true);
+    expect("kubelet-certificate", "renew its kubelet certificate").await;
+    let problem = Some("it has no CNI pod".to_owned());
+    site.sim.cluster(POOL, |it| {
+        it.nodes.get_mut(worker.as_str()).unwrap().network_problem = problem
+    });
+    expect("pod-network", "restart its pod network").await;
+    site.sim.machine(&worker, |it| it.boot.kubelet = false);
+    expect("not-ready", "restart its kubelet").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_fails_if_the_ready_node_fails_its_smoke_test() {
+    let site = site(1).await;
+    let worker = site.workers(POOL)[0].clone();
+    site.sim.machine(&worker, |it| {
+        (it.boot.kubelet, it.faults.drops_pod_traffic) = (false, true)
+    });
+    expect_alert(&site, &format!("{worker}/not-ready")).await;
+    let outcome = site
+        .wait_for_outcome(site.start(repair(&worker)).await)
+        .await;
+    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
+    assert_eq!(site.workers(POOL), [worker]);
+    site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn broken_webhook_withdraws_the_promise_that_pods_reschedule() {
+    let site = site(3).await;
+    let webhook = BrokenWebhook {
+        configuration: "validatingwebhookconfiguration site".to_owned(),
+        name: "pods.example.org".to_owned(),
+        service: "policy/engine".to_owned(),
+        rejects_pods: true,
+    };
+    site.sim
+        .cluster(POOL, |it| it.broken_webhooks.push(webhook));
+    expect_alert(&site, "ha/webhook").await;
+    let plan = site.plan(&reboot(&site.workers(POOL)[0])).await.unwrap();
+    let review = PlanReview::new(&plan, &StepTimings::default());
+    assert!(
+        review
+            .risks
+            .iter()
+            .any(|it| it.text.contains("pods.example.org")),
+        "{review:?}"
+    );
+    assert!(
+        !review
+            .checks
+            .iter()
+            .any(|it| it.text.contains("reschedule")),
+        "{review:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirmed_downtime_raises_no_alert() {
+    for control_planes in [1, 3] {
+        let site = site(control_planes).await;
+        let run = site.start(reboot(&site.control_planes(POOL)[0])).await;
+        for _ in 0..240 {
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(status(&site).alerts, []);
+        }
+        site.expect_success(run).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn etcd_that_cannot_be_inspected_is_unknown_and_blocks_restarts() {
+    let site = site(3).await;
+    let planes = site.control_planes(POOL);
+    let mut snapshot = site.snapshot();
+    snapshot.observed.pools.get_mut(POOL).unwrap().inspection = None;
+    let now = site.sim.clock.now();
+    let planned = pooldeck::plan::plan(
+        &snapshot.fleet,
+        &snapshot.observed,
+        &reboot(&planes[0]),
+        now,
+        &pooldeck::plan::Site::default(),
+    );
+    assert!(
+        Diagnostic::from(planned.unwrap_err())
+            .message
+            .contains("unknown")
+    );
+    assert_eq!(
+        FleetStatus::new(snapshot, now).pools[0].state,
+        PoolState::Unknown
+    );
+
+    // One reachable control plane reports on all of them.
+    site.sim
+        .set_connect_error(&planes[0], Some(ConnectErrorKind::Unreachable));
+    sleep_minutes(3).await;
+    assert_eq!(
+        status(&site).pools[0]
+            .etcd
+            .as_ref()
+            .unwrap()
+            .voters()
+            .healthy,
+        3
+    );
+}
