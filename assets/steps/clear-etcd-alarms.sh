@@ -11,11 +11,12 @@ alarms() {
     say "$response" | tr '{' '\n' | sed -n 's/.*"memberID": *"\([0-9]*\)", *"alarm": *"\([A-Z]*\)".*/\1 \2/p; t
         s/.*"alarm": *"\([A-Z]*\)".*/0 \1/p'
 }
-# Prints each member whose database is still too large.
+# Prints each member whose database is still too large. Fails if one does not respond.
 oversized() {
     for address in $POOLDECK_ETCD; do
         size=$(etcd_status_field dbSize "$address")
-        [ $((${size:-0} * 100)) -lt $((POOLDECK_QUOTA * POOLDECK_PERCENT)) ] || say "$address: $((size * 100 / POOLDECK_QUOTA))% of the quota"
+        [ -n "$size" ] || { say "etcd on $address does not respond"; return 1; }
+        [ $((size * 100)) -lt $((POOLDECK_QUOTA * POOLDECK_PERCENT)) ] || say "$address: $((size * 100 / POOLDECK_QUOTA))% of the quota"
     done
 }
 
@@ -36,7 +37,8 @@ $active"
 $response"
         say 'cleared a NOSPACE alarm'
     done
-    large=$(oversized)
+    large=$(oversized) || retry_later "cannot read the size of etcd's database
+$large" 'check the logs of the etcd pods'
     response=$(etcd 127.0.0.1 /v3/lease/grant '{"TTL":"5"}' 2>&1) || {
         [ -n "$large" ] || retry_later "etcd still rejects writes
 $response" 'check the logs of the etcd pods'

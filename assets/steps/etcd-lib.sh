@@ -34,19 +34,17 @@ etcd_health() {
     [ -z "$etcd_alarms" ] || { say "etcd has the alarm $etcd_alarms"; return 1; }
 }
 
-# Ends the step unless it is safe to add or remove a member now. A member that is not in the pool and does not respond is
-# left from a join that could not be undone, and is removed because etcd accepts no new member beside it. During a
-# cleanup (POOLDECK_CLEANUP=1), one that responds stays: it is waiting for its own cleanup.
+# Ends the step unless it is safe to add or remove a member now. A member in POOLDECK_ETCD_ABANDONED is left from a join that
+# could not be undone. If it does not respond, it is removed, because etcd accepts no new member beside it. A cleanup
+# (POOLDECK_CLEANUP=1) leaves all other members alone.
 require_healthy_etcd() {
     wait_until "${POOLDECK_DEADLINE:-30}" etcd_health || etcd_reason=$(etcd_health) ||
         fail "refusing to change etcd membership: $etcd_reason" 'repair that control plane first; etcd could lose quorum otherwise'
     etcd_others=$(etcd_unexpected) || retry_later "cannot verify etcd's membership
 $etcd_others" 'compare `etcdctl member list` with the node addresses'
-    [ -z "$etcd_others" ] || say "$etcd_others" | while read -r etcd_address _ etcd_id; do
-        if etcd_healthy "$etcd_address"; then
-            [ -z "${POOLDECK_CLEANUP:-}" ] || continue
-            fail "etcd has a member at $etcd_address that the plan does not expect" 'create a new plan, or remove it with `etcdctl member remove`'
-        fi
+    [ -z "$etcd_others" ] || [ -n "${POOLDECK_CLEANUP:-}" ] || say "$etcd_others" | while read -r etcd_address _ etcd_id; do
+        say " ${POOLDECK_ETCD_ABANDONED:-} " | grep -qF " $etcd_address " && ! etcd_healthy "$etcd_address" ||
+            fail "etcd has a member at $etcd_address that the plan does not expect" "see \`pooldeck pool show $POOLDECK_POOL\`"
         etcd_remove "$etcd_id"
         say "removed the abandoned etcd member $etcd_address"
     done

@@ -1,7 +1,7 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
 # Logs the state of a failed node, restarts containerd and the kubelet, and waits until the node is Ready.
 # POOLDECK_ETCD: a control plane's own address. Its etcd member and other components must then work too.
-# POOLDECK_MARK_ROLE=1: gives a control plane's Node its role label and taint, which it loses when it is deleted.
+# POOLDECK_MARK_ROLE=1: adds the control-plane label and taint, which a Node lacks after it has registered again.
 # POOLDECK_AWAITS_NETWORK=1: a later step restores the pod network, so the Node only has to exist.
 # Facts: containers outlive both services. A kubelet registers its Node only at startup, and forgets restart backoffs.
 failed=/run/pooldeck/restart-failed

@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
 # Recreates the node's CNI and kube-proxy pods, which write the CNI's binary, configuration and subnet file again. With
 # Flannel (POOLDECK_CNI), it first removes interfaces from an earlier pod CIDR, and addresses that no sandbox uses.
+# POOLDECK_NETWORK_PODS: how many such pods the node should have, or 0 if that is unknown.
 # Facts: a kubelet's credentials can list and delete the pods of its node. When a pod's sandbox exits, the kubelet stops its
 # containers gracefully and starts them in a new one. host-local stores each address in a file that names the sandbox.
 marker=network-restarted-$POOLDECK_RUN
@@ -31,7 +32,8 @@ $before"
         [ -z "$pod" ] || k_node -n "$namespace" delete pod "$pod" --ignore-not-found --wait=false || exit
     done || retry_later "failed to delete the node's network pods"
     say 'waiting for the CNI and kube-proxy pods'
-    await 180 network_is_ready "$(say "$before" | grep -c . || :)" || fail "the pod network has not started: $reason" \
+    count=$(say "$before" | grep -c . || :)
+    await 180 network_is_ready $((count > POOLDECK_NETWORK_PODS ? count : POOLDECK_NETWORK_PODS)) || fail "the pod network has not started: $reason" \
         "see \`kubectl get events -A --field-selector type=Warning\` and the logs of that pod"
     clear_marker 'network-restarted-.*'
     set_marker "$marker"

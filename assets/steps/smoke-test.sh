@@ -60,9 +60,13 @@ EOT
 delete_pod() { k -n kube-system delete pod "$pod" --ignore-not-found --wait=false >/dev/null; }
 pod_is_running() { k -n kube-system wait --for=condition=Ready "pod/$pod" --timeout=5s >/dev/null 2>&1; }
 
-# Prints the addresses of the Ready CoreDNS pods on other nodes.
+# Prints the addresses of the Ready CoreDNS pods on other nodes. With POOLDECK_LOCAL_PEER=1, those on this node serve if no
+# other node has one.
 find_peers() {
-    k -n kube-system get pods -l k8s-app=kube-dns --field-selector "spec.nodeName!=$POOLDECK_NODE" \
+    selector="spec.nodeName!=$POOLDECK_NODE"
+    [ -z "${POOLDECK_LOCAL_PEER:-}" ] || { others=$(k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector,spec.nodeName!=" -o name) || return; }
+    [ -n "${others-unknown}" ] || selector="spec.nodeName=$POOLDECK_NODE"
+    k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector" \
         -o 'jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status} {.status.podIP}{"\n"}{end}' 2>/dev/null | sed -n 's/^True //p' | grep .
 }
 

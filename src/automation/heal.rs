@@ -58,14 +58,14 @@ pub(super) fn decide<'a>(
         .is_empty()
         .then(|| complete_control_planes(scan, pool, cluster))
         .flatten();
+    let of_pool = incomplete.or(pool_repair.map(|(verdict, _)| verdict));
+    let mut others = repair::nodes(scan, timers, pool, cluster);
+    others.extend(of_pool.map(|verdict| (None, verdict)));
     if failed.is_empty() {
-        let of_pool = incomplete.or(pool_repair.map(|(verdict, _)| verdict));
-        let mut verdicts: Vec<_> = of_pool.map(|verdict| (None, verdict)).into_iter().collect();
-        verdicts.extend(repair::nodes(scan, timers, pool, cluster));
-        if verdicts.is_empty() {
-            verdicts.push((None, Verdict::idle("no node has failed")));
+        if others.is_empty() {
+            others.push((None, Verdict::idle("no node has failed")));
         }
-        return verdicts;
+        return others;
     }
     // This also resets the timers, so the last servers to boot after an outage get a full grace period.
     if let Some(outage) = scan.mass_failure(pool, cluster, &failed) {
@@ -106,7 +106,7 @@ pub(super) fn decide<'a>(
             }
             (Some(name.clone()), verdict)
         })
-        .chain(incomplete.map(|verdict| (None, verdict)))
+        .chain(others)
         .collect()
 }
 
@@ -272,6 +272,10 @@ impl<'a> Failure<'_, 'a> {
                 server: name.clone(),
                 reboot: remedy == NodeRemedy::Reboot,
             };
+            if is_auto && remedy == NodeRemedy::Rejoin {
+                let reason = repair::explain(&symptom, remedy.label(), Some(repair::RESETS_NODE));
+                return Ok(Verdict::run(false, reason, repair));
+            }
             return Ok(Verdict::run(is_auto, explain(remedy.label()), repair));
         }
         let Some(with) = spares else {

@@ -1,9 +1,11 @@
 //! Auto-heal of faults that need no spare: those of the pool itself, and of nodes that are not NotReady.
 //!
-//! Each repair is tried once an hour. If it does not help, the operator decides.
+//! Each repair is tried once a day. If it does not help, the operator decides.
+
+use jiff::SignedDuration;
 
 use super::{
-    scan::{HISTORY, Scan, is_mass},
+    scan::{Scan, is_mass},
     timers::{Condition, Timers},
 };
 use crate::{
@@ -12,8 +14,14 @@ use crate::{
         health::{Fault, FaultKind, NodeRemedy, Remedy},
     },
     ops::{Repair, RepairPool, Request},
+    plan::{Confirmation, PlanContext, plan},
     store::decision::Verdict,
 };
+
+/// A fault that returns after its repair must not use up the fleet's hourly limit.
+const RETRY_AFTER: SignedDuration = SignedDuration::from_hours(24);
+/// Why [`NodeRemedy::Rejoin`] is never automatic.
+pub(super) const RESETS_NODE: &str = "it resets the node";
 
 /// Returns the verdict on the pool's own faults, and whether they make its nodes fail.
 pub(super) fn pool<'a>(
@@ -22,10 +30,9 @@ pub(super) fn pool<'a>(
     cluster: &ClusterStatus,
 ) -> Option<(Verdict, bool)> {
     let faults = scan.context.health(pool).pool_faults();
-    let affects_nodes = |it: &Fault| it.kind.is_outage() || it.kind == FaultKind::CniMissing;
     let is_repairable =
         |it: &&Fault| matches!(it.remedy, Remedy::Pool(_)) && it.is_persistent(scan.now);
-    let fault = (faults.iter().find(|it| affects_nodes(it)))
+    let fault = (faults.iter().find(|it| it.kind.affects_nodes()))
         .or_else(|| faults.iter().find(is_repairable))?;
     let (Remedy::Pool(effect), true) = (&fault.remedy, is_repairable(&fault)) else {
         return Some((
@@ -41,8 +48,10 @@ pub(super) fn pool<'a>(
     let has_tried = has_tried(scan, pool, |it| matches!(it, Request::RepairPool(_)));
     let inhibitor = if removes_member {
         Some("removing an etcd member needs confirmation".to_owned())
-    } else if !affects_nodes(fault) {
+    } else if !fault.kind.affects_nodes() {
         Some("defragmentation pauses each etcd member".to_owned())
+    } else if let Some(reason) = confirmation_reason(scan, &request.clone().into()) {
+        Some(reason)
     } else if scan.snapshot.fleet.settings.max_repairs_per_hour == 0 {
         Some("the limit of repairs per hour is 0".to_owned())
     } else {
@@ -58,7 +67,7 @@ pub(super) fn pool<'a>(
     let verdict = verdict
         .err()
         .unwrap_or_else(|| act(pool, fault, effect, inhibitor, request.into()));
-    Some((verdict, affects_nodes(fault)))
+    Some((verdict, fault.kind.affects_nodes()))
 }
 
 /// Returns a verdict for each node whose fault `server repair` can fix.
@@ -74,6 +83,7 @@ pub(super) fn nodes<'a>(
             && !fleet.quarantined.contains_key(*name)
             && !fleet.busy.contains_key(*name)
             && scan.context.can_change(name)
+            && cluster.nodes.get(name.as_str()).is_none_or(|it| it.ready)
     });
     let faulty = names.filter_map(|name| {
         let fault = health
@@ -89,7 +99,13 @@ pub(super) fn nodes<'a>(
     let decide = |(name, fault, remedy): (&ServerName, Fault, NodeRemedy)| {
         let due = timers.observe(Condition::Unhealthy(name.clone()), scan.now)
             + pool.automation.heal_after;
+        let is_cordoned = cluster
+            .nodes
+            .get(name.as_str())
+            .is_some_and(|it| it.cordoned);
         let inhibitor = (is_widespread.then(|| "many nodes have a fault".to_owned()))
+            .or_else(|| is_cordoned.then(|| "it is cordoned".to_owned()))
+            .or_else(|| (remedy == NodeRemedy::Rejoin).then(|| RESETS_NODE.to_owned()))
             .or_else(|| has_tried(scan, pool, |it| it.heal_target() == Some(name)))
             .or_else(|| scan.repair_limit(name))
             .or_else(|| scan.cancellation(pool, Automation::AutoHeal));
@@ -112,6 +128,24 @@ pub(super) fn nodes<'a>(
     faulty.into_iter().map(decide).collect()
 }
 
+/// Returns why the plan needs the operator to type a name, as for downtime.
+fn confirmation_reason(scan: &Scan<'_>, request: &Request) -> Option<String> {
+    let PlanContext {
+        fleet,
+        observed,
+        now,
+        site,
+    } = scan.context;
+    match plan(fleet, observed, request, now, site)
+        .ok()?
+        .summary
+        .confirm
+    {
+        Confirmation::Yes => None,
+        Confirmation::TypeName { reason, .. } => Some(reason),
+    }
+}
+
 /// Describes a recent run that has already made this repair.
 fn has_tried<'a>(
     scan: &Scan<'a>,
@@ -120,7 +154,7 @@ fn has_tried<'a>(
 ) -> Option<String> {
     let mut recent = scan
         .runs(pool)
-        .take_while(|run| scan.is_within(run.last_event_at, HISTORY));
+        .take_while(|run| scan.is_within(run.last_event_at, RETRY_AFTER));
     let run = recent.find(|run| is_repair(&run.plan().request))?;
     Some(format!("run {} has already tried it", run.id()))
 }

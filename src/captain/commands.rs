@@ -12,7 +12,8 @@ use crate::{
     k8s::ClusterApi,
     model::{
         Automation, BackupSettings, Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName,
-        RunId, ServerName, power::PowerAction, token::Token, vm::VmCommand,
+        RunId, ServerName, control_plane::Inspection, power::PowerAction, token::Token,
+        vm::VmCommand,
     },
     plan::{Confirmation, Plan, Site, compare, lint, plan},
     run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
@@ -172,14 +173,22 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     }
 
     /// Returns whether the control planes that a power command concerns have been inspected since it
-    /// arrived, or the wait has timed out.
+    /// arrived. After a timeout, their state becomes unknown.
     fn await_inspection(&mut self, key: &str, command: &Command, now: Timestamp) -> bool {
         if !self.probe_waits.contains_key(key) {
             let wait = self.start_probes(command, now);
             self.probe_waits.insert(key.to_owned(), wait);
         }
         let since = self.probe_waits[key].since;
-        self.is_inspected(command, since) || CONFIRM_PROBE_TIMEOUT <= now.duration_since(since)
+        if CONFIRM_PROBE_TIMEOUT <= now.duration_since(since) && !self.is_inspected(command, since)
+        {
+            // An inspection hangs when its server has just failed, so the previous one is not valid.
+            for pool in pools_to_inspect(&self.state, command) {
+                let result = Err("the inspection timed out".to_owned());
+                self.on_inspected(&pool, Inspection { at: now, result }, now);
+            }
+        }
+        self.is_inspected(command, since)
     }
 
     /// Returns whether each pool whose control planes the command concerns was inspected after `since`.

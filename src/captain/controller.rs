@@ -681,7 +681,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.publish_cluster(pool, now);
     }
 
-    fn on_inspected(&mut self, pool: &PoolName, inspection: Inspection, now: Timestamp) {
+    pub(super) fn on_inspected(&mut self, pool: &PoolName, inspection: Inspection, now: Timestamp) {
         self.inspections.finish(pool);
         if let Some(status) = self.state.snapshot.observed.pools.get_mut(pool) {
             status.inspection = Some(Arc::new(inspection));

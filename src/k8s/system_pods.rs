@@ -143,11 +143,12 @@ pub(super) fn find_problems(
     now: Timestamp,
 ) {
     let daemon_sets = objects.daemon_sets.into_iter().flatten();
-    let expected: BTreeSet<_> = daemon_sets
-        .filter_map(|(name, it)| Component::of(name, it))
+    let daemon_sets: Vec<_> = daemon_sets
+        .filter_map(|(name, it)| Some((Component::of(name, it)?, &*it.template)))
+        .filter(|(component, _)| matches!(component, Component::Cni | Component::KubeProxy))
         .collect();
     status.lacks_cni_daemon_set =
-        objects.daemon_sets.is_some() && !expected.contains(&Component::Cni);
+        objects.daemon_sets.is_some() && daemon_sets.iter().all(|(it, _)| *it != Component::Cni);
 
     let mut by_node: BTreeMap<(&str, Component), (&str, &CachedPod)> = BTreeMap::new();
     let mut dns = Vec::new();
@@ -172,9 +173,19 @@ pub(super) fn find_problems(
             None => Some(format!("it has no {component} pod")),
             Some((name, pod)) => Some(format!("pod {name} {}", pod.readiness.problem(now)?)),
         };
-        let network = [Component::Cni, Component::KubeProxy].into_iter();
-        node.network_problem = (network.filter(|it| expected.contains(it)).find_map(problem))
-            .or_else(|| sandboxes.remove(name.as_str()));
+        // The controller adds tolerations for the taints that mirror node conditions.
+        let taints = || {
+            node.taints
+                .iter()
+                .filter(|it| !it.key.starts_with("node.kubernetes.io/"))
+        };
+        let fitting = daemon_sets.iter().filter(|(_, template)| {
+            template.selects_node(name, &node.labels) && taints().all(|it| template.tolerates(it))
+        });
+        let expected: BTreeSet<_> = fitting.map(|(component, _)| *component).collect();
+        node.network_pods = expected.len();
+        node.network_problem =
+            (expected.into_iter().find_map(problem)).or_else(|| sandboxes.remove(name.as_str()));
         if node.labels.contains_key(Taint::CONTROL_PLANE) {
             let controllers = [Component::ControllerManager, Component::Scheduler];
             node.control_plane_problem = controllers.into_iter().find_map(problem);

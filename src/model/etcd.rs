@@ -90,14 +90,12 @@ impl EtcdMember {
     /// Returns the control plane of `pool` that runs this member.
     ///
     /// kubeadm names a member after its node. The name identifies a member whose peer URL has another
-    /// address than its node, as in some adopted clusters. It counts only while the member responds,
-    /// because a stale member can have the name of a reinstalled server.
+    /// address than its node, as in some adopted clusters.
     pub fn server<'a>(&self, pool: &'a Pool) -> Option<&'a ServerName> {
         let control_planes = || pool.with_role(Role::ControlPlane);
         let host = self.host.parse().ok();
         let by_address = control_planes().find(|(_, it)| Some(it.address) == host);
-        let by_name =
-            || control_planes().find(|(name, _)| self.status.is_ok() && name.as_str() == self.name);
+        let by_name = || control_planes().find(|(name, _)| name.as_str() == self.name);
         by_address.or_else(by_name).map(|(name, _)| name)
     }
 }
@@ -131,12 +129,22 @@ impl EtcdStatus {
         }
     }
 
-    /// Returns the member that a control plane runs. If several have its address, the others are stale.
+    /// Returns the member that a control plane runs. If several have its address or name, the
+    /// others are stale.
     pub fn member_on(&self, pool: &Pool, server: &ServerName) -> Option<&EtcdMember> {
-        let members = self.members.iter();
+        let (members, address) = (
+            self.members.iter(),
+            pool.members.get(server).map(|it| it.address),
+        );
         members
             .filter(|it| it.server(pool) == Some(server))
-            .min_by_key(|it| it.status.is_err())
+            .min_by_key(|it| {
+                (
+                    it.status.is_err(),
+                    it.host.parse().ok() != address,
+                    it.name != server.as_str(),
+                )
+            })
     }
 
     /// Returns the members that are not those of the pool's control planes.
@@ -163,7 +171,11 @@ impl EtcdStatus {
             .members
             .iter()
             .filter(|it| !it.is_learner && !it.is_healthy());
-        let each = unhealthy.map(|member| match (member.server(pool), &member.status) {
+        let server = |member: &EtcdMember| {
+            let is_extra = self.extra_members(pool).any(|it| it.id == member.id);
+            member.server(pool).filter(|_| !is_extra)
+        };
+        let each = unhealthy.map(|member| match (server(member), &member.status) {
             (None, _) => format!("member {member} is not a control plane of the pool and is down"),
             (Some(server), Ok(_)) => format!("etcd on {server} has no leader"),
             (Some(server), Err(_)) => format!("etcd on {server} is down"),

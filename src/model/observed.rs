@@ -489,6 +489,9 @@ pub struct NodeStatus {
     /// Why pods get no network: the CNI or kube-proxy pod does not work, or sandboxes keep failing.
     #[serde(skip_serializing_if = "is_default")]
     pub network_problem: Option<String>,
+    /// How many of the CNI and kube-proxy `DaemonSet`s should have a pod on the node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_pods: usize,
     /// Why kube-controller-manager or kube-scheduler does not work on this control plane.
     #[serde(skip_serializing_if = "is_default")]
     pub control_plane_problem: Option<String>,

@@ -32,9 +32,10 @@ impl Operation for Repair {
         self.require_access(context, pool)?;
         let (cause, remedy) = self.diagnose(context, pool)?;
 
-        // The test needs a CoreDNS replica on another node.
-        let is_testable = pool.members.len() > 1 && !context.observed.awaits_cni(pool);
-        let test = is_testable.then(|| (Action::VerifyNode, env::smoke_test(pool, name)));
+        let is_testable = !context.observed.awaits_cni(pool);
+        let mut variables = env::smoke_test(pool, name);
+        variables.extend(env::env([("LOCAL_PEER", "1".to_owned())]));
+        let test = is_testable.then_some((Action::VerifyNode, variables));
         let mut builder = StepBuilder::default();
         builder.chain(
             name,
@@ -52,31 +53,32 @@ impl Operation for Repair {
         draft.note_rollback(if is_testable {
             "the repair succeeds only if the node passes a network smoke test"
         } else {
-            "the node is not tested, because that needs a CNI and a second node"
+            "the node is not tested, because the pool has no CNI yet"
         });
         let summary = &mut draft.summary;
         summary.title = format!("repair {name} in {}: {}", pool.name, remedy.label());
         summary.cautions.push(format!("{name}: {cause}"));
-        let (is_disruptive, effect) = match remedy {
+        match remedy {
             NodeRemedy::Restart | NodeRemedy::RenewCertificate => {
-                (false, "restarts the kubelet; containers keep running".to_owned())
+                summary.cautions.push("restarts the kubelet; containers keep running".to_owned());
             }
-            NodeRemedy::RestartNetwork | NodeRemedy::Register => (
-                false,
+            NodeRemedy::RestartNetwork | NodeRemedy::Register => summary.cautions.push(
                 "recreates its CNI and kube-proxy pods; other pods restart only if its pod CIDR has changed".to_owned(),
             ),
-            NodeRemedy::Rejoin => (true, format!("pods on {name} stop without a drain, and lose their emptyDir data")),
-            NodeRemedy::Reboot => (true, format!("pods on {name} stop without a drain, because the node is NotReady")),
-        };
-        if is_disruptive {
-            summary.warn(WarningKind::Disruption, name, effect);
-        } else {
-            summary.cautions.push(effect);
+            NodeRemedy::Reboot => {
+                let message = format!("pods on {name} stop without a drain, because the node is NotReady");
+                summary.warn(WarningKind::Disruption, name, message);
+            }
+            NodeRemedy::Rejoin => {
+                let message = format!("any pods that still run on {name}, and their emptyDir data: it is reset without a drain");
+                summary.warn(WarningKind::DataLoss, name, message);
+                draft.require_name(&pool.name, format!("{name} is reset"));
+            }
         }
         if remedy == NodeRemedy::Register {
             let caution =
                 "restores the inventory's labels, but not labels or taints that were set by hand";
-            summary.cautions.push(caution.to_owned());
+            draft.summary.cautions.push(caution.to_owned());
         }
         Ok(draft)
     }
@@ -187,9 +189,17 @@ impl Repair {
         // An adopted control plane may run workloads, so it gets no taint.
         registered.extend(flag("MARK_ROLE", is_control_plane && !pool.adopted));
         let register = (Action::RestartKubelet, registered);
+        let observed = context
+            .cluster(pool)
+            .ok()
+            .and_then(|it| it.nodes.get(name.as_str()));
+        let pods = observed.map_or(0, |it| it.network_pods);
         let network = (
             Action::RestartNetwork,
-            node(env::env([("CNI", pool.cni.to_string())])),
+            node(env::env([
+                ("CNI", pool.cni.to_string()),
+                ("NETWORK_PODS", pods.to_string()),
+            ])),
         );
         let mut labels = env::await_ready(pool, name, member, context.fleet.servers.get(name));
         // During an unfinished upgrade, the node's version is not the pool's.

@@ -38,9 +38,13 @@ impl Operation for RepairPool {
         faults.retain(|it| matches!(it.remedy, Remedy::Pool(_)));
         let has = |kind| faults.iter().any(|it| it.kind == kind);
         let (vip, cni) = (has(FaultKind::ApiEndpoint), has(FaultKind::CniMissing));
-        // Without any fault, the operator wants etcd's routine maintenance.
-        let etcd = (faults.is_empty() || faults.len() > usize::from(vip) + usize::from(cni))
-            .then(|| EtcdRepair::new(context, pool, self.keep_members))
+        // An outage is repaired first, so that nothing else can block its repair.
+        let repairs_etcd = !vip && !cni || has(FaultKind::EtcdAlarm);
+        // Defragmentation needs every other member, which the removal of a stale one must not.
+        let only_members =
+            !self.keep_members && faults.len() == 1 && has(FaultKind::EtcdExtraMember);
+        let etcd = repairs_etcd
+            .then(|| EtcdRepair::new(context, pool, self.keep_members, !only_members))
             .transpose()?;
 
         let mut builder = StepBuilder::new(OnFailure::RollBack);
@@ -114,6 +118,7 @@ struct EtcdRepair<'a> {
     /// Control planes with a healthy member. The leader is last, which avoids a second election.
     servers: Vec<&'a ServerName>,
     stale: Vec<&'a EtcdMember>,
+    defragments: bool,
 }
 
 impl<'a> EtcdRepair<'a> {
@@ -121,6 +126,7 @@ impl<'a> EtcdRepair<'a> {
         context: &PlanContext<'a>,
         pool: &'a Pool,
         keep_members: bool,
+        defragments: bool,
     ) -> Result<Self, PlanError> {
         pool.require_stacked_etcd()?;
         let health = context.health(pool);
@@ -174,6 +180,7 @@ impl<'a> EtcdRepair<'a> {
             status,
             servers,
             stale,
+            defragments,
         })
     }
 
@@ -189,6 +196,9 @@ impl<'a> EtcdRepair<'a> {
             (Action::RemoveStaleMember, env::env(variables))
         });
         needs = builder.chain(first, &needs, removals);
+        if !self.defragments {
+            return needs;
+        }
         for name in &self.servers {
             needs = builder.chain(name, &needs, [(Action::DefragmentEtcd, Env::new())]);
         }
@@ -220,22 +230,20 @@ impl<'a> EtcdRepair<'a> {
                 format!("removes the etcd member {member}, which is down; it can never rejoin");
             summary.warn(WarningKind::Disruption, member, message);
         }
-        summary.cautions.push(format!(
-            "discards etcd's history, then defragments one member at a time: {}",
-            format::list(&self.servers, usize::MAX)
-        ));
         summary
             .cautions
             .push(backup::describe(pool, self.servers[0]));
-        let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
-        let skipped: Vec<_> = control_planes
-            .filter(|name| !self.servers.contains(name))
-            .collect();
-        if !skipped.is_empty() {
-            let names = format::list(skipped, usize::MAX);
+        if self.defragments {
             summary.cautions.push(format!(
-                "not defragmented (unhealthy, disabled or unreachable): {names}"
+                "discards etcd's history, then defragments one member at a time: {}",
+                format::list(&self.servers, usize::MAX)
             ));
+            let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+            let skipped = control_planes.filter(|name| !self.servers.contains(name));
+            let skipped = skipped.map(|name| {
+                format!("{name} is unhealthy, disabled or unreachable, and is skipped")
+            });
+            summary.cautions.extend(skipped);
         }
         if !self.stale.is_empty() {
             draft.require_name(&pool.name, "an etcd member is removed".to_owned());

@@ -187,6 +187,7 @@ impl ControlPlaneChange<'_> {
         let pool = self.pool;
         context.require_managed_control_plane(pool)?;
         let present = self.partition(context)?;
+        let abandoned = super::health::abandoned_members(context, pool)?.join(" ");
         let mut survey = context.survey();
         placement::retain_compatible(context, pool, &mut survey);
         for name in self.add {
@@ -228,7 +229,13 @@ impl ControlPlaneChange<'_> {
             awaits_cni: context.observed.awaits_cni(pool),
             cni: None,
         };
-        let steps = self.steps(context, &change, &present);
+        let mut steps = self.steps(context, &change, &present);
+        for step in steps.iter_mut().filter(|_| !abandoned.is_empty()) {
+            if matches!(step.action, Action::CheckEtcd | Action::RemoveEtcdMember) {
+                step.env
+                    .insert("POOLDECK_ETCD_ABANDONED".to_owned(), abandoned.clone());
+            }
+        }
 
         let mut draft = Draft::for_pool(request, during.clone(), steps);
         draft
@@ -258,6 +265,12 @@ impl ControlPlaneChange<'_> {
         });
         draft.baseline(context, pool);
         draft.summary.pods = impact;
+        if !abandoned.is_empty() {
+            let caution = format!(
+                "removes the etcd members at {abandoned}, which are left from an earlier run"
+            );
+            draft.summary.cautions.push(caution);
+        }
         self.describe(&mut draft, context, &present, &without(&during, &outgoing));
         draft.describe_joining(context, &survey, &repos);
         Ok(draft)
@@ -267,7 +280,6 @@ impl ControlPlaneChange<'_> {
     fn partition(&self, context: &PlanContext<'_>) -> Result<Partition, PlanError> {
         let pool = self.pool;
         context.require_quorum(pool)?;
-        super::health::require_no_extra_member(context, pool)?;
         if let Some(name) = self.remove.iter().find(|name| !pool.is_control_plane(name)) {
             let reason = format!("it is not a control plane of pool \"{}\"", pool.name);
             return Err(PlanError::cannot(

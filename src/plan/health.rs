@@ -59,7 +59,8 @@ pub(super) fn check_quorum(draft: &mut Draft, context: &PlanContext<'_>) -> Resu
         .collect();
     etcd.members
         .retain(|it| !removed.contains(&&it.id.to_string()));
-    // Otherwise a pool that also has a failed control plane could be neither repaired nor changed.
+    // During an alarm, the operator may confirm a loss of quorum. A pool that also has a failed
+    // control plane could otherwise be neither repaired nor changed.
     let is_unusable = etcd.has_alarm(EtcdAlarm::NoSpace);
     let remaining = stopped
         .iter()
@@ -179,23 +180,31 @@ pub(super) fn account_for_faults(
     Ok(())
 }
 
-/// Fails if etcd has a member that the operator has not agreed to remove. etcd accepts no new member
-/// beside one that is down.
-pub(super) fn require_no_extra_member(
-    context: &PlanContext<'_>,
-    pool: &Pool,
-) -> Result<(), PlanError> {
+/// Returns the hosts of the etcd members that belong to servers pending cleanup. A change of the
+/// control planes removes them, because etcd accepts no new member beside one that is down.
+///
+/// # Errors
+/// If etcd has any other member besides the control planes. Only `pool repair` removes those.
+pub(super) fn abandoned_members<'a>(
+    context: &PlanContext<'a>,
+    pool: &'a Pool,
+) -> Result<Vec<&'a str>, PlanError> {
     let health = context.health(pool);
     let etcd = health.etcd().ok().flatten();
-    let mut extra = etcd.into_iter().flat_map(|it| it.extra_members(pool));
-    let is_foreign = extra.any(|member| health.former_control_plane(member).is_none());
+    let extra: Vec<_> = etcd
+        .into_iter()
+        .flat_map(|it| it.extra_members(pool))
+        .collect();
+    let is_foreign = extra
+        .iter()
+        .any(|member| health.former_control_plane(member).is_none());
     let mut faults = health.pool_faults().into_iter();
     match faults.find(|it| is_foreign && it.kind == FaultKind::EtcdExtraMember) {
         Some(fault) => Err(PlanError::precondition(
             format!("cannot change the control planes: {}", fault.cause),
             fault.hint(),
         )),
-        None => Ok(()),
+        None => Ok(extra.iter().map(|it| it.host.as_str()).collect()),
     }
 }
 

@@ -231,11 +231,11 @@ impl PoolRow {
             .iter()
             .filter(|row| row.role == Some(Role::ControlPlane));
         let api_unreachable = cluster.is_some_and(|cluster| cluster.error.is_some());
-        let partitioned = api_unreachable
-            && control_planes.clone().count() > 0
+        let is_cut_off = control_planes.clone().count() > 0
             && control_planes.into_iter().all(|row| row.partitioned);
+        let partitioned = api_unreachable && is_cut_off;
         let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
-        let faults = if partitioned {
+        let faults = if is_cut_off {
             Vec::new()
         } else {
             downtime::pool_faults(snapshot, pool, now)

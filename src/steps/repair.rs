@@ -21,7 +21,7 @@ pub(super) const RESTART_NETWORK: StepSpec = StepSpec {
     label: "restarting",
     hint: "check the logs of the node's CNI and kube-proxy pods",
     timeout_s: 420,
-    variables: &["NODE", "CNI"],
+    variables: &["NODE", "CNI", "NETWORK_PODS"],
     ..StepSpec::new(
         script!("restart-network"),
         RunsOn::Target,

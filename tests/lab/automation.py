@@ -111,7 +111,7 @@ class Automation(Scenario):
         workers = self.workers()
         # A server that was already replaced within the hour would skip the repairs.
         worker = next(name for name in workers if name != "s02")
-        for remedy in ("restart kubelet", "reboot"):
+        for remedy in ("restart its kubelet", "reboot it"):
             self.lab.sh(worker, "systemctl stop kubelet")
             self.await_run(f"repair {worker} in web: {remedy}")
             self.assertTrue(self.lab.nodes("s01")[worker])

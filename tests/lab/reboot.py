@@ -99,9 +99,9 @@ class Reboot(Scenario):
         self.create("--control-planes", 3, "--server", "s04")
         self.assertNotIn("API downtime", self.await_plan())
         before = self.boot_ids()
-        # The node stays Ready for a while, so only the check before the reboot can notice this.
+        # The node stays Ready, so only etcd's own member list shows this.
         self.lab.sh("s05", "mv /etc/kubernetes/manifests/etcd.yaml /root/; pkill -x etcd")
-        output = self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--wait", code=3)
+        output = self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--wait", code=1)
         self.assertIn("quorum", output)
         self.assertEqual(self.rebooted(before), set())
 
@@ -110,7 +110,8 @@ class Reboot(Scenario):
         self.lab.sh("s05", "mv /root/etcd.yaml /etc/kubernetes/manifests/")
         eventually("s05 serves the API", lambda: self.lab.kubectl("s05", "get", "--raw=/readyz"), 300)
         eventually("every node is Ready", lambda: all(self.lab.nodes("s01").values()), 300)
-        self.lab.pooldeck("run", "resume", self.last_run()["id"], "--yes")
+        self.await_plan()
+        self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--no-wait")
         self.assert_succeeds()
         self.assertEqual(self.rebooted(before), set(before))
 

@@ -165,7 +165,7 @@ class SlowAndBlocked(Scenario):
     def test_4_resume_waits_for_a_slow_cni_pod_until_the_ready_timeout(self):
         self.kubectl("delete validatingwebhookconfiguration site-policy")
         resumed = time.monotonic()
-        self.lab.pooldeck("run", "resume", self.run_id, "--yes", "--no-wait")
+        self.lab.pooldeck("run", "resume", self.run_id, "--yes")
         eventually("the DaemonSet creates its pod", lambda: self.pods("flannel", SPARE), 45)
         self.await_state("paused", READY_TIMEOUT + 60)
         self.assertGreaterEqual(time.monotonic() - resumed, READY_TIMEOUT)
@@ -174,7 +174,7 @@ class SlowAndBlocked(Scenario):
 
     def test_5_resume_finishes_the_join(self):
         self.lab.sh(SPARE, f"touch {GATE}")
-        self.lab.pooldeck("run", "resume", self.run_id, "--yes", "--no-wait")
+        self.lab.pooldeck("run", "resume", self.run_id, "--yes")
         self.await_state("succeeded", 180)
         self.assertEqual(self.lab.nodes("s01"), dict.fromkeys(("s01", FIRST, SECOND, SPARE), True))
 

@@ -16,7 +16,7 @@ use super::{
     ClusterStatus, Fleet, Observed, Pool, PoolName, Role, ServerName,
     control_plane::ControlPlaneStatus,
     etcd::{EtcdMember, EtcdStatus, Voters},
-    power::{Fencing, fencing},
+    power::{BmcStatus, PowerState},
 };
 
 /// How often the captain inspects a healthy control plane.
@@ -94,10 +94,14 @@ impl FaultKind {
         }
     }
 
-    /// Returns whether the fault stops the whole cluster from accepting changes. Nodes then fail as a
-    /// consequence, and repairing them does not help.
+    /// Returns whether the fault stops the whole cluster from accepting changes.
     pub const fn is_outage(self) -> bool {
         matches!(self, Self::EtcdQuorum | Self::EtcdAlarm | Self::ApiEndpoint)
+    }
+
+    /// Returns whether nodes fail as a consequence of this fault, so that repairing them does not help.
+    pub const fn affects_nodes(self) -> bool {
+        self.is_outage() || matches!(self, Self::CniMissing)
     }
 
     /// Returns how long the fault must last before it is reported, because a healthy cluster shows
@@ -106,11 +110,9 @@ impl FaultKind {
         SignedDuration::from_secs(match self {
             Self::EtcdQuorum | Self::EtcdMember | Self::ApiServer | Self::ApiEndpoint => 15,
             Self::Webhook => 20,
-            Self::VipConflict
-            | Self::CniMissing
-            | Self::CoreDns
-            | Self::ControlPlanePod
-            | Self::PodNetwork => 30,
+            // The probe of the previous holder can take this long to show a failover.
+            Self::VipConflict => 25,
+            Self::CniMissing | Self::CoreDns | Self::ControlPlanePod | Self::PodNetwork => 30,
             Self::HealthUnknown => 45,
             Self::EtcdAlarm
             | Self::EtcdExtraMember
@@ -312,8 +314,16 @@ impl<'a> PoolHealth<'a> {
         if !self.pool.is_control_plane(server) {
             return Ok(None);
         }
-        let is_off =
-            |name: &&ServerName| fencing(self.fleet, self.observed, name, self.now) == Fencing::Off;
+        let is_off = |name: &&ServerName| {
+            let seen = self.observed.servers.get(*name).and_then(|it| it.last_seen);
+            let bmc =
+                BmcStatus::of(self.fleet, self.observed, name).filter(|it| seen <= Some(it.at));
+            bmc.is_some_and(|it| {
+                it.reading
+                    .as_ref()
+                    .is_ok_and(|it| it.power == PowerState::Off)
+            })
+        };
         let control_planes = self
             .pool
             .with_role(Role::ControlPlane)

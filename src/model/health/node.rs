@@ -166,7 +166,13 @@ impl NodeCheck<'_> {
     /// Returns the remedy of a pool fault that makes nodes fail. Repairing a node cannot help then.
     fn pool_remedy(&self) -> Option<Remedy> {
         let mut faults = self.health.pool_faults().into_iter();
-        let fault = faults.find(|it| it.kind.is_outage() || it.kind == FaultKind::CniMissing)?;
+        let fault = faults.find(|it| {
+            // A failed control plane can be the reason why the endpoint does not work.
+            it.kind.affects_nodes()
+                && !(it.kind == FaultKind::ApiEndpoint
+                    && self.is_control_plane()
+                    && self.health.pool.endpoint.vip().is_none())
+        })?;
         Some(Remedy::Manual(format!("{}; {}", fault.cause, fault.hint())))
     }
 

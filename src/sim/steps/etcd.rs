@@ -83,11 +83,12 @@ fn require_healthy(world: &mut SimState, call: &ScriptCall) -> Result<u64, Scrip
         ScriptExit::fail(&message, "repair that control plane first")
     })?;
     let id = cluster_id(world, call).map_err(node::retryable)?;
+    if !call.env("POOLDECK_CLEANUP").is_empty() {
+        return Ok(id);
+    }
     for (address, name) in unexpected(world, call, id) {
-        if world.api_on(&name).is_some() {
-            if !call.env("POOLDECK_CLEANUP").is_empty() {
-                continue;
-            }
+        let mut abandoned = call.env("POOLDECK_ETCD_ABANDONED").split_whitespace();
+        if world.api_on(&name).is_some() || !abandoned.any(|it| it == address) {
             let message = format!("etcd has a member at {address} that the plan does not expect");
             return Err(ScriptExit::fail(&message, "create a new plan"));
         }

@@ -250,10 +250,13 @@ async fn changed_node_address_is_reported() {
     let [(text, hint)] = &found[..] else {
         panic!("{found:?}");
     };
-    let lost = format!("no longer has its node address {}", member.address);
+    let lost = format!(
+        "no longer has its node address {} (pool web)",
+        member.address
+    );
     assert_eq!(*text, lost);
     assert!(
-        hint.contains("`pooldeck pool resize web --remove "),
+        hint.contains("`pooldeck server replace "),
         "{hint}"
     );
     captain.abort();

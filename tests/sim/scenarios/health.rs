@@ -10,7 +10,8 @@ use pooldeck::{
     ops::{Reboot, Repair, RepairPool, Request},
     plan::{Action, Confirmation},
     run::{Outcome, StepState, StepTimings},
-    status::{Alert, FleetStatus, PoolState, review::PlanReview},
+    sim::{Clock, fleet},
+    status::{Alert, AlertKind, FleetStatus, PoolState, review::PlanReview},
     store::{
         command::{CommandKind, CommandResult},
         decision::DecisionState,
@@ -29,8 +30,13 @@ const STALE_ID: u64 = 0xdead_beef;
 
 /// Returns a site with a captain, and a healthy pool with one worker.
 async fn site(control_planes: u8) -> TestSite {
-    let site = TestSite::uniform(&[], 6);
+    let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
+    let site = TestSite::populated(fleet::generate(10, 3, clock).unwrap(), |_, _| ());
     site.captain();
+    site.wait_until("inventory loaded", |it| {
+        (!it.fleet.servers.is_empty()).then_some(())
+    })
+    .await;
     let run = site
         .start(create_with(POOL, control_planes, Some(VIP)))
         .await;
@@ -322,6 +328,25 @@ async fn confirmed_downtime_raises_no_alert() {
         for _ in 0..240 {
             sleep(Duration::from_secs(1)).await;
             assert_eq!(status(&site).alerts, []);
+        }
+        site.expect_success(run).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn changing_the_control_planes_raises_no_fault() {
+    let site = site(1).await;
+    for count in [3, 1] {
+        let run = site.start(resize_to(POOL, count)).await;
+        for _ in 0..180 {
+            sleep(Duration::from_secs(1)).await;
+            let alerts = status(&site).alerts;
+            assert!(
+                !alerts
+                    .iter()
+                    .any(|it| matches!(it.kind, AlertKind::Fault(_))),
+                "{alerts:?}"
+            );
         }
         site.expect_success(run).await;
     }
