@@ -42,7 +42,7 @@ pub enum ControllerInput {
     /// A new snapshot of a cluster.
     Cluster {
         pool: PoolName,
-        status: ClusterStatus,
+        status: Box<ClusterStatus>,
     },
     /// An inspection of a pool's control plane finished.
     Inspected {

@@ -147,7 +147,7 @@ async fn watch<T: Transport, C: ClusterApi>(
                     failures = 0;
                     drop(sender.try_send(ControllerInput::Cluster {
                         pool: name.clone(),
-                        status: update,
+                        status: Box::new(update),
                     }));
                 };
                 cluster

@@ -278,7 +278,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
             ControllerInput::Inspected { pool, inspection } => {
-                self.on_inspected(&pool, inspection, now)
+                self.on_inspected(&pool, inspection, now);
             }
             ControllerInput::ClusterLost { pool, reason } => {
                 self.on_cluster_lost(&pool, reason, now);

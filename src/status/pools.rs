@@ -88,12 +88,10 @@ impl PoolState {
     const fn describe(self) -> (Health, &'static str) {
         match self {
             Self::Ok => (Health::Ok, "ok"),
-            Self::Unknown => (Health::Unknown, "unknown"),
-            Self::Degraded => (Health::Degraded, "degraded"),
+            Self::Unknown | Self::Fault(FaultKind::HealthUnknown) => (Health::Unknown, "unknown"),
             Self::ApiUnreachable => (Health::Down, "no API"),
-            Self::Fault(FaultKind::HealthUnknown) => (Health::Unknown, "unknown"),
             Self::Fault(kind) if kind.is_outage() => (Health::Down, kind.label()),
-            Self::Fault(_) => (Health::Degraded, "degraded"),
+            Self::Degraded | Self::Fault(_) => (Health::Degraded, "degraded"),
             Self::AwaitingCni => (Health::Changing, "waiting for a CNI"),
             Self::Changing => (Health::Changing, "changing"),
             Self::Growing => (Health::Changing, "growing"),

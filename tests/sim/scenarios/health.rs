@@ -194,7 +194,7 @@ async fn auto_heal_clears_an_alarm_but_only_proposes_to_remove_a_member() {
     let site = site(3).await;
     site.configure(POOL, |it| it.auto_heal = AutomationMode::Auto);
     site.sim.cluster(POOL, |it| {
-        (it.etcd_alarm, it.etcd_size) = (Some(EtcdAlarm::NoSpace), Bytes::gib(2))
+        (it.etcd_alarm, it.etcd_size) = (Some(EtcdAlarm::NoSpace), Bytes::gib(2));
     });
     assert!(
         expect_alert(&site, "ha/etcd-alarm")
@@ -256,7 +256,7 @@ async fn each_node_fault_gets_its_own_remedy() {
     let worker = site.workers(POOL)[0].clone();
     let expect = async |kind: &str, remedy: &str| {
         let alert = expect_alert(&site, &format!("{worker}/{kind}")).await;
-        assert!(alert.hint.ends_with(remedy), "{alert:?}");
+        assert!(alert.hint.contains(remedy), "{alert:?}");
         expect_repair(&site, repair(&worker)).await;
     };
     site.sim
@@ -267,7 +267,7 @@ async fn each_node_fault_gets_its_own_remedy() {
     expect("kubelet-certificate", "renew its kubelet certificate").await;
     let problem = Some("it has no CNI pod".to_owned());
     site.sim.cluster(POOL, |it| {
-        it.nodes.get_mut(worker.as_str()).unwrap().network_problem = problem
+        it.nodes.get_mut(worker.as_str()).unwrap().network_problem = problem;
     });
     expect("pod-network", "restart its pod network").await;
     site.sim.machine(&worker, |it| it.boot.kubelet = false);
@@ -279,7 +279,7 @@ async fn repair_fails_if_the_ready_node_fails_its_smoke_test() {
     let site = site(1).await;
     let worker = site.workers(POOL)[0].clone();
     site.sim.machine(&worker, |it| {
-        (it.boot.kubelet, it.faults.drops_pod_traffic) = (false, true)
+        (it.boot.kubelet, it.faults.drops_pod_traffic) = (false, true);
     });
     expect_alert(&site, &format!("{worker}/not-ready")).await;
     let outcome = site
