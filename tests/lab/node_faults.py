@@ -10,6 +10,7 @@ from harness.lab import eventually, run
 
 PEER, NODE = "s03", "s04"
 CERTIFICATE = "/var/lib/kubelet/pki/kubelet-client-current.pem"
+FLAGS = "/var/lib/kubelet/kubeadm-flags.env"
 WEBHOOK = """
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
@@ -105,7 +106,21 @@ class NodeFaults(HealthScenario):
         self.repair(self.await_alert(f"{NODE}/not-joined"), "join it again")
         self.assert_pods_work()
 
-    def test_8_control_plane_deleted_by_hand_is_healed_automatically(self):
+    # https://github.com/kubernetes/kubernetes/issues/108105
+    def test_8_node_reports_another_address(self):
+        original, other = "10.77.0.14", "10.77.0.214"
+        use = lambda address: self.lab.sh(NODE, f"sed -i 's/--node-ip=[0-9.]*/--node-ip={address}/' {FLAGS}; systemctl restart kubelet")
+        self.lab.sh(NODE, f"ip address add {other}/32 dev host0")
+        use(other)
+        alert = self.await_alert(f"{NODE}/node-address")
+        self.assertIn(other, alert["message"])
+        self.assertIn(f"--node-ip={original}", alert["hint"])
+        use(original)
+        self.lab.sh(NODE, f"ip address del {other}/32 dev host0")
+        self.await_healthy()
+        self.assert_pods_work()
+
+    def test_9_control_plane_deleted_by_hand_is_healed_automatically(self):
         labels = self.labels("s01")
         self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "1m")
         self.k("delete", "node", "s01")
