@@ -37,7 +37,10 @@ pub(super) fn decide<'a>(
 ) -> Vec<(Option<ServerName>, Verdict)> {
     let cluster = match scan.cluster(pool) {
         Ok(cluster) => cluster,
-        Err(verdict) => return vec![(None, verdict)],
+        Err(verdict) => {
+            let repairs = repair::control_planes(scan, timers, pool);
+            return repairs.unwrap_or_else(|| vec![(None, verdict)]);
+        }
     };
     // Nodes fail as a consequence of these faults, so they come first.
     let pool_repair = repair::pool(scan, pool, cluster);

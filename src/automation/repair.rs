@@ -128,6 +128,22 @@ pub(super) fn nodes<'a>(
     faulty.into_iter().map(decide).collect()
 }
 
+/// Returns the verdicts that can restore a majority of Ready control planes while the API server
+/// still responds, as after the Node of the only control plane was deleted.
+pub(super) fn control_planes<'a>(
+    scan: &Scan<'a>,
+    timers: &mut Timers,
+    pool: &'a Pool,
+) -> Option<Vec<(Option<ServerName>, Verdict)>> {
+    let cluster = scan.current_cluster(pool)?;
+    if let Some((verdict, true)) = self::pool(scan, pool, cluster) {
+        return Some(vec![(None, verdict)]);
+    }
+    let mut verdicts = nodes(scan, timers, pool, cluster);
+    verdicts.retain(|(name, _)| name.as_ref().is_some_and(|it| pool.is_control_plane(it)));
+    (!verdicts.is_empty()).then_some(verdicts)
+}
+
 /// Returns why the plan needs the operator to type a name, as for downtime.
 fn confirmation_reason(scan: &Scan<'_>, request: &Request) -> Option<String> {
     let PlanContext {

@@ -82,8 +82,8 @@ impl<'a> Scan<'a> {
         self.now.duration_since(at).abs() < age
     }
 
-    /// Returns the pool's cluster, or the reason why it must not be acted on.
-    pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, Verdict> {
+    /// Returns the pool's cluster if this captain has observed it recently.
+    pub fn current_cluster(&self, pool: &Pool) -> Option<&'a ClusterStatus> {
         let is_current = |it: &&ClusterStatus| {
             it.error.is_none()
                 && it.last_attempt.is_some_and(|at| self.started_at <= at)
@@ -91,9 +91,14 @@ impl<'a> Scan<'a> {
                     .last_seen
                     .is_some_and(|at| self.is_within(at, MAX_CLUSTER_AGE))
         };
-        let wait = |reason| Err(Verdict::waiting(reason, None));
         let observed = self.snapshot.observed.pools.get(&pool.name);
-        let Some(cluster) = observed.filter(is_current) else {
+        observed.filter(is_current)
+    }
+
+    /// Returns the pool's cluster, or the reason why it must not be acted on.
+    pub fn cluster(&self, pool: &Pool) -> Result<&'a ClusterStatus, Verdict> {
+        let wait = |reason| Err(Verdict::waiting(reason, None));
+        let Some(cluster) = self.current_cluster(pool) else {
             return wait("no recent data from the API server");
         };
         let (ready, total) = self.context.healthy(pool);

@@ -228,6 +228,19 @@ async fn auto_heal_clears_an_alarm_but_only_proposes_to_remove_a_member() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn auto_heal_registers_the_only_control_plane_again() {
+    let site = site(1).await;
+    site.configure(POOL, |it| it.auto_heal = AutomationMode::Auto);
+    let server = site.control_planes(POOL)[0].clone();
+    site.sim
+        .cluster(POOL, |it| it.nodes.remove(server.as_str()));
+    expect_alert(&site, &format!("{server}/node-missing")).await;
+    sleep_minutes(15).await;
+    assert_eq!(site.automatic_runs().len(), 1);
+    assert_eq!(status(&site).pools[0].state, PoolState::Ok);
+}
+
+#[tokio::test(start_paused = true)]
 async fn nearly_full_database_is_repaired_and_corruption_is_not() {
     let site = site(1).await;
     site.sim
