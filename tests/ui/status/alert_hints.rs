@@ -91,7 +91,7 @@ const FAULTS: [(&str, Fault); 25] = [
     ("s18/needs-cleanup", |_| ()),
     ("s22/not-ready", |it| node(it).ready = false),
     ("s22/cordoned", |it| node(it).cordoned = true),
-    ("s22/no-node", |it| {
+    ("s22/node-missing", |it| {
         it.observed
             .pools
             .get_mut("lab")
