@@ -63,7 +63,8 @@ pub async fn prepare(shell: &Shell) -> Result<(), ScriptExit> {
                     "the kubelet has no approved serving certificate",
                 ));
             }
-            shell.sim.clock.sleep(Duration::from_secs(1)).await;
+            // The captain approves the request, and the simulation's speedup does not apply to it.
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
     generic::run(shell, Action::PrepareAddons.spec()).await
