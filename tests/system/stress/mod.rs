@@ -17,7 +17,12 @@ use std::{
 
 use pooldeck::{
     model::ServerName,
-    store::{Store, command::CommandResult, snapshot::Snapshot, sqlite::SqliteStore},
+    store::{
+        Store,
+        command::{CommandKind, CommandResult},
+        snapshot::Snapshot,
+        sqlite::SqliteStore,
+    },
 };
 use portable_pty::CommandBuilder;
 
@@ -204,7 +209,7 @@ fn concurrent_clients_lose_no_commands() {
         Task::Acknowledge,
         Task::Resize,
     ];
-    let (mut results, after) = thread::scope(|scope| {
+    let (results, after) = thread::scope(|scope| {
         let tasks = tasks.iter().map(|task| {
             let sandbox = &sandbox;
             scope.spawn(move || client::work(sandbox, task, until))
@@ -235,7 +240,6 @@ fn concurrent_clients_lose_no_commands() {
     dashboard.until("Pools");
     drop((dashboard, feed, captain));
 
-    results.push(last);
     assert_eq!(discrepancies(&sandbox, &results), Vec::<String>::new());
     let conflicts = results.iter().filter(|it| it.is_conflict()).count();
     assert!(0 < conflicts, "no conflict was exercised");
@@ -276,7 +280,9 @@ fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
     let commands = snapshot
         .commands
         .values()
-        .filter(|command| is_client(&command.by));
+        .filter(|command| is_client(&command.by))
+        // `doctor` and previews request probes, which their exit codes do not reflect.
+        .filter(|command| !matches!(command.kind, CommandKind::Check(_)));
     let commands: Vec<&pooldeck::store::command::Command> = commands.collect();
     let count = |predicate: fn(&CommandResult) -> bool| {
         commands
