@@ -53,7 +53,7 @@ const MIN_PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 /// The operator may be fixing the errors. With its probe, preflight makes two sudo calls.
 const FAILED_PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_mins(2);
 
-/// A successful sample, and the probe that followed it if one was due.
+/// Holds a server's CPU and memory reading, and its full host facts if those were also collected.
 #[derive(Debug)]
 pub struct ProbeResult {
     sample: Sample,

@@ -100,7 +100,7 @@ impl EtcdMember {
     }
 }
 
-/// Gives the ID in hex, as etcdctl does, and the host: `8e9e05c52164694d at 10.0.0.9`.
+/// Formats the member as its hexadecimal ID and peer host: `8e9e05c52164694d at 10.0.0.9`.
 impl fmt::Display for EtcdMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x} at {}", self.id, self.host)

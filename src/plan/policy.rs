@@ -115,8 +115,8 @@ pub struct StepPolicy {
     pub scope: StepScope,
     #[serde(skip_serializing_if = "is_default")]
     pub on_failure: OnFailure,
-    /// A timeout pauses an operator's run instead of applying `on_failure`. An automatic run has
-    /// nobody to ask, and can try another server.
+    /// Whether a timeout pauses the run instead of applying `on_failure`, so that the operator can
+    /// wait longer or roll back. Runs that automation started do not pause.
     #[serde(skip_serializing_if = "is_default")]
     pub pauses_on_timeout: bool,
     /// Recorded when the step is verified.

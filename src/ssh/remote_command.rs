@@ -238,7 +238,10 @@ impl<'a> RemoteCommand<'a> {
         }
     }
 
-    /// Converts a command that runs `sample.sh`, and releases its permit.
+    /// Turns a running `sample.sh` command into a long-lived [`Sampler`] of CPU and memory usage.
+    ///
+    /// The sampler does not count toward the limit of concurrent commands. Returns `None` if the
+    /// SSH session is already closed.
     pub(super) fn into_sampler(mut self) -> Option<(Arc<SshConnection>, Sampler)> {
         let OpenSession { stdin, child, .. } = self.open.0.take()?;
         let sampler = Sampler {
