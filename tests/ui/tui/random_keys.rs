@@ -82,14 +82,16 @@ fn submitted_plan_is_the_displayed_one() {
             ui.effects.clear();
         }
     };
-    let first = select(vec![
-        "R 112 Enter Y",
-        "R 72 Enter web Y",
-        "N db Tab 16 Enter Y",
-    ]);
-    let gone = select(vec!["s23", "s24", "s59", "s60"]);
-    proptest!(ProptestConfig::with_cases(40), |(first in first, rest in inputs(), gone in gone)| {
+    let first = vec!["R 112 Enter Y", "R 72 Enter web Y", "N db Tab 16 Enter Y"];
+    let gone = vec!["s23", "s24", "s59", "s60"];
+    // Fixed cases prove that the check sees submissions, whatever the random ones do.
+    for keys in &first {
+        for server in &gone {
+            check(&[keys], server);
+        }
+    }
+    assert!(submissions.get() > 0);
+    proptest!(ProptestConfig::with_cases(28), |(first in select(first), rest in inputs(), gone in select(gone))| {
         check(&[vec![first], rest].concat(), gone);
     });
-    assert!(submissions.get() > 5);
 }

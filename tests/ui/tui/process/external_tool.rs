@@ -135,9 +135,7 @@ fn exit_message_lists_open_runs() {
     ];
     for (keys, captain_acts, expected) in without {
         let files = Files::new();
-        if captain_acts {
-            files.lead();
-        }
+        let _lease = captain_acts.then(|| files.lead());
         let mut command = portable_pty::CommandBuilder::new(env!("CARGO_BIN_EXE_pooldeck"));
         command.args(["--read-only", "--store", &files.store()]);
         command.env("TERM", "xterm-256color");
