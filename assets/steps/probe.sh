@@ -215,6 +215,14 @@ kubelet_credentials() {
     file=/var/lib/kubelet/pki/kubelet-client-current.pem
     ! grep -q "$file" /etc/kubernetes/kubelet.conf || expiries kubelet_certificate "$file" | grep . || emit kubelet_certificate missing
 }
+stopped_load_balancer() {
+    for name in keepalived haproxy; do
+        [ -e "/etc/systemd/system/kube-api-$name.service" ] || continue
+        with_timeout 2 systemctl -q is-active "kube-api-$name"
+        # 3 means inactive; anything else is a timeout or another error.
+        [ $? != 3 ] || emit stopped_service "kube-api-$name"
+    done
+}
 # expiries KEY FILE...: reports when the first certificate of each file expires; private keys are skipped. openssl may be
 # missing and is slow to start, so this searches the DER encoding for the validity: two adjacent times, with two-digit years
 # until 2049 (RFC 5280, 4.1.2.5).
@@ -243,6 +251,7 @@ probe() {
     installed_state
     certificates
     kubelet_credentials
+    stopped_load_balancer
     printf 'pooldeck-probe-end\n'
 }
 probe

@@ -1,8 +1,8 @@
 # shellcheck shell=sh disable=SC2154
 # Prints one line of CPU and memory usage for each line on stdin, and exits at end of file. Needs no privileges.
 # Input: MARK. Output: `MARK KEY=VALUE;...`, with the keys of probe.sh and a `fingerprint`.
-# The fingerprint changes with the kubelet's PID, the IPv4 addresses and the listening TCP ports. Only the last two
-# start processes, so they are read every 20 seconds, or when the input line is not empty.
+# The fingerprint changes with the PIDs of a node's services, the IPv4 addresses and the listening TCP ports. Only the
+# last two start processes, so they are read every 20 seconds, or when the input line is not empty.
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 exec 2>/dev/null
 
@@ -14,10 +14,12 @@ network_checksum() {
 }
 
 # The paths are those of cgroup v2 and v1.
-read_kubelet_pid() {
-    kubelet=
-    for root in /sys/fs/cgroup /sys/fs/cgroup/systemd; do
-        read -r kubelet <"$root/system.slice/kubelet.service/cgroup.procs" && return
+read_service_pids() {
+    pids=
+    for service in kubelet kube-api-keepalived kube-api-haproxy; do
+        for root in /sys/fs/cgroup /sys/fs/cgroup/systemd; do
+            read -r pid <"$root/system.slice/$service.service/cgroup.procs" && pids=$pids$pid/ && break
+        done
     done
 }
 
@@ -38,10 +40,10 @@ while read -r refresh; do
     read -r _ ticks </proc/stat
     read -r load _ </proc/loadavg
     read_memory
-    read_kubelet_pid
+    read_service_pids
     if [ -n "$refresh" ] || [ "${uptime%.*}" -ge "$network_due" ]; then
         network=$(network_checksum) network_due=$((${uptime%.*} + 20))
     fi
     printf '%s boot_id=%s;uptime=%s;cpu_times=%s;load1=%s;memory=%s;memory_available=%s;fingerprint=%s\n' \
-        "$MARK" "$boot" "$uptime" "$ticks" "$load" "$total" "$available" "$kubelet/$network"
+        "$MARK" "$boot" "$uptime" "$ticks" "$load" "$total" "$available" "$pids$network"
 done

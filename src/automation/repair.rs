@@ -18,7 +18,7 @@ use crate::{
     store::decision::Verdict,
 };
 
-/// A fault that returns after its repair must not use up the fleet's hourly limit.
+/// Time until a repair is repeated, so that a recurring fault does not use up the fleet's hourly limit.
 const RETRY_AFTER: SignedDuration = SignedDuration::from_hours(24);
 /// Why [`NodeRemedy::Rejoin`] is never automatic.
 pub(super) const RESETS_NODE: &str = "it resets the node";
@@ -48,7 +48,7 @@ pub(super) fn pool<'a>(
     let has_tried = has_tried(scan, pool, |it| matches!(it, Request::RepairPool(_)));
     let inhibitor = if removes_member {
         Some("removing an etcd member needs confirmation".to_owned())
-    } else if !fault.kind.affects_nodes() {
+    } else if fault.kind == FaultKind::EtcdSize {
         Some("defragmentation pauses each etcd member".to_owned())
     } else if let Some(reason) = confirmation_reason(scan, &request.clone().into()) {
         Some(reason)

@@ -689,7 +689,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
     }
 
-    /// Dates the pool's new faults, and buffers its status for the store.
+    /// Records when the pool's new faults began, and buffers its status for the store.
     fn publish_cluster(&mut self, name: &PoolName, now: Timestamp) {
         let Snapshot {
             fleet, observed, ..

@@ -19,7 +19,8 @@ use crate::{
     ssh::Transport,
 };
 
-/// Applies while something is down, so that a failover is over before it would be reported.
+/// Time between inspections while something is down. It is short enough to observe the end of a
+/// failover before that would be reported as a fault.
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(8);
 
 /// The inspections in flight, at most one per pool.
@@ -135,7 +136,7 @@ fn observers(state: &ControllerState, pool: &Pool) -> Vec<(Server, Script)> {
     names.into_iter().filter_map(observer).collect()
 }
 
-/// Returns the first view in which etcd has quorum, or else the one in which most works. A control
+/// Returns the first report in which etcd has quorum, or else the healthiest one. A control
 /// plane that is cut off from the others sees them all as down.
 async fn best_view(
     transport: &impl Transport,

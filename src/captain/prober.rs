@@ -48,9 +48,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Longest time between two probes. See [`probe_interval`].
 const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
-/// Limits the probes that changes cause, as when a kubelet crash-loops or sudo keeps failing.
+/// Minimum time between probes that a change triggers, as when a kubelet crash-loops or sudo keeps failing.
 const MIN_PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
-/// The operator may be fixing the errors. With its probe, preflight makes two sudo calls.
+/// Time until a failed preflight check is repeated. With its probe, preflight makes two sudo calls.
 const FAILED_PREFLIGHT_INTERVAL: SignedDuration = SignedDuration::from_mins(2);
 
 /// Holds a server's CPU and memory reading, and its full host facts if those were also collected.
@@ -211,7 +211,7 @@ impl<T: Transport> Prober<T> {
             || released_at.is_some_and(|released_at| (at..=now).contains(released_at))
     }
 
-    /// Has the servers probed after their next sample that the rate limit allows.
+    /// Marks the facts of the servers as outdated. They are probed as soon as the rate limit allows.
     pub fn expire<'a>(&mut self, servers: impl IntoIterator<Item = &'a ServerName>) {
         self.expired.extend(servers.into_iter().cloned());
     }

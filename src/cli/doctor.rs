@@ -83,7 +83,7 @@ fn open(ctx: &CliContext<'_>) -> Result<OpenStore, StoreError> {
     }
 }
 
-/// Has a running captain probe the managed servers, starting with those that have an alert.
+/// Asks a running captain to probe the managed servers, starting with those that have an alert.
 fn probe_servers(ctx: &mut CliContext<'_>) -> CliResult<()> {
     ctx.require_writable()?;
     let (status, now) = (open(ctx)?.status()?, ctx.now());

@@ -18,7 +18,7 @@ use crate::{
     store::{command::CommandKind, snapshot::SnapshotReader},
 };
 
-/// Fresh facts can make the planner select other servers, which must then be probed too.
+/// Maximum rounds of probing. Fresh facts can make the planner select other servers.
 const MAX_PROBE_ROUNDS: usize = 3;
 
 /// Previews `request` and, once it is confirmed, has the captain execute it.
@@ -102,7 +102,7 @@ pub fn current_plan(
     Ok(plan)
 }
 
-/// Has the captain probe `servers` and run preflight on them. Returns whether it was asked to.
+/// Asks the captain to probe `servers` and run preflight on them. Returns whether it sent a request.
 pub fn check_servers(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,

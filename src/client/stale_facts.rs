@@ -10,10 +10,10 @@ use crate::{
     store::snapshot::Snapshot,
 };
 
-/// Older facts are collected again for a command, which may follow a change by the operator.
+/// Maximum age of the facts that a command uses, since the operator may have just changed a server.
 pub const MAX_FACTS_AGE: SignedDuration = SignedDuration::from_secs(3);
 
-/// The captain's probe concurrency, so that a preview waits for one round of probes in any fleet.
+/// Maximum servers to probe. It equals the captain's probe concurrency, so that a preview waits for one round of probes in any fleet.
 const MAX_SERVERS: usize = 64;
 
 /// Returns the servers whose facts matter to a preview and are older than `max_age`.

@@ -1,6 +1,7 @@
-//! Tells a pod that waits for a volume from one whose volume waits for a node.
+//! Classifies PersistentVolumeClaims by whether a new node would let their pod start.
 //!
-//! The scheduler marks both as Unschedulable, but another server helps only the second.
+//! The scheduler marks a pod Unschedulable both when its volume is missing and when the volume
+//! is only created once the pod fits a node. Another server helps only in the second case.
 
 use std::collections::BTreeMap;
 

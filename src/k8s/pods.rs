@@ -56,7 +56,7 @@ pub(super) struct EvictionInfo {
     pub restarted_at: Option<Timestamp>,
 }
 
-/// A container that exits sooner than this is considered to be crash-looping.
+/// Minimum run time of a container that is not crash-looping.
 const STABLE_AFTER: SignedDuration = SignedDuration::from_mins(1);
 
 impl EvictionInfo {

@@ -13,9 +13,9 @@ use super::{
 };
 use crate::model::{ClusterStatus, scheduling::Taint};
 
-/// A container in a crash loop counts as Ready for the moment that it runs.
+/// Time for which a restarted container counts as failing, since a crash loop is briefly Ready.
 const STABLE_AFTER: SignedDuration = SignedDuration::from_secs(10);
-/// The kubelet retries, so a single failure is routine while a CNI starts.
+/// Sandbox failures of one pod that count as a fault. A single one is routine while a CNI starts.
 const MIN_SANDBOX_FAILURES: u64 = 2;
 
 /// A part of Kubernetes that runs as pods.

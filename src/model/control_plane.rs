@@ -17,7 +17,7 @@ use super::{
 
 /// etcd's default for `--quota-backend-bytes`.
 pub const DEFAULT_ETCD_QUOTA: Bytes = Bytes(2 << 30);
-/// Bounds the untrusted member list. etcd recommends at most seven.
+/// Maximum length of the untrusted member list. etcd recommends at most seven.
 const MAX_MEMBERS: usize = 16;
 const MAX_TEXT_CHARS: usize = 200;
 const NO_RESPONSE: &str = "no response";

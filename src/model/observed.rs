@@ -272,6 +272,9 @@ pub struct Facts {
     /// When `server repair` last restarted the kubelet without success during this boot.
     #[serde(skip_serializing_if = "is_default")]
     pub restart_failed: Option<Timestamp>,
+    /// The virtual IP's systemd units that are installed but not active.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stopped_services: Vec<String>,
 }
 
 impl Facts {

@@ -37,7 +37,8 @@ impl Operation for RepairPool {
         let mut faults = context.health(pool).pool_faults();
         faults.retain(|it| matches!(it.remedy, Remedy::Pool(_)));
         let has = |kind| faults.iter().any(|it| it.kind == kind);
-        let (vip, cni) = (has(FaultKind::ApiEndpoint), has(FaultKind::CniMissing));
+        let vip = has(FaultKind::ApiEndpoint) || has(FaultKind::VipFailover);
+        let cni = has(FaultKind::CniMissing);
         // An outage is repaired first, so that nothing else can block its repair.
         let repairs_etcd = !vip && !cni || has(FaultKind::EtcdAlarm);
         // Defragmentation needs every other member, which the removal of a stale one must not.

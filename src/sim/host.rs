@@ -221,6 +221,8 @@ pub struct BootState {
     pub kubelet: bool,
     /// `/run/pooldeck/restart-failed`.
     pub restart_failed: Option<Timestamp>,
+    /// Fault injection: keepalived is stopped.
+    pub keepalived_stopped: bool,
     pub units: BTreeMap<UnitName, SimUnit>,
     /// `/var/lib/pooldeck/lock`.
     pub lock: Arc<Mutex<()>>,
@@ -346,6 +348,7 @@ impl BootState {
             restarting_until: Timestamp::MIN,
             kubelet: false,
             restart_failed: None,
+            keepalived_stopped: false,
             units: BTreeMap::new(),
             lock: Arc::new(Mutex::new(())),
         }

@@ -51,6 +51,7 @@ pub fn output(world: &SimState, server: &ServerName, script: &Script) -> String 
     let holds = |host: &SimHost, vip| {
         let balancer = host.disk.load_balancer.as_ref();
         host.is_up(world.now())
+            && !host.boot.keepalived_stopped
             && balancer.is_some_and(|it| it.addresses.iter().any(|it| it == vip))
     };
     let is_held = vip.is_none_or(|vip| world.machines.values().any(|it| holds(it, vip)));

@@ -47,7 +47,11 @@ pub fn sample(world: &mut SimState, server: &ServerName, now: Timestamp) -> Stri
     let listeners = machine.foreign.listeners.iter();
     let ports: Vec<_> = listeners.filter(|it| it.starts_with("tcp ")).collect();
     let (kubelet, address) = (machine.boot.kubelet, machine.hardware.address);
-    lines.out("fingerprint", format_args!("{kubelet}/{address} {ports:?}"));
+    let keepalived = machine.boot.keepalived_stopped;
+    lines.out(
+        "fingerprint",
+        format_args!("{kubelet}/{keepalived}/{address} {ports:?}"),
+    );
     lines.0.replace('\n', ";")
 }
 
@@ -103,6 +107,9 @@ fn kubelet_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     }
     if let Some(at) = machine.boot.restart_failed {
         lines.out("restart_failed", at);
+    }
+    if machine.boot.keepalived_stopped {
+        lines.out("stopped_service", "kube-api-keepalived");
     }
 }
 

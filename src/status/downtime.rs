@@ -1,4 +1,4 @@
-//! Tells the downtime that a confirmed run causes from real faults.
+//! Suppresses the faults that a confirmed run is expected to cause.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -28,7 +28,10 @@ pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> V
     let is_down = is_api_down(snapshot, pool, now);
     faults.retain(|fault| match fault.kind {
         FaultKind::EtcdQuorum | FaultKind::CoreDns | FaultKind::Webhook => !is_down,
-        FaultKind::ApiEndpoint | FaultKind::VipConflict | FaultKind::HealthUnknown => !is_changing,
+        FaultKind::ApiEndpoint
+        | FaultKind::VipConflict
+        | FaultKind::VipFailover
+        | FaultKind::HealthUnknown => !is_changing,
         _ => true,
     });
     faults

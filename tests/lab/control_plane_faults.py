@@ -85,6 +85,10 @@ class ControlPlaneFaults(HealthScenario):
 
     # https://github.com/openshift-kni/install-scripts/issues/160
     def test_5_virtual_ip_that_no_server_holds(self):
+        self.lab.sh("s05", "systemctl stop kube-api-keepalived")
+        self.assertIn("s05", self.await_alert("web/vip-failover")["message"])
+        self.go("pool", "repair", "web")
+        self.await_healthy()
         for name in PLANES:
             self.lab.sh(name, "systemctl stop kube-api-keepalived")
         self.assertIn(VIP, self.await_alert("web/api-endpoint")["message"])
@@ -106,6 +110,12 @@ class ControlPlaneFaults(HealthScenario):
         self.assertIn("would lose quorum", self.go("pool", "reboot", "web", "--server", "s02", code=None))
         self.lab.sh("s05", "mv /root/etcd.yaml /etc/kubernetes/manifests/")
         self.await_healthy(180)
+
+    def test_8_deleted_flannel_daemon_set(self):
+        self.k("-n", "kube-flannel", "delete", "daemonset", "--all")
+        self.await_alert("web/cni-missing")
+        self.go("pool", "repair", "web")
+        self.await_healthy(120)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ impl PoolHealth<'_> {
         let found = [
             etcd.and_then(|it| self.no_quorum(it)),
             etcd.and_then(|it| self.alarm(it)),
-            control_plane.and_then(|it| self.endpoint(it)),
+            (control_plane.and_then(|it| self.endpoint(it))).or_else(|| self.vip_failover()),
             etcd.and_then(|it| self.extra_members(it)),
             etcd.and_then(size),
             self.vip_conflict(),
@@ -106,6 +106,27 @@ impl PoolHealth<'_> {
             None => Remedy::Manual("check the load balancer and its DNS name".to_owned()),
         };
         Some((FaultKind::ApiEndpoint, cause, remedy))
+    }
+
+    fn vip_failover(&self) -> Option<Diagnosis> {
+        let vip = self.pool.endpoint.vip()?;
+        let control_planes = self.pool.with_role(Role::ControlPlane);
+        let mut in_service =
+            control_planes.filter(|(name, _)| self.fleet.maintenance(name, self.now).is_none());
+        let (name, unit) = in_service.find_map(|(name, _)| {
+            Some((
+                name,
+                self.observed
+                    .current_facts(name)?
+                    .stopped_services
+                    .first()?,
+            ))
+        })?;
+        Some((
+            FaultKind::VipFailover,
+            format!("{unit} is not running on {name}, so the virtual IP {vip} cannot move there"),
+            Remedy::Pool("restore keepalived and HAProxy"),
+        ))
     }
 
     fn vip_conflict(&self) -> Option<Diagnosis> {

@@ -23,7 +23,7 @@ use super::{
 pub const INSPECTION_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// The share of its quota at which etcd's size is a fault. It leaves time for a repair.
 pub const ETCD_SIZE_WARNING_PERCENT: u64 = 80;
-/// An older inspection counts as unknown. This allows for two missed ones.
+/// Age at which an inspection counts as unknown. It allows for two missed ones.
 const MAX_INSPECTION_AGE: SignedDuration = SignedDuration::from_mins(2);
 
 /// What is wrong. `Display` gives the second half of its alert's ID.
@@ -42,6 +42,8 @@ pub enum FaultKind {
     ApiEndpoint,
     /// Several control planes hold the virtual IP.
     VipConflict,
+    /// The virtual IP cannot move to a control plane, because its keepalived or HAProxy is stopped.
+    VipFailover,
     CniMissing,
     #[serde(rename = "coredns")]
     #[strum(to_string = "coredns")]
@@ -77,6 +79,7 @@ impl FaultKind {
             Self::EtcdSize => "etcd size",
             Self::ApiEndpoint => "no endpoint",
             Self::VipConflict => "VIP conflict",
+            Self::VipFailover => "no failover",
             Self::CniMissing => "no CNI",
             Self::CoreDns => "no DNS",
             Self::Webhook => "webhook down",
@@ -109,7 +112,7 @@ impl FaultKind {
     const fn grace(self) -> SignedDuration {
         SignedDuration::from_secs(match self {
             Self::EtcdQuorum | Self::EtcdMember | Self::ApiServer | Self::ApiEndpoint => 15,
-            Self::Webhook => 20,
+            Self::Webhook | Self::VipFailover => 20,
             // The probe of the previous holder can take this long to show a failover.
             Self::VipConflict => 25,
             Self::CniMissing | Self::CoreDns | Self::ControlPlanePod | Self::PodNetwork => 30,

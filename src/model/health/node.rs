@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::{Diagnosis, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy};
 use crate::model::{Bytes, Cni, Facts, NodeStatus, ServerName, cluster_health::KubeletCertificate};
 
-/// With less free space the kubelet and containerd cannot write their state, even after a reboot.
+/// Free disk space that the kubelet and containerd need to write their state.
 const FULL_DISK: Bytes = Bytes(100 << 20);
 
 impl PoolHealth<'_> {

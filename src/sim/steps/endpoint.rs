@@ -52,7 +52,7 @@ fn change(shell: &Shell, change: impl FnOnce(&mut SimHost)) -> Result<(), Script
 
 pub fn is_balancing(host: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
     ScriptExit::require(
-        host.disk.load_balancer == desired_balancer(host, call),
+        host.disk.load_balancer == desired_balancer(host, call) && !host.boot.keepalived_stopped,
         "keepalived and HAProxy are not configured",
     )
 }
@@ -81,7 +81,10 @@ pub async fn load_balancer(shell: &Shell) -> Result<(), ScriptExit> {
             "choose an unused address for `--vip`",
         ));
     }
-    change(shell, |host| host.disk.load_balancer = desired)
+    change(shell, |host| {
+        host.disk.load_balancer = desired;
+        host.boot.keepalived_stopped = false;
+    })
 }
 
 pub fn has_certificate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {

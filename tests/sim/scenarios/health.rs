@@ -228,6 +228,20 @@ async fn auto_heal_clears_an_alarm_but_only_proposes_to_remove_a_member() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn auto_heal_restarts_keepalived_on_a_standby() {
+    let site = site(3).await;
+    site.configure(POOL, |it| it.auto_heal = AutomationMode::Auto);
+    let server = site.control_planes(POOL)[2].clone();
+    site.sim
+        .machine(&server, |it| it.boot.keepalived_stopped = true);
+    let alert = expect_alert(&site, "ha/vip-failover").await;
+    assert!(alert.message.contains(server.as_str()), "{alert:?}");
+    site.expect_runs(&["heal: pool"]).await;
+    sleep_minutes(1).await;
+    assert_eq!(status(&site).pools[0].state, PoolState::Ok);
+}
+
+#[tokio::test(start_paused = true)]
 async fn auto_heal_registers_the_only_control_plane_again() {
     let site = site(1).await;
     site.configure(POOL, |it| it.auto_heal = AutomationMode::Auto);
