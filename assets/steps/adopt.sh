@@ -25,7 +25,7 @@ etcd=external}"
     set_marker joined
     [ "$POOLDECK_ROLE" = worker ] || has_external_etcd || set_marker etcd
     set_marker kubernetes
-    sync "$STATE/made"
+    sync -d "$STATE/made"
     say "adopted into pool $POOLDECK_POOL"
 }
 

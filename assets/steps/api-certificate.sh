@@ -28,7 +28,7 @@ apply() {
     } >"$work/kubeadm.yaml"
     kubeadm_run "$work" init phase certs apiserver --config "$work/kubeadm.yaml" || kubeadm_failed 'init phase certs' fail
     # Both files are staged first, because an API server cannot start with half of the pair.
-    for file in apiserver.key apiserver.crt; do cp -p "$work/$file" "/etc/kubernetes/pki/$file.new" && sync "/etc/kubernetes/pki/$file.new"; done
+    for file in apiserver.key apiserver.crt; do cp -p "$work/$file" "/etc/kubernetes/pki/$file.new" && sync -d "/etc/kubernetes/pki/$file.new"; done
     for file in apiserver.key apiserver.crt; do mv -f "/etc/kubernetes/pki/$file.new" "/etc/kubernetes/pki/$file"; done
     wait_until 90 is_served || retry_later 'the API server has not loaded its new certificate' 'check the log of kube-apiserver'
 }

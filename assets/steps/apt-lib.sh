@@ -7,7 +7,7 @@ apt_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/nul
 apt_owns() { dpkg-query -S "$1" >/dev/null 2>&1; }
 apt_lock_files() { say /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock /var/lib/apt/lists/lock /var/cache/apt/archives/lock; }
 apt_download() {
-    run_logged 90 "downloading $1" "$PACKAGE_LOG" /usr/lib/apt/apt-helper -o Acquire::Retries=1 -o Acquire::http::Timeout=20 download-file "$1" "$2"
+    run_logged "$DOWNLOAD_TIMEOUT" "downloading $1" "$PACKAGE_LOG" /usr/lib/apt/apt-helper -o Acquire::Retries=1 -o Acquire::http::Timeout=20 download-file "$1" "$2"
 }
 
 # apt_get SECONDS DESCRIPTION ARGUMENT...
@@ -46,8 +46,10 @@ apt_add_repository() {
     # If only the unverified fetch succeeds, the signature is the problem.
     [ -n "$3" ] && apt_fetch_list "$1" trusted=yes || download_failed "failed to fetch the package list from $2"
     find "$PACKAGE_DIR/lists" -type f -delete
-    apt_fetch_list "$1" "$apt_trust" || fail "$(packages_error "signature verification failed for $2")" \
-        "check \`$1_key\` and \`$1_key_fingerprint\`; the key may have expired, or the repository was tampered with"
+    apt_fetch_list "$1" "$apt_trust" && return 0
+    [ "${expired_repository:-}" != "$1" ] || fail_if_key_expired
+    fail "$(packages_error "signature verification failed for $2")" \
+        "check \`$1_key\` and \`$1_key_fingerprint\`; a subkey may have expired, or the repository was tampered with"
 }
 # apt_fetch_list ID OPTION. Without Error-Mode=any, apt only warns about an unreachable repository.
 apt_fetch_list() {

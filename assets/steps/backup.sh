@@ -22,7 +22,7 @@ apply() {
 keep_archive() {
     create_archive
     mkdir -p "$STATE/backup"
-    cat "$archive" >"$latest.new" && sync "$latest.new" && gzip -t "$latest.new" && mv -f "$latest.new" "$latest" ||
+    cat "$archive" >"$latest.new" && sync -d "$latest.new" && gzip -t "$latest.new" && mv -f "$latest.new" "$latest" ||
         { rm -f "$latest.new"; fail "cannot write $latest" 'free space on this server'; }
     say "saved $latest ($(stat -c %s "$latest") bytes)"
 }

@@ -23,7 +23,7 @@ apply() {
     clear_marker 'checked-.*'
     for pending in ${POOLDECK_PENDING:-}; do set_marker "regenerate-$pending"; done
     set_marker "checked-$POOLDECK_RUN"
-    sync "$STATE/made"
+    sync -d "$STATE/made"
 }
 
 # Reads metrics on stdin, and prints `RESOURCE.VERSION.GROUP` for each requested API that POOLDECK_REMOVED_IN no longer serves.

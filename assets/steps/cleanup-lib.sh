@@ -135,13 +135,17 @@ remove_loaded_backup() {
     clear_marker 'restore-.*'
 }
 
+HAPROXY_CHECK=/usr/libexec/keepalived/pooldeck-check-haproxy
 # Stopping keepalived hands the virtual IP to another control plane at once. Its packages stay installed.
 remove_load_balancer() {
     has_marker load-balancer || return 0
     for unit in kube-api-keepalived kube-api-haproxy; do
         [ ! -e "/etc/systemd/system/$unit.service" ] || systemctl -q disable --now "$unit" || retry_later "failed to stop $unit"
     done
-    rm -f /etc/systemd/system/kube-api-keepalived.service* /etc/systemd/system/kube-api-haproxy.service* /etc/keepalived/pooldeck.conf* /etc/haproxy/pooldeck.cfg*
+    rm -f /etc/systemd/system/kube-api-keepalived.service* /etc/systemd/system/kube-api-haproxy.service* /etc/keepalived/pooldeck.conf* /etc/haproxy/pooldeck.cfg* \
+        "$HAPROXY_CHECK"*
+    [ "$(package_manager)" = dnf ] || rmdir "${HAPROXY_CHECK%/*}" 2>/dev/null || :
+    ! has_marker load-balancer-selinux || setsebool -P haproxy_connect_any off || say 'failed to reset the SELinux boolean haproxy_connect_any'
     systemctl daemon-reload
     clear_marker 'load-balancer.*'
 }
@@ -177,7 +181,7 @@ undo_prepare() {
 }
 reload_network_manager() { ! systemctl -q is-active NetworkManager || timeout 30 systemctl reload NetworkManager; }
 restore_swap() {
-    ! grep -qs '^# pooldeck-swap ' /etc/fstab || rewrite /etc/fstab sed 's/^# pooldeck-swap //' /etc/fstab
+    ! grep -qs '^# pooldeck-swap ' /etc/fstab || rewrite /etc/fstab sed '/x-pooldeck-swap/d; s/^# pooldeck-swap //' /etc/fstab
     for unit in $(sort -u "$STATE/kept/swap-units" 2>/dev/null); do systemctl -q unmask "$unit"; done
     systemctl daemon-reload
     for unit in $(sort -u "$STATE/kept/swap-services" 2>/dev/null); do systemctl -q enable --now "$unit" || :; done
@@ -234,7 +238,7 @@ list_leftovers() {
     for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-flannel.conflist /run/flannel /sys/class/net/flannel.1 \
         "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" /etc/modules-load.d/pooldeck.conf \
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
-        /etc/systemd/system/kube-api-*.service /etc/keepalived/pooldeck.conf /etc/haproxy/pooldeck.cfg \
+        /etc/systemd/system/kube-api-*.service /etc/keepalived/pooldeck.conf /etc/haproxy/pooldeck.cfg "$HAPROXY_CHECK" \
         /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up" \
         "$STATE/backup" "$RESTORE" "$STATE/restore.tar.gz"; do
         [ ! -e "$file" ] || say "$file still exists"

@@ -5,7 +5,7 @@
 dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
 dnf_owns() { rpm -qf "$1" >/dev/null 2>&1; }
 dnf_lock_files() { rpm --eval '%{_dbpath}/.rpm.lock'; }
-dnf_download() { run_logged 90 "downloading $1" "$PACKAGE_LOG" curl -fsSL --connect-timeout 20 -o "$2" "$1"; }
+dnf_download() { run_logged "$DOWNLOAD_TIMEOUT" "downloading $1" "$PACKAGE_LOG" curl -fsSL --connect-timeout 20 -o "$2" "$1"; }
 
 # dnf_private SECONDS DESCRIPTION ARGUMENT...: runs dnf with the added repositories as well as the host's, and without the
 # locks that an earlier Kubernetes installation may have left.
@@ -28,11 +28,22 @@ dnf_add_repository() {
 # dnf would import it on demand, but while rpm has no keys, dnf refuses to start if any repository lacks `gpgkey`.
 dnf_import_key() {
     for key_id in $(pgp_keys "$1.selected" | cut -c 33-40); do
-        rpm -q --quiet "gpg-pubkey-$key_id" || remember rpm-keys "gpg-pubkey-$key_id"
+        if rpm -q --quiet "gpg-pubkey-$key_id"; then dnf_remove_outdated_key "$1"; else remember rpm-keys "gpg-pubkey-$key_id"; fi
     done
     packages_wait
-    run_logged 60 'importing the signing key' "$PACKAGE_LOG" rpm --import "$1" ||
-        fail "$(packages_error 'rpm rejected the signing key')" "check the key's expiry date and the server's crypto policy"
+    run_logged 60 'importing the signing key' "$PACKAGE_LOG" rpm --import "$1" && return 0
+    fail_if_key_expired
+    fail "$(packages_error 'rpm rejected the signing key')" "check the server's crypto policy"
+}
+# Before version 6.0, `rpm --import` keeps a key that is already installed, even if the file extends it.
+dnf_remove_outdated_key() {
+    rpm -q --qf '%{DESCRIPTION}\n' "gpg-pubkey-$key_id" >"$1.installed.asc"
+    pgp_dearmor "$1.installed.asc" >"$1.installed"
+    pgp_select "$1.selected" "$(pgp_keys "$1.installed" | head -n 1 | cut -c -40)" >"$1.new"
+    [ -s "$1.new" ] && pgp_outlasts "$1.new" "$1.installed" || return 0
+    say "replacing the installed key $key_id with its extended copy"
+    packages_wait
+    rpm -e --allmatches "gpg-pubkey-$key_id"
 }
 dnf_available() { awk -v name="$1" '$1 == "package" && $2 == name {print $3, name "-" $3}' "$PACKAGE_DIR/available"; }
 dnf_install() {
@@ -42,8 +53,15 @@ dnf_install() {
     set -- install --allowerasing --setopt=protected_packages="$protected" --setopt=clean_requirements_on_remove=0 --setopt=install_weak_deps=0 "$@"
     dnf_private 1200 "installing $wanted" --repo='pooldeck-*' "$@" && return 0
     # dnf exits with 1 for download, dependency and signature errors alike, so all of them are retried.
-    dnf_private 1200 "installing $wanted with the distribution's repositories" --setopt='*.skip_if_unavailable=1' "$@" ||
-        retry_later "$(packages_error "failed to install $wanted")" 'check /var/log/dnf.log on the server'
+    set -- --setopt='*.skip_if_unavailable=1' "$@"
+    dnf_private 1200 "installing $wanted with the distribution's repositories" "$@" && return 0
+    install_error=$(packages_error "failed to install $wanted")
+    [ -z "${expired_repository:-}" ] || ! dnf_rejects_signature "$@" || fail_if_key_expired
+    retry_later "$install_error" "${install_hint:-check /var/log/dnf.log on the server}"
+}
+# dnf_rejects_signature ARGUMENT...: whether only the signature check fails. Nothing is installed.
+dnf_rejects_signature() {
+    dnf_private 600 'checking the signatures' --downloadonly --nogpgcheck "$@" && ! dnf_private 600 'checking the signatures' --downloadonly "$@"
 }
 
 # The last name matches no package. It marks the entries as ours.

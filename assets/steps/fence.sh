@@ -69,6 +69,6 @@ apply() {
     record_epoch
     [ -e "$STATE/claim" ] || { say "recorded epoch $POOLDECK_EPOCH (server is unclaimed)"; return 0; }
     rewrite "$STATE/claim" claim_text
-    sync "$STATE/claim"
+    sync -d "$STATE/claim"
     say "recorded epoch $POOLDECK_EPOCH"
 }

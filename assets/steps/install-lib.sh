@@ -7,11 +7,21 @@ is_node() { has_marker kubernetes && [ -e /var/lib/kubelet/config.yaml ]; }
 
 # The marker covers an installation that was interrupted after the binary was unpacked.
 needs_containerd() { ! containerd_is_compatible || has_marker containerd-install; }
+# Prints the packages of the tools that later steps call and that a minimal installation may lack.
+missing_distribution_packages() {
+    for name in iptables tar gzip; do has $name || say $name; done
+    has cmp || say diffutils
+    has pkill || if [ "$(package_manager)" = dnf ]; then say procps-ng; else say procps; fi
+}
+# Since version 10, the RHEL family keeps br_netfilter and the modules of kube-proxy in a package that its cloud images
+# lack. Without the release in its name, dnf would install it for the newest kernel.
+missing_modules_package() {
+    [ "$(package_manager)" != dnf ] || rpm -q --quiet "kernel-modules-extra-$(uname -r)" || say "kernel-modules-extra-$(uname -r)"
+}
 missing_packages() {
     ! needs_containerd || say containerd.io
     [ -n "$(packages_version kubernetes-cni)" ] || say kubernetes-cni
-    # The kubelet only recommends it, but the portmap plugin and cleanup need it.
-    has iptables || say iptables
+    missing_distribution_packages
     for name in kubelet kubeadm kubectl; do
         case $(packages_version "$name") in "$node_version-"*) ;; *) say "$name" ;; esac
     done
@@ -22,26 +32,34 @@ select_packages() {
     runtime_specs='' node_specs=''
     missing=$(missing_packages)
     [ -n "$missing" ] || return 0
-    packages_begin
-    packages_add_repository packages "$POOLDECK_PACKAGES" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
+    if [ "$missing" = "$(missing_distribution_packages)" ]; then
+        packages_begin_distribution
+    else
+        packages_begin
+        packages_add_repository packages
+    fi
     for package in $missing; do
         case $package in
             containerd.io) select_containerd ;;
-            iptables) selected_spec=iptables ;;
             kubernetes-cni) packages_select "$package" '' ;;
-            *) packages_select "$package" "$node_version-" ;;
+            kube*) packages_select "$package" "$node_version-" ;;
+            *) selected_spec=$package ;;
         esac
+        [ "$package" != kubelet ] || note_newer_patch
         case $package in
             containerd.io | kubeadm) runtime_specs="$runtime_specs $selected_spec" ;;
             *) node_specs="$node_specs $selected_spec" ;;
         esac
     done
 }
+note_newer_patch() {
+    newest=$(packages_offered kubelet | grep "^${node_version%.*}\." | tail -n 1)
+    [ "${newest%%-*}" = "$node_version" ] || say "the repository also offers Kubernetes ${newest%%-*}"
+}
 select_containerd() {
     ! has containerd || has_marker containerd-install || [ "${POOLDECK_REPLACE_CONTAINERD:-}" = 1 ] ||
         fail "containerd $(containerd_version) must be replaced, which was not in the preview" 'create a new plan'
-    [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages \
-        "$POOLDECK_CONTAINERD_PACKAGES" "${POOLDECK_CONTAINERD_PACKAGES_KEY:-}" "${POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT:-}"
+    [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages
     series=${POOLDECK_CONTAINERD_SERIES:-2}.
     packages_offered containerd.io | grep -q "^${series%.}\." || series=2.
     packages_select containerd.io "$series"

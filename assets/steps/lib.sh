@@ -4,6 +4,7 @@
 #
 # Facts: a host receives the environment, this file, every *-lib.sh, the step's script and `main VERB`, and runs them as
 # root. flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
+# Without a flag, the Rust coreutils' sync ignores its operands and flushes every file system, so always pass -d or -f.
 # To lint a step: cat lib.sh *-lib.sh STEP.sh | shellcheck -s sh -
 set -u
 umask 022
@@ -65,7 +66,7 @@ at=$POOLDECK_AT${1:+
 $1}"
     record_epoch
     rm -f "$STATE/cleaned"
-    sync "$STATE/claim" "$STATE/epoch"
+    sync -d "$STATE/claim" "$STATE/epoch"
     update_motd
 }
 # Overridden by steps that can run without a claim.
@@ -158,7 +159,7 @@ main() {
 write_file() {
     if [ -f "$1" ] && [ "$(cat "$1")" = "$3" ]; then return 0; fi
     mkdir -p "$(dirname "$1")" &&
-        (umask 077; printf '%s\n' "$3" >"$1.pooldeck-new") && chmod "$2" "$1.pooldeck-new" && sync "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1" ||
+        (umask 077; printf '%s\n' "$3" >"$1.pooldeck-new") && chmod "$2" "$1.pooldeck-new" && sync -d "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1" ||
         fail "cannot write $1" 'check disk space and that the file system is writable'
     # The new file inherited the SELinux label of its directory.
     ! has restorecon || restorecon "$1" || :
@@ -177,7 +178,7 @@ file_equals() { [ -f "$1" ] && [ "$(cat "$1")" = "$2" ]; }
 # save_original FILE: saves a file that pooldeck did not write, for restore_original.
 save_original() {
     if [ ! -f "$1" ] || [ -e "$1.pooldeck-kept" ] || grep -q "$MARK" "$1"; then return 0; fi
-    cp -a "$1" "$1.pooldeck-new" && sync "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1.pooldeck-kept"
+    cp -a "$1" "$1.pooldeck-new" && sync -d "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1.pooldeck-kept"
 }
 # restore_original FILE: restores the saved original, or removes our file if there was none. Files without $MARK are left
 # alone.
@@ -187,7 +188,7 @@ restore_original() {
     [ ! -e "$1" ] || { rm -f "$1"; export changed=yes; }
 }
 # remember LIST LINE: durably records a change for undo. Call it before making the change.
-remember() { grep -qsxF -- "$2" "$STATE/kept/$1" || { say "$2" >>"$STATE/kept/$1" && sync "$STATE/kept/$1"; }; }
+remember() { grep -qsxF -- "$2" "$STATE/kept/$1" || { say "$2" >>"$STATE/kept/$1" && sync -d "$STATE/kept/$1"; }; }
 remembered() { [ ! -e "$STATE/kept/$1" ] || cat "$STATE/kept/$1"; }
 # keep_file FILE: makes restore_files return the file and its directories to their current state.
 keep_file() {
@@ -337,7 +338,7 @@ install_control_plane_files() {
                 ;;
         esac
         install -D -m 600 "$1$file" "$file"
-        sync "$file"
+        sync -d "$file"
     done
 }
 is_own_address() { [ -n "$(ip -o addr show to "$1")" ]; }
@@ -399,7 +400,7 @@ etcd_members() {
 # control plane's kubelet.conf points to its own address.
 local_api_url() { sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1; }
 # accept_api HOST:PORT: records that kubeconfigs with this server belong to the pool. Call it before writing one.
-accept_api() { set_marker "api-${1#https://}" && sync "$STATE/made"; }
+accept_api() { set_marker "api-${1#https://}" && sync -d "$STATE/made"; }
 uses_our_api() {
     case $(local_api_url) in
         "https://$POOLDECK_POOL.pooldeck.internal:"*) ;;
@@ -423,7 +424,7 @@ redact() { sed -uE 's/\b[a-z0-9]{6}\.[a-z0-9]{16}\b/(token)/g; s/\b[a-f0-9]{64}\
 # kubeadm_run WORKDIR ARGUMENT...: prints kubeadm's phase lines. On failure, prints and sets `kubeadm_errors`.
 kubeadm_run() {
     # The markers must survive a power failure, or cleanup would miss what kubeadm creates.
-    [ ! -e "$STATE/made" ] || sync "$STATE/made"
+    [ ! -e "$STATE/made" ] || sync -d "$STATE/made"
     kubeadm_dir=$1
     shift
     kubeadm_started=$(date +%s) kubelet_crashed=

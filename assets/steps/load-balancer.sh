@@ -4,7 +4,8 @@
 # Earlier addresses stay, because nodes may still use them, unless POOLDECK_RELEASE=1.
 # POOLDECK_NEW_VIP: an address that no host may answer on yet.
 # Facts: a VRRP backup takes over after three missed advertisements (RFC 3768), so in under four seconds. Every HAProxy
-# forwards to all healthy API servers, so the address need not follow them.
+# forwards to all healthy API servers, so the address need not follow them. Under the RHEL family's SELinux policy, keepalived
+# may run systemctl only from a script in /usr/libexec/keepalived, and HAProxy needs a boolean to connect to port 6443.
 needs_proxy() { true; }
 
 interface=$(ip -o addr show to "$POOLDECK_NODE_IP" | awk '{ print $2; exit }')
@@ -56,7 +57,7 @@ global_defs {
     vrrp_garp_master_refresh 60
 }
 vrrp_script haproxy {
-    script "/bin/systemctl -q is-active kube-api-haproxy"
+    script $HAPROXY_CHECK
     interval 2
     timeout 10
     fall 2
@@ -92,7 +93,23 @@ check() {
         ! has_marker 'load-balancer-reload-.*' || { unsatisfied 'keepalived and HAProxy are not configured'; return; }
     missing=$(firewall_missing) || inconclusive 'cannot read the firewall rules'
     [ -z "$missing" ] || { unsatisfied "firewall rules are missing: $missing"; return; }
-    is_serving || unsatisfied 'keepalived or HAProxy is not running'
+    ! selinux_blocks_haproxy || { unsatisfied 'SELinux does not allow HAProxy to connect to the API servers'; return; }
+    is_serving || { unsatisfied 'keepalived or HAProxy is not running'; return; }
+    is_held || unsatisfied "no server holds $POOLDECK_VIP"
+}
+# A new address is added by the holder of an earlier one, whose turn may come later in the run.
+is_held() {
+    for address in $addresses; do
+        if is_own_address "$address" || timeout 2 bash -c ": </dev/tcp/$address/8443" 2>/dev/null; then return 0; fi
+    done
+    return 1
+}
+selinux_blocks_haproxy() { getsebool haproxy_connect_any 2>/dev/null | grep -q ' off$'; }
+allow_haproxy_in_selinux() {
+    selinux_blocks_haproxy || return 0
+    set_marker load-balancer-selinux
+    error=$(setsebool -P haproxy_connect_any on 2>&1) || fail "failed to set the SELinux boolean haproxy_connect_any
+$error" 'run `setsebool -P haproxy_connect_any on` on the server'
 }
 is_serving() {
     for name in haproxy keepalived; do
@@ -140,6 +157,10 @@ apply() {
     install_packages
     set_marker load-balancer
     firewall_open
+    allow_haproxy_in_selinux
+    write_file "$HAPROXY_CHECK" 755 "#!/bin/sh
+# $MARK
+exec systemctl -q is-active kube-api-haproxy"
     was_serving=yes
     is_serving || { was_serving=''; systemctl -q stop kube-api-keepalived kube-api-haproxy 2>/dev/null || :; }
     write_file /etc/systemd/system/kube-api-haproxy.service 644 "$(unit 'HAProxy for the Kubernetes API' Type=notify LimitNOFILE=65536 \
@@ -151,6 +172,9 @@ apply() {
     configure haproxy /etc/haproxy/pooldeck.cfg "$(haproxy_config)"
     configure keepalived /etc/keepalived/pooldeck.conf "$(keepalived_config)"
     wait_until 20 is_serving || not_running
+    wait_until 30 is_held || retry_later "keepalived is running, but no server holds $POOLDECK_VIP
+$(journalctl -q -o cat -n 4 -u kube-api-keepalived)" \
+        "check that no other cluster on this network uses the VRRP router ID $POOLDECK_ROUTER_ID, and look for SELinux denials with \`ausearch -m avc\`"
     say "balancing $POOLDECK_VIP over $POOLDECK_ENDPOINT_IP"
 }
 

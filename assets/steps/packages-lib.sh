@@ -15,6 +15,7 @@
 # Repositories exist only in PACKAGE_DIR while a step runs, so they cannot conflict with the host's own.
 PACKAGE_DIR=/var/cache/pooldeck
 PACKAGE_LOG=/run/pooldeck/packages.log
+export DOWNLOAD_TIMEOUT=90
 export HELD_PACKAGES='kubelet kubeadm kubectl containerd containerd.io'
 export NOT_UPGRADED="$HELD_PACKAGES kubernetes-cni cri-tools"
 # The only packages that an installation may remove: containerd.io conflicts with them.
@@ -74,28 +75,32 @@ packages_begin() {
 }
 packages_end() { rm -rf "$PACKAGE_DIR" "$PACKAGE_LOG"; }
 
-# packages_add_repository SETTING SOURCE KEY_URL FINGERPRINT. SETTING is the repository's name in the inventory.
+# packages_add_repository packages|containerd_packages: adds the repository with this name in the inventory.
 packages_add_repository() {
+    load_repository "$1"
     key_file=
-    if [ -n "$3" ]; then
+    if [ -n "$key_url" ]; then
         key_file=$PACKAGE_DIR/$1.asc
-        packages download "$3" "$key_file.download" || download_failed "failed to download the signing key $3"
-        pgp_dearmor "$key_file.download" >"$key_file.all"
-        pgp_select "$key_file.all" "$4" >"$key_file.selected"
-        [ -s "$key_file.selected" ] || fail "$3 does not contain the signing key${4:+ $4}
-keys found: $(pgp_keys "$key_file.all" | cut -d ' ' -f 1 | grep . || say none)" \
-            "check \`$1_key\` and \`$1_key_fingerprint\`; the key was replaced, or the download was tampered with"
+        fetch_key "$key_file"
+        ! key_expires_soon || say "warning: $(describe_key_expiry)"
+        ! key_has_expired || export expired_repository="$1"
         pgp_armor "$key_file.selected" >"$key_file"
     elif [ "${POOLDECK_ALLOW_UNSIGNED:-}" != 1 ]; then
-        fail "the repository $2 has no signing key" "set \`$1_key\` or \`allow_unsigned_packages\` in \`pooldeck_kubernetes\`"
+        fail "the repository ${repository_source:?} has no signing key" "set \`$1_key\` or \`allow_unsigned_packages\` in \`pooldeck_kubernetes\`"
     fi
-    packages add_repository "$1" "$2" "$key_file"
+    packages add_repository "$1" "$repository_source" "$key_file"
 }
-
-# install_distribution_packages NAME... An air-gapped site may keep them in its Kubernetes repository.
-install_distribution_packages() {
+# Prepares for installing packages of the distribution. An air-gapped site may keep them in its Kubernetes repository, so
+# that is used if it can be verified.
+packages_begin_distribution() {
     packages_begin
-    packages_add_repository packages "$POOLDECK_PACKAGES" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
+    skipped=$(packages_add_repository packages) && return 0
+    say "using only the server's own package sources: $(say "$skipped" | sed -n 's/^::error:: //p' | head -n 1)"
+    packages_begin
+}
+# install_distribution_packages NAME...
+install_distribution_packages() {
+    packages_begin_distribution
     packages install "$@"
     packages_end
 }
@@ -111,57 +116,6 @@ newest available: $(say "${offered:-none}" | tail -n 3 | cut -d ' ' -f 1 | xargs
         'check `version`, `packages` and `containerd_packages` in `pooldeck_kubernetes`'
     export selected_version="${selected% *}" selected_spec="${selected#* }"
 }
-
-# A minimal server has no gpg, and dnf cannot pin a fingerprint. These functions cut the pinned key out of a key file,
-# so that the package manager sees no other. They verify nothing themselves. Formats: RFC 4880, sections 4.2, 6 and 12.2.
-pgp_dearmor() {
-    grep -q '^-----BEGIN PGP' "$1" || { cat "$1"; return; }
-    tr -d '\r' <"$1" | sed -n '/^-----BEGIN PGP/,/^-----END PGP/p' | grep -E '^[A-Za-z0-9+/]+=*$' | base64 -d 2>/dev/null || :
-}
-# rpm requires the CRC-24 line.
-pgp_armor() {
-    crc=$((0xB704CE))
-    for byte in $(od -An -v -tu1 "$1"); do
-        crc=$((crc ^ byte << 16))
-        for _ in 1 2 3 4 5 6 7 8; do crc=$((crc << 1 ^ (crc >> 23) * 0x1864CFB)); done
-    done
-    printf -- '-----BEGIN PGP PUBLIC KEY BLOCK-----\n\n%s\n=%s\n-----END PGP PUBLIC KEY BLOCK-----\n' \
-        "$(base64 -w 64 "$1")" "$(three_bytes "$crc" | base64)"
-}
-three_bytes() { printf %b "$(printf '\\0%o' $(($1 >> 16)) $(($1 >> 8 & 255)) $(($1 & 255)))"; }
-# byte_range FILE OFFSET LENGTH
-byte_range() { head -c $(($2 + $3)) "$1" | tail -c "$3"; }
-# pgp_keys FILE: prints `FINGERPRINT OFFSET LENGTH` for each primary key with its user IDs, subkeys and signatures.
-pgp_keys() {
-    od -An -v -tu1 "$1" | awk '
-        function number(width,  value) { while (width--) value = value * 256 + byte[at++]; return value }
-        function finish() { if (key) print key, start, end - start; key = "" }
-        { for (i = 1; i <= NF; i++) byte[count++] = $i }
-        END {
-            for (at = end = 0; byte[at] >= 128; end = at += size) {
-                header = number(1)
-                if (header < 192) {
-                    if (header % 4 == 3) break
-                    tag = int(header / 4) - 32
-                    size = number(2 ^ (header % 4))
-                } else {
-                    tag = header - 192
-                    size = number(1)
-                    if (size == 255) size = number(4)
-                    else if (size >= 224) break
-                    else if (size >= 192) size = (size - 192) * 256 + number(1) + 192
-                }
-                if (at + size > count || size > 65535) break
-                if (tag != 2 && tag != 13 && tag != 14 && tag != 17) finish()
-                if (tag == 6) { start = end; key = at " " size }
-            }
-            finish()
-        }' | while read -r body size range; do
-        say "$({ three_bytes $((0x990000 + size)); byte_range "$1" "$body" "$size"; } | sha1sum | cut -c -40) $range"
-    done
-}
-# pgp_select FILE FINGERPRINT: prints that key, or every key if FINGERPRINT is empty.
-pgp_select() { pgp_keys "$1" | grep -i "^${2:+$2 }" | while read -r _ offset length; do byte_range "$1" "$offset" "$length"; done; }
 
 # The file that adds the inventory's CA certificates to the system trust store.
 ca_file() {

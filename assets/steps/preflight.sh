@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Reports everything that would keep this server from working as a node. Strictly read-only.
+# Reports everything that would keep this server from working as a node. Read-only, apart from a temporary directory.
 # The captain also runs `check` outside a run, without a claim, pool or role. Requirements that follow from the probe
 # (root, OS, clock, disk and listeners) are checked in src/model/preflight.rs.
 # Facts: every supported system has bash and util-linux, but may lack curl. tests/lab/hosts.py cites bug reports.
@@ -14,7 +14,9 @@ list_findings() {
     set +e
     # The probe reports missing root access, without which these results would be wrong.
     [ "$(id -u)" = 0 ] || return 0
+    check_programs || return 0
     check_sources &
+    [ -z "${POOLDECK_CHECK_KEYS:-}" ] || for repository in packages containerd_packages; do check_signing_key $repository & done
     [ -d /run/systemd/system ] || blocker systemd 'systemd is not running' 'boot the server with systemd'
     check_mounts
     check_swap
@@ -33,6 +35,16 @@ list_findings() {
         check_ports
     }
     wait
+}
+
+# Checks the programs that steps call before they can install a package. The others are in missing_distribution_packages.
+check_programs() {
+    absent=
+    for program in awk bash find findmnt flock getent ip modprobe mount ss swapoff swapon umount xargs; do
+        has $program || absent="$absent $program"
+    done
+    [ -z "$absent" ] || blocker missing-program "required programs are missing:$absent" 'install them; ip and ss are in iproute2 or iproute, and modprobe is in kmod'
+    [ -z "$absent" ]
 }
 
 # existing PATH...: prints the paths that exist on one line, and fails if there are none.
@@ -104,9 +116,14 @@ check_modules() {
         [ ! -d "/sys/module/$module" ] || continue
         [ "$module" != br_netfilter ] || [ ! -d /proc/sys/net/bridge ] || continue
         # Hardening guides disable a module with `install MODULE /bin/false`.
-        if ! commands=$(modprobe --dry-run -v "$module" 2>&1) || say "$commands" | grep -qE '^install .*/(true|false)'; then
-            blocker kernel-module "kernel module $module cannot be loaded: $commands" \
-                'allow it in /etc/modprobe.d, or install the modules of the running kernel'
+        if commands=$(modprobe --dry-run -v "$module" 2>&1); then
+            ! say "$commands" | grep -qE '^install .*/(true|false)' ||
+                blocker kernel-module "kernel module $module is disabled: $commands" 'allow it in /etc/modprobe.d'
+        elif [ "$module" = br_netfilter ] && [ -n "$(missing_modules_package)" ]; then
+            warning kernel-module "kernel module $module is missing, so $(missing_modules_package) will be installed" \
+                'if the repositories no longer have that version, update the kernel and reboot first'
+        else
+            blocker kernel-module "kernel module $module cannot be loaded: $commands" 'install the modules of the running kernel'
         fi
     done
 }
@@ -144,6 +161,15 @@ check_sources() {
     { has_kubeadm_images || check_source "${POOLDECK_MIRRORS##* }" "$severity"; } &
     for url in $(extra_registries); do check_source "$url" "$extra" & done
     wait
+}
+# check_signing_key packages|containerd_packages. A failed download is ignored: check_source covers the connection, and
+# the CA and credentials are not installed yet. The timeout keeps two rounds of downloads within the captain's limit.
+check_signing_key() {
+    load_repository "$1"
+    [ -n "${key_url:-}" ] && directory=$(mktemp -d) || return 0
+    export DOWNLOAD_TIMEOUT=4 PACKAGE_LOG="$directory/log"
+    (fetch_key "$directory/key" >/dev/null && key_expires_soon && warning signing-key "$(describe_key_expiry)" "$(key_remedy)")
+    rm -rf "$directory"
 }
 has_kubeadm_images() { present_images | grep -q . && load_image_list && [ -z "$(kubeadm_images | without_present_images)" ]; }
 # Prints the URL of the registry, or of its first mirror, for the missing images that are not in kubeadm's registry.

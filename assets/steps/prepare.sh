@@ -19,6 +19,7 @@ add_host_names() {
 
 kubelet_dropin=/etc/systemd/system/kubelet.service.d/20-pooldeck.conf
 # At boot, cloud-init (`manage_etc_hosts`) can rewrite /etc/hosts, and /etc/sysctl.conf can override our sysctls.
+# Swap can return under a new unit name, which the masks do not cover.
 configure_kubelet_unit() {
     save_hosts
     replace_file "$kubelet_dropin" 644 "# $MARK
@@ -27,7 +28,8 @@ After=cloud-init.service cloud-init-network.service
 [Service]
 EnvironmentFile=-${proxy_env:?}
 ExecStartPre=-/bin/sh -c 'grep -qs \"^# pooldeck-begin endpoint\" /etc/hosts || { echo; cat $STATE/kept/hosts; } >>/etc/hosts'
-ExecStartPre=-/lib/systemd/systemd-sysctl /etc/sysctl.d/90-pooldeck.conf"
+ExecStartPre=-/lib/systemd/systemd-sysctl /etc/sysctl.d/90-pooldeck.conf
+ExecStartPre=-/sbin/swapoff -a"
 }
 # A device section, unlike `unmanaged-devices`, does not replace the site's own list (NetworkManager.conf(5)).
 configure_network_manager() {
@@ -46,10 +48,19 @@ module_loaded() {
         *) [ -e /proc/sys/net/bridge ] ;;
     esac
 }
+install_kernel_modules() {
+    package=$(missing_modules_package)
+    [ -n "$package" ] || return 0
+    trust_ca
+    install_hint='the repositories may have modules only for a newer kernel; run `dnf upgrade kernel && dnf install kernel-modules-extra`, and reboot' \
+        install_distribution_packages "$package"
+}
 load_modules() {
     for module in $modules; do
         module_loaded "$module" && continue
-        modprobe "$module" 2>/dev/null || fail "failed to load kernel module $module" 'install the modules package for the running kernel'
+        modprobe -q "$module" || install_kernel_modules
+        error=$(modprobe "$module" 2>&1) || fail "failed to load kernel module $module
+$error" 'install the modules package for the running kernel'
         set_marker "module-$module"
     done
     write_file /etc/modules-load.d/pooldeck.conf 644 "# $MARK
@@ -66,7 +77,7 @@ $key = 1"
         grep -qs "^$file " "$STATE/kept/sysctl" || printf '%s %s\n' "$file" "$(cat "$file")" >>"$STATE/kept/sysctl"
         echo 1 >"$file" || fail "failed to set sysctl $key" 'check that /proc/sys is writable'
     done
-    [ ! -e "$STATE/kept/sysctl" ] || sync "$STATE/kept/sysctl"
+    [ ! -e "$STATE/kept/sysctl" ] || sync -d "$STATE/kept/sysctl"
     write_file /etc/sysctl.d/90-pooldeck.conf 644 "$text"
 }
 # The kubelet and kube-proxy change these, so save them for undo. Leaving route_localnet on would expose
@@ -85,12 +96,17 @@ wrong_sysctls() {
 }
 
 # Swap can come from fstab, systemd units or zram. The original state is saved for undo.
-fstab_swap='^[^#[:space:]][^[:space:]]*[[:space:]]+[^[:space:]]+[[:space:]]+swap[[:space:]]'
+# Each fstab entry gets a `noauto` replacement, because without any swap entry systemd-gpt-auto-generator(8) activates
+# the swap partitions of the root disk.
+fstab_without_swap() {
+    awk '$1 !~ /^#/ && $3 == "swap" && $4 !~ /x-pooldeck-swap/ { print "# pooldeck-swap " $0; $0 = $1 " none swap noauto,x-pooldeck-swap 0 0" } 1' /etc/fstab
+}
+fstab_has_swap() { [ -f /etc/fstab ] && ! file_equals /etc/fstab "$(fstab_without_swap)"; }
 swap_units() { systemctl list-units --type=swap --all --plain --no-legend 2>/dev/null | awk '$2 != "masked" {print $1}'; }
 swap_active() { tail -n +2 /proc/swaps | grep -q .; }
 disable_swap() {
-    if [ -f /etc/fstab ] && grep -qE "$fstab_swap" /etc/fstab; then
-        rewrite /etc/fstab sed -E "s/($fstab_swap)/# pooldeck-swap \\1/" /etc/fstab
+    if fstab_has_swap; then
+        rewrite /etc/fstab fstab_without_swap
         # Drop the units generated from fstab before the loop below lists them.
         [ -z "$(swap_units)" ] || systemctl daemon-reload
     fi
@@ -99,11 +115,11 @@ disable_swap() {
         say "$unit" >>"$STATE/kept/swap-services"
         systemctl -q disable --now "$unit"
     done
-    if swap_active; then awk 'NR > 1 {print $1}' /proc/swaps >>"$STATE/kept/swap"; sync "$STATE/kept/swap"; fi
+    if swap_active; then awk 'NR > 1 {print $1}' /proc/swaps >>"$STATE/kept/swap"; sync -d "$STATE/kept/swap"; fi
     for unit in $(swap_units); do
         # Record before changing, or an interruption would lose the undo information.
         say "$unit" >>"$STATE/kept/swap-units"
-        sync "$STATE/kept/swap-units"
+        sync -d "$STATE/kept/swap-units"
         # A partition has one unit per device name. Stopping the first unloads the others.
         systemctl -q stop "$unit" 2>/dev/null || :
         systemctl -q mask "$unit" 2>/dev/null && continue
@@ -125,7 +141,7 @@ check() {
     [ ! -L /run/systemd/system/kubelet.service ] || { unsatisfied 'kubelet is still masked'; return; }
     hosts_has endpoint "$(endpoint_hosts)" || { unsatisfied 'the API endpoint is missing from /etc/hosts'; return; }
     ! swap_active || { unsatisfied 'swap is enabled'; return; }
-    ! grep -qsE "$fstab_swap" /etc/fstab || { unsatisfied 'swap is enabled in /etc/fstab'; return; }
+    ! fstab_has_swap || { unsatisfied 'swap is enabled in /etc/fstab'; return; }
     reason=$(wrong_sysctls)
     [ -z "$reason" ] || { unsatisfied "$reason"; return; }
     [ -e /etc/sysctl.d/90-pooldeck.conf ] && [ -e /etc/modules-load.d/pooldeck.conf ] || { unsatisfied 'kernel settings would not survive a reboot'; return; }

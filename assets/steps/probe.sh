@@ -100,7 +100,8 @@ software() {
 }
 # spare_images VERSION: reports the images of a spare that has a node's other packages too. They show whether it is warm.
 spare_images() {
-    [ "$(version kubeadm "$packages") $(version kubectl "$packages")" = "$1 $1" ] && [ -e /opt/cni/bin/portmap ] && has iptables || return 0
+    [ "$(version kubeadm "$packages") $(version kubectl "$packages")" = "$1 $1" ] && [ -e /opt/cni/bin/portmap ] || return 0
+    for program in iptables tar gzip cmp pkill; do has $program || return 0; done
     with_timeout 3 ctr -n k8s.io images ls -q | grep -v '^sha256:' | while read -r image; do emit image "$image"; done
 }
 # version COMMAND PACKAGES: prints the package version, or asks the binary if no package installed it.

@@ -51,7 +51,7 @@ apply() {
         wait_until 30 control_plane_ready || reason=$(control_plane_ready) ||
             fail "refusing to reboot a control plane: $reason" 'all control planes must be healthy to keep etcd quorum'
         set_marker "$marker-$boot_id"
-        sync "$STATE/made"
+        sync -d "$STATE/made"
         say "rebooting from boot ID $boot_id"
         systemctl reboot || [ "$(systemctl is-system-running)" = stopping ] ||
             fail '`systemctl reboot` failed' 'check `systemd-inhibit --list`, or reboot the server manually'

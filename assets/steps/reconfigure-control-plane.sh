@@ -17,7 +17,7 @@ apply() {
         ! has_marker "regenerate-$certificate" || regenerate_certificate "$certificate"
     done
     # An interrupted attempt has already saved the working manifests.
-    [ -d "$previous" ] || { rm -rf "$previous.new" && cp -a "$MANIFESTS" "$previous.new" && sync "$previous.new"/* && mv "$previous.new" "$previous"; }
+    [ -d "$previous" ] || { rm -rf "$previous.new" && cp -a "$MANIFESTS" "$previous.new" && sync -d "$previous.new"/* && mv "$previous.new" "$previous"; }
     kubeadm_upgrade "$work" node phase control-plane --certificate-renewal=false || roll_back "${kubeadm_errors:?}"
     await 120 local_control_plane_ready || roll_back "$reason"
     rm -rf "$work" "$previous"

@@ -71,7 +71,7 @@ outdated_packages() {
 open_kubernetes_repository() {
     mkdir -p "$STATE/kept"
     packages_begin
-    packages_add_repository packages "${POOLDECK_PACKAGES:?}" "${POOLDECK_PACKAGES_KEY:-}" "${POOLDECK_PACKAGES_KEY_FINGERPRINT:-}"
+    packages_add_repository packages
 }
 # upgrade_packages NAME...: installs POOLDECK_VERSION from the open repository.
 upgrade_packages() {

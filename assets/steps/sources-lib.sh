@@ -49,7 +49,7 @@ os_placeholders() (
 resolve_repositories() {
     # shellcheck disable=SC2046 # word splitting is intended
     set -- $(os_placeholders "$1")
-    for setting in MIRRORS PACKAGES PACKAGES_KEY PACKAGES_KEY_FINGERPRINT \
+    for setting in MIRRORS PACKAGES PACKAGES_KEY PACKAGES_KEY_FINGERPRINT PACKAGES_KEY_COPIES \
         CONTAINERD_PACKAGES CONTAINERD_PACKAGES_KEY CONTAINERD_PACKAGES_KEY_FINGERPRINT; do
         eval "resolved=\${POOLDECK_$setting:-}"
         [ "$1" = deb ] || eval "resolved=\${POOLDECK_${setting}_RPM:-\$resolved}"

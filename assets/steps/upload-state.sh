@@ -7,7 +7,7 @@ apply() {
     umask 077
     rm -f "$STATE"/copy.new
     base64 -d >"$STATE/copy.new" || fail 'failed to write the state backup' 'free up disk space on this server'
-    sync "$STATE/copy.new"
+    sync -d "$STATE/copy.new"
     mv -f "$STATE/copy.new" "$STATE/copy.db"
     write_file "$STATE/copy.of" 600 "$POOLDECK_FLEET $POOLDECK_REVISION"
     # This runs without the lock, so the claim may have been released in the meantime.

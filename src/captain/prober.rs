@@ -335,7 +335,7 @@ impl<T: Transport> Prober<T> {
         }
         self.preflights
             .insert(name.clone(), (now, server.repos.clone()));
-        Some(preflight::script(&server.repos))
+        Some(preflight::script(&server.repos, checks_keys(state, server)))
     }
 
     /// Probes the server now. If a sample or probe is in flight, expires the server instead.
@@ -447,6 +447,24 @@ impl<T: Transport> Prober<T> {
         }
         Some(sent)
     }
+}
+
+/// Returns whether the server's preflight checks the signing keys. Only the first of the servers
+/// with the same sources and OS does, so that a fleet does not flood the repositories with requests.
+fn checks_keys(state: &ControllerState, server: &Server) -> bool {
+    let snapshot = &state.snapshot;
+    let os = |name| {
+        let facts = snapshot.observed.current_facts(name);
+        facts.filter(|it| it.root).map(|it| &it.os)
+    };
+    let own = os(&server.name);
+    let mut earlier = snapshot.fleet.servers.range(..&server.name);
+    !earlier.any(|(name, other)| {
+        other.enabled
+            && is_unused(state, name)
+            && os(name).is_some_and(|it| own.is_none_or(|own| own == it))
+            && other.repos == server.repos
+    })
 }
 
 /// Returns the time between two periodic probes: four to five minutes, depending on the name, so

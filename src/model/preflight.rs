@@ -2,14 +2,14 @@
 //!
 //! Requirements on the probe's facts are checked here, all others in `assets/steps/preflight.sh`.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Bytes, Facts,
+    Bytes, Facts, Fleet, Observed,
     script::exit,
     script_output::{self, RecordTag},
 };
@@ -17,6 +17,9 @@ use super::{
 /// Free space required in `/var/lib`: 2 GiB for the node's packages and images, the rest for
 /// workload images.
 pub const MIN_DISK: Bytes = Bytes::gib(5);
+
+/// ID of the finding that a repository's signing key has expired or will within 30 days.
+pub const SIGNING_KEY: &str = "signing-key";
 
 /// Larger skew breaks certificate validation and leases.
 const MAX_CLOCK_SKEW_SECS: f64 = 30.0;
@@ -114,6 +117,21 @@ impl fmt::Display for PreflightFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}[{}]: {}", self.severity, self.id, self.message)
     }
+}
+
+/// Returns the distinct [`SIGNING_KEY`] findings of the enabled, reachable servers outside pools.
+pub fn expiring_keys<'a>(fleet: &Fleet, observed: &'a Observed) -> BTreeSet<&'a PreflightFinding> {
+    let mut found = BTreeSet::new();
+    for (name, status) in &observed.servers {
+        let reports = status.preflight.iter().filter(|_| status.error.is_none());
+        let findings = reports.flat_map(|it| &it.findings);
+        found.extend(findings.filter(|it| {
+            it.id == SIGNING_KEY
+                && fleet.servers.get(name).is_some_and(|it| it.enabled)
+                && fleet.pool_of(name).is_none()
+        }));
+    }
+    found
 }
 
 /// The result of running `preflight.sh` outside a run.

@@ -203,10 +203,15 @@ impl PackageRepo<'_> {
                     "in `pooldeck_kubernetes`, set `{name}_key`, or `allow_unsigned_packages: true` to skip verification"
                 ),
             ),
-            None if self.key.is_some_and(|url| !url.starts_with("https://")) => (
-                format!("`{name}_key` does not use HTTPS and is not pinned"),
-                format!("set `{name}_key_fingerprint`, or use an HTTPS URL"),
-            ),
+            // The default repositories have built-in fingerprints.
+            None if self.url.is_some()
+                && self.key.is_some_and(|url| !url.starts_with("https://")) =>
+            {
+                (
+                    format!("`{name}_key` does not use HTTPS and is not pinned"),
+                    format!("set `{name}_key_fingerprint`, or use an HTTPS URL"),
+                )
+            }
             _ => return Ok(()),
         };
         Err(Diagnostic::invalid_input(message, hint))

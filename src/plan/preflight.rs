@@ -2,20 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use super::{PlanContext, draft::Draft, format, warm::NodeSoftware};
+use super::{PlanContext, Step, draft::Draft, format, warm::NodeSoftware};
 use crate::{
     model::{
         PreflightFinding, Repos, Script, ScriptVerb, ServerName, ServerState,
-        preflight::check_facts, server_state,
+        preflight::{SIGNING_KEY, check_facts, expiring_keys},
+        server_state,
     },
     steps::Action,
 };
 
 /// Returns the read-only check for a server with these inventory settings. It needs no secret.
-pub fn script(repos: &Repos) -> Script {
+///
+/// With `checks_keys`, the server also downloads the repositories' signing keys and checks their expiry.
+pub fn script(repos: &Repos, checks_keys: bool) -> Script {
     let mut script = Script::new(Action::Preflight.script(), ScriptVerb::Check)
         .with("POOLDECK_ALLOW_CGROUP_V1", &u8::from(repos.allow_cgroup_v1));
 
+    if checks_keys {
+        script = script.with("POOLDECK_CHECK_KEYS", &1);
+    }
     // Planning reports invalid sources. The other checks do not need them.
     if let Ok(software) = NodeSoftware::of_inventory(repos) {
         script.env.extend(software.env());
@@ -23,9 +29,16 @@ pub fn script(repos: &Repos) -> Script {
     script
 }
 
-/// Adds the warnings of joining servers, and the servers that only the script's findings exclude.
+/// Adds expiring signing keys, the warnings of joining servers, and the servers that only the script's findings exclude.
 pub(super) fn add_cautions(draft: &mut Draft, context: &PlanContext<'_>) {
     let summary = &mut draft.summary;
+    let installs = |it: &Step| matches!(it.action, Action::Prepare | Action::PrepareUpgrade);
+    if draft.steps.iter().any(installs) {
+        let keys = expiring_keys(context.fleet, context.observed).into_iter();
+        summary
+            .cautions
+            .extend(keys.map(|it| format!("{}; {}", it.message, it.remedy)));
+    }
     if draft.policy.joining.is_empty() {
         return;
     }
@@ -36,7 +49,8 @@ pub(super) fn add_cautions(draft: &mut Draft, context: &PlanContext<'_>) {
         .iter()
         .filter_map(|it| statuses.get_key_value(&it.server))
     {
-        for finding in status.findings() {
+        let findings = status.findings().into_iter();
+        for finding in findings.filter(|it| it.id != SIGNING_KEY) {
             warnings.entry(finding).or_default().push(name);
         }
     }

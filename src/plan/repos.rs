@@ -135,7 +135,9 @@ impl ResolvedRepos {
         ]);
         for (repo, upstream) in repos.package_repos().into_iter().zip([KUBERNETES, DOCKER]) {
             let values = self.resolve(repo, &upstream);
-            for (suffix, [deb, rpm]) in ["", "_KEY", "_KEY_FINGERPRINT"].into_iter().zip(values) {
+            let values = ["", "_KEY", "_KEY_FINGERPRINT"].into_iter().zip(values);
+            let copies = self.key_copies(repo, &upstream);
+            for (suffix, [deb, rpm]) in values.chain(copies.map(|it| ("_KEY_COPIES", it))) {
                 let name = format!("POOLDECK_{}{suffix}", repo.setting.to_ascii_uppercase());
                 variables.extend((rpm != deb).then(|| (format!("{name}_RPM"), rpm)));
                 variables.insert(name, deb);
@@ -152,12 +154,30 @@ impl ResolvedRepos {
         variables
     }
 
-    /// Returns the URL, key and fingerprint, each for deb and for rpm. Upstream's key applies only to
-    /// upstream's repository.
+    /// Returns the URLs of the key for the other minor versions, separated by spaces, for deb and for
+    /// rpm. One of them may have a later expiry. `None` if the URL does not depend on the version.
+    fn key_copies(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> Option<[String; 2]> {
+        let templates = match (repo.url, repo.key) {
+            (None, None) => upstream.key,
+            (_, key) => [key?; 2],
+        };
+        // Newer versions get more releases, and may be unknown to this build.
+        let Version { major, minor, .. } = self.version;
+        let others = (minor.saturating_sub(2)..=minor + 3).filter(|it| *it != minor);
+        templates[0].contains("{minor}").then(|| {
+            templates.map(|template| {
+                let url = |other| template.replace("{minor}", &format!("{major}.{other}"));
+                env::space_separated(others.clone().map(url))
+            })
+        })
+    }
+
+    /// Returns the URL, key and fingerprint, each for deb and for rpm. Upstream's key and fingerprint
+    /// apply only to upstream's repository.
     fn resolve(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> [[String; 2]; 3] {
-        let (key, fingerprint) = match (repo.url, repo.key) {
-            (None, None) => (upstream.key, upstream.fingerprint),
-            _ => Default::default(),
+        let (key, fingerprint) = match repo.url {
+            None => (upstream.key, upstream.fingerprint),
+            Some(_) => Default::default(),
         };
         let minor = release::minor(&self.version);
         [

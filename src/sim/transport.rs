@@ -242,7 +242,7 @@ impl Transport for Simulator {
                 })
             })
         } else {
-            self.machine(&server.name, |machine| steps::preflight::output(machine))
+            self.machine(&server.name, |it| steps::preflight::output(it, script))
         };
         output.ok_or_else(|| transport_error(server, ConnectErrorKind::Unreachable))
     }

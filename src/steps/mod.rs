@@ -126,10 +126,11 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 15] = [
+pub const LIBRARIES: [&str; 16] = [
     "lib",
     "etcd-lib",
     "packages-lib",
+    "signing-key-lib",
     "apt-lib",
     "dnf-lib",
     "firewall-lib",
@@ -163,6 +164,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("lib"),
     script!("etcd-lib"),
     script!("packages-lib"),
+    script!("signing-key-lib"),
     script!("apt-lib"),
     script!("dnf-lib"),
     script!("firewall-lib"),

@@ -388,6 +388,50 @@ case_rhel() {
     not grep -E '10250|10.244' /etc/firewalld/zones/*.xml
 }
 
+# gpg_at DAYS ARGUMENT...: runs gpg as if it were this many days from now.
+gpg_at() { gpg -q --batch --passphrase '' --faked-system-time "$(($(date +%s) + $1 * 86400))!" "${@:2}" 2>/dev/null; }
+# Installs a package from a repository whose key has expired and is then extended, with apt and with dnf.
+case_key_expiry() {
+    local pin manager
+    gpg_at -100 --quick-gen-key vendor rsa2048 sign never
+    pin=$(fingerprint vendor)
+    mkdir -p /etc/{rpm,yum.repos.d,dnf/vars}
+    echo '%_dbpath /var/lib/rpm' >/etc/rpm/macros
+    echo 10 >/etc/dnf/vars/releasever
+    make_deb /srv/apt example 1
+    printf 'Date: %s\nSHA256:\n %s %s Packages\n' "$(date -Ru)" "$(sha256sum </srv/apt/Packages | cut -c -64)" "$(stat -c %s /srv/apt/Packages)" |
+        gpg -q --clearsign >/srv/apt/InRelease
+    make_rpm /srv/dnf example 1
+    createrepo_c -q /srv/dnf
+    gpg_at -50 --quick-set-expire "$pin" seconds=$((47 * 86400))
+    gpg -q --armor --export >/srv/expired.key
+    gpg_at -1 --quick-set-expire "$pin" 2y
+    gpg -q --armor --export >/srv/extended.key
+    systemd-run -q python3 -m http.server -d /srv 8000
+    await_port 8000
+    cat >steps/example.sh <<'END'
+apply() { mkdir -p "$STATE/kept"; packages_begin; packages_add_repository packages; packages install example; }
+END
+    export POOLDECK_PACKAGES_KEY=http://$address:8000/expired.key POOLDECK_PACKAGES_KEY_FINGERPRINT=$pin
+    for manager in apt dnf; do
+        [ $manager = apt ] || printf 'ID=rocky\nID_LIKE="rhel"\nVERSION_ID=10.0\n' >/etc/os-release
+        export POOLDECK_PACKAGES=http://$address:8000/$manager
+        POOLDECK_CHECK_KEYS=1 POOLDECK_ALLOW_CGROUP_V1=1 expect 0 preflight check "^::finding:: warning.signing-key.*expired on $(date -ud '3 days ago' +%F)"
+        POOLDECK_CHECK_KEYS=1 POOLDECK_ALLOW_CGROUP_V1=1 POOLDECK_PACKAGES_KEY_COPIES=http://$address:8000/extended.key expect 0 preflight check
+        not grep signing-key output
+        if [ $manager = dnf ] && ! ldd /usr/bin/rpm | grep sequoia >/dev/null; then
+            # rpm's internal OpenPGP parser, as in release 9 of the RHEL family, ignores the expiry.
+            expect 0 example apply '^warning: .* expired on'
+            rpm -e example
+        else
+            expect 1 example apply "^::error:: the signing key .* expired on $(date -ud '3 days ago' +%F)"
+        fi
+        POOLDECK_PACKAGES_KEY_COPIES=http://$address:8000/extended.key expect 0 example apply 'using the extended signing key'
+    done
+    contains 'replacing the installed key' cat output
+    rpm -q example
+}
+
 # Debian's own archive is unreachable.
 sed -i /debian.org/d /etc/apt/sources.list
 expect 0 claim apply

@@ -2,7 +2,9 @@
 
 use super::shell::{ScriptExit, Shell};
 use crate::{
-    model::{PreflightFinding, script::exit, script_output::RecordTag},
+    model::{
+        PreflightFinding, Script, preflight::SIGNING_KEY, script::exit, script_output::RecordTag,
+    },
     sim::host::SimHost,
     ssh::ScriptOutput,
 };
@@ -39,11 +41,13 @@ fn findings(machine: &SimHost) -> Vec<PreflightFinding> {
 }
 
 /// Returns the result of `check` with all its records.
-pub fn output(machine: &SimHost) -> ScriptOutput {
+pub fn output(machine: &SimHost, script: &Script) -> ScriptOutput {
     let line = |it: &PreflightFinding| {
         format!("{}\t{}\t{}\t{}", it.severity, it.id, it.message, it.remedy)
     };
-    let lines: Vec<_> = findings(machine).iter().map(line).collect();
+    let mut found = findings(machine);
+    found.retain(|it| it.id != SIGNING_KEY || script.env.contains_key("POOLDECK_CHECK_KEYS"));
+    let lines: Vec<_> = found.iter().map(line).collect();
     ScriptOutput {
         code: check(machine).map_or_else(|it| it.code, |()| exit::OK),
         output: RecordTag::Finding.record(&lines.join("\n")),

@@ -1,7 +1,8 @@
-//! Fleet-wide alerts: emergency stop, inventory errors, the store and network partitions.
+//! Fleet-wide alerts: emergency stop, inventory errors, signing keys, the store and network partitions.
 
 use super::{Alert, AlertKind, AlertTarget::Fleet};
 use crate::{
+    model::preflight::expiring_keys,
     plan::format::list,
     status::{Health, ServerRow, failover, format::first_line},
     store::{
@@ -26,6 +27,11 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
     }
     alerts.extend(invalid_inventory(&snapshot.inventory.errors));
     alerts.extend(kept_disabled(&snapshot.inventory));
+    let keys = expiring_keys(&snapshot.fleet, &snapshot.observed);
+    alerts.extend(
+        keys.first()
+            .map(|key| Alert::new(Fleet, AlertKind::SigningKey, &key.message, &key.remedy)),
+    );
     if let Some(captain) = &snapshot.captain {
         let running = captain.captains.as_deref();
         alerts.extend(running.and_then(|it| failover::alert(snapshot, it)));

@@ -68,6 +68,7 @@ pub enum AlertKind {
     StateBackup,
     Inventory,
     InventoryOutdated,
+    SigningKey,
     ProbeOverdue,
 
     Stuck,
@@ -132,7 +133,7 @@ impl AlertKind {
             | Self::Partition
             | Self::Notifications => Area::Captain,
             Self::StateBackup => Area::Backups,
-            Self::Inventory | Self::InventoryOutdated => Area::Inventory,
+            Self::Inventory | Self::InventoryOutdated | Self::SigningKey => Area::Inventory,
             Self::ProbeOverdue => Area::Probes,
             Self::Stuck
             | Self::Failed

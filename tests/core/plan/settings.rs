@@ -98,6 +98,31 @@ fn repositories_match_the_distribution() {
 }
 
 #[test]
+fn key_copies_and_custom_key_keep_the_built_in_fingerprint() {
+    let expand_for = |repos: &Repos, os| {
+        let prepare = script_of(&create_web(&fleet_with(repos)), Action::Prepare);
+        expand(
+            &prepare,
+            os,
+            "$POOLDECK_PACKAGES_KEY_FINGERPRINT $POOLDECK_PACKAGES_KEY_COPIES",
+        )
+    };
+    let defaults = expand_for(&Repos::default(), ROCKY);
+    assert!(
+        defaults.contains("/v1.38/rpm/repodata/repomd.xml.key "),
+        "{defaults}"
+    );
+    let custom = Repos {
+        packages_key: Some("http://mirror/kubernetes.key".to_owned()),
+        ..Repos::default()
+    };
+    assert_eq!(
+        expand_for(&custom, DEBIAN),
+        "DE15B14486CD377B9E876E1A234654DA9A296436 "
+    );
+}
+
+#[test]
 fn passwords_reach_the_script_only_on_stdin() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut repos = site_settings();

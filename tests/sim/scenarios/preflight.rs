@@ -1,14 +1,18 @@
 //! Failing early: preflight before and during a run, and the limit on retries.
 
 use pooldeck::{
-    model::{PreflightFinding, RunId, ScriptVerb, ServerName},
+    model::{PreflightFinding, RunId, ScriptVerb, ServerName, preflight::SIGNING_KEY},
     plan::Action,
     run::Outcome,
     sim::ScriptFault,
+    status::FleetStatus,
     store::command::{CommandKind, CommandResult},
 };
 
-use crate::support::site::{TestSite, resize};
+use crate::support::{
+    automation::sleep_minutes,
+    site::{TestSite, resize},
+};
 
 fn break_server(site: &TestSite, server: &ServerName) {
     let finding = PreflightFinding::error("mount-noexec", "/opt is noexec", "remount /opt");
@@ -93,5 +97,45 @@ async fn identical_failure_backs_off_and_stops_after_three_attempts() {
     assert!(second.duration_since(first).as_secs() >= 5);
     assert!(third.duration_since(second).as_secs() >= 15);
     site.assert_consistent();
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiring_signing_key_raises_one_alert_and_is_checked_by_few_servers() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let request = resize("web", "+1");
+    site.plan(&request).await.unwrap();
+    let set_findings = |findings: &[PreflightFinding]| {
+        for name in site.snapshot().fleet.servers.keys() {
+            site.sim
+                .machine(name, |it| it.disk.findings = findings.to_vec());
+        }
+    };
+    let alert = || {
+        let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());
+        status.alert(&"fleet/signing-key".parse().unwrap()).cloned()
+    };
+    set_findings(&[PreflightFinding::warning(
+        SIGNING_KEY,
+        "it expires soon",
+        "extend it",
+    )]);
+    sleep_minutes(6).await;
+    assert_eq!(alert().unwrap().hint, "extend it");
+    let cautions = site.plan(&request).await.unwrap().summary.cautions;
+    assert_eq!(cautions.concat().matches("it expires soon").count(), 1);
+    let observed = site.snapshot().observed;
+    let checked = observed
+        .servers
+        .values()
+        .filter(|it| it.preflight.is_some());
+    let (reporting, others): (Vec<_>, Vec<_>) =
+        checked.partition(|it| it.findings().iter().any(|it| it.id == SIGNING_KEY));
+    assert!(reporting.len() < others.len(), "{}", reporting.len());
+
+    set_findings(&[]);
+    sleep_minutes(6).await;
+    assert_eq!(alert(), None);
     captain.abort();
 }
