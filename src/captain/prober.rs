@@ -458,7 +458,10 @@ fn checks_keys(state: &ControllerState, server: &Server) -> bool {
         facts.filter(|it| it.root).map(|it| &it.os)
     };
     let own = os(&server.name);
-    let mut earlier = snapshot.fleet.servers.range(..&server.name);
+    let mut earlier = snapshot
+        .fleet
+        .servers
+        .range::<ServerName, _>(..&server.name);
     !earlier.any(|(name, other)| {
         other.enabled
             && is_unused(state, name)

@@ -37,7 +37,7 @@ fault_disk_free() {
 fault_rekey() {
   rm -f "$(identity_dir "$1")"/etc/ssh/*
   ssh-keygen -q -A -f "$(identity_dir "$1")" >/dev/null
-  cp -p "$(identity_dir "$1")"/etc/ssh/* "$(server_dir "$1")/root/etc/ssh/"
+  tar -c -C "$(identity_dir "$1")/etc/ssh" . | server_exec "$1" tar -x --no-overwrite-dir -C /etc/ssh
   server_exec "$1" systemctl restart ssh
 }
 

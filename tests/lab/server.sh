@@ -1,28 +1,31 @@
 # shellcheck shell=bash disable=SC2154  # sourced after host.sh
 # Provisions, boots and removes lab servers. Sourced by `lab`.
+. "$here/vm.sh"
 
 server_dir() { echo "$dir/servers/$1"; }
 identity_dir() { echo "$dir/identity/$1"; }
 server_names() { find "$dir/servers" -mindepth 1 -maxdepth 1 ! -name lost+found -printf '%f\n' 2>/dev/null | sort; }
 exists() { [ -e "$(server_dir "$1")/.made" ] || { echo "unknown server \`$1\`" >&2; return 1; }; }
 
-# server_spec NAME: prints cores, GiB, login user, secondary NIC, /etc/hosts flag and codename from the `servers` table.
-server_spec() { awk -v name="$1" '$1 == name || $1 == "*" {print $2, $3, $4, $5, $6, $7; exit}' "$here/servers"; }
+# server_spec NAME: prints cores, GiB, login user, secondary NIC, /etc/hosts flag, codename and VM variant from the `servers` table.
+server_spec() { awk -v name="$1" '$1 == name || $1 == "*" {print $2, $3, $4, $5, $6, $7, $8; exit}' "$here/servers"; }
 
 host_octet() {
   case $1 in
     [sr][0-9][0-9]) echo $((10 + 10#${1#?})) ;;
+    v0[0-9]) echo $((120 + ${1#v0})) ;;
     f[0-9][0-9]) echo $((200 + 10#${1#f})) ;;
-    *) echo "invalid server name \`$1\`: expected sNN, rNN or fNN" >&2; return 2 ;;
+    *) echo "invalid server name \`$1\`: expected sNN, rNN, v0N or fNN" >&2; return 2 ;;
   esac
 }
 bridge_of() { case $1 in r*) echo routed ;; *) echo rack ;; esac; }
 subnet_of() { case $1 in r*) echo "$routed" ;; *) echo "$net" ;; esac; }
 address() { echo "$(subnet_of "$1").$(host_octet "$1")"; }
 
-# Prints the host PID of the server's init process.
+# Prints the host PID of the server's init process, or of its QEMU.
 init_pid() {
   local pid
+  ! is_vm "$1" || { cgroup_pids "$1/box" | tail -n 1; return; }
   for pid in $(cgroup_pids "$1/box"); do
     [ "$(awk '/^NSpid/ {print $NF}' "/proc/$pid/status" 2>/dev/null)" != 1 ] || [ "$(cat "/proc/$pid/comm" 2>/dev/null)" != systemd ] || { echo "$pid"; return; }
   done
@@ -33,6 +36,7 @@ server_exec() {
   local pid
   pid=$(init_pid "$1")
   [ -n "$pid" ] || { echo "server \`$1\` is off" >&2; return 1; }
+  ! is_vm "$1" || { vm_exec "$@"; return; }
   shift
   # nsenter can hang on a server that is shutting down. EXEC_TIMEOUT (seconds) bounds that.
   ${EXEC_TIMEOUT:+timeout -s KILL "$EXEC_TIMEOUT"} nsenter -t "$pid" -m -u -i -n -p -C -- env -i HOME=/root TERM="${TERM:-dumb}" PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$@"
@@ -40,6 +44,7 @@ server_exec() {
 
 # ssh_ready NAME: succeeds once SSH login works. The host key is irrelevant for this readiness check.
 ssh_ready() {
+  ! is_vm "$1" || { vm_exec "$1" true </dev/null; return; }
   inside ssh -F "$dir/ssh_config" -o ConnectTimeout=2 -o ControlPath=none -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no -o LogLevel=ERROR "$1" true 9>&-
 }
 
@@ -57,26 +62,22 @@ generate_identity() {
 
 # provision NAME: installs the base system without booting it.
 provision() {
-  local name=$1 server base cores gib login extra_nic in_hosts codename root file
+  local name=$1 server login extra_nic in_hosts codename root file
   server=$(server_dir "$name")
   [ ! -e "$server/.made" ] || return 0
-  read -r cores gib login extra_nic in_hosts codename <<<"$(server_spec "$name")"
+  read -r _ _ login extra_nic in_hosts codename _ <<<"$(server_spec "$name")"
   generate_identity "$name"
-  base=$("$here/base/build" "$codename")
   wipe "$name"
-  mkdir -p "$server"/{upper,work,root,hardware}
-  echo "$base" >"$server/base"
-  cp -a "$base/var/lib" "$server/var-lib" # outside the overlay: containerd cannot nest overlayfs
-  python3 "$here/hardware.py" "$server/hardware" "$cores" "$gib"
-  mount_root "$name"
   root=$server/root
+  mkdir -p "$root"
+  if is_vm "$name"; then create_vm_disk "$name"; else create_overlay "$name"; fi
   cp -p "$(identity_dir "$name")"/etc/ssh/* "$root/etc/ssh/"
   tr -d - <"$(identity_dir "$name")/uuid" >"$root/etc/machine-id"
   echo "$name" >"$root/etc/hostname"
   printf '127.0.0.1\tlocalhost\n' >"$root/etc/hosts"
   [ "$in_hosts" != yes ] || printf '127.0.1.1\t%s.lab\t%s\n' "$name" "$name" >>"$root/etc/hosts"
   echo "nameserver $external" >"$root/etc/resolv.conf"
-  printf '[Match]\nName=host0\n\n[Network]\nAddress=%s/24\nGateway=%s.1\n' "$(address "$name")" "$(subnet_of "$name")" >"$root/etc/systemd/network/10-rack.network"
+  printf '[Match]\nName=host0 eth0\n\n[Network]\nAddress=%s/24\nGateway=%s.1\n' "$(address "$name")" "$(subnet_of "$name")" >"$root/etc/systemd/network/10-rack.network"
   [ "$extra_nic" = - ] || printf '[Match]\nName=%s0\n\n[Link]\nRequiredForOnline=no\n\n[Network]\nAddress=%s.%s/24\n' \
     "$extra_nic" "$storage" "$(host_octet "$name")" >"$root/etc/systemd/network/20-$extra_nic.network"
   # Debian 12 servers cannot reach their sources and get dependencies from the Kubernetes repository, as in an
@@ -97,14 +98,26 @@ provision() {
   install -d -m 700 "$file/.ssh"
   install -m 600 "$dir/key.pub" "$file/.ssh/authorized_keys"
   [ "$login" = root ] || chroot "$root" chown -R "$login:" "/home/$login/.ssh"
+  ! is_vm "$name" || finish_vm_disk "$name"
   touch "$server/.made"
+}
+create_overlay() {
+  local server base cores gib codename
+  server=$(server_dir "$1")
+  read -r cores gib _ _ _ codename _ <<<"$(server_spec "$1")"
+  base=$("$here/base/build" "$codename")
+  mkdir "$server"/{upper,work,hardware}
+  echo "$base" >"$server/base"
+  cp -a "$base/var/lib" "$server/var-lib" # outside the overlay: containerd cannot nest overlayfs
+  python3 "$here/hardware.py" "$server/hardware" "$cores" "$gib"
+  mount_root "$1"
 }
 
 # install_packages NAME PACKAGE...: installs Debian packages without changing the server's sources or package lists.
 install_packages() {
   local name=$1 codename repository
   shift
-  read -r _ _ _ _ _ codename <<<"$(server_spec "$name")"
+  read -r _ _ _ _ _ codename _ <<<"$(server_spec "$name")"
   repository=$("$here/debian-packages" "$codename" "$@")
   ln -sfn "$repository" "$dir/www/${repository##*/}"
   server_exec "$name" sh -eus "http://$net.1:8080/${repository##*/}" "$@" <<'REMOTE'
@@ -129,7 +142,7 @@ mount_root() {
 power_on() {
   [ -z "$(cgroup_pids "$1")" ] || return 0
   provision "$1"
-  mount_root "$1"
+  is_vm "$1" || mount_root "$1"
   # After a power cut, unclosed TCP connections keep the old network namespace and its link alive.
   inside ip link delete "vb-$1" 2>/dev/null || true
   setsid "$here/supervise" "$1" >>"$(server_dir "$1")/console" 2>&1 </dev/null 9>&- &

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2016
 # The cases of `os`. Runs on a lab server as `bash os-cases.sh CASE MIRROR_ADDRESS`, with the step scripts in /root/steps.
 set -Eeuo pipefail
-grep -qs nspawn /run/systemd/container || { echo 'run this on a lab server only' >&2; exit 1; }
+[ -e /etc/systemd/network/10-rack.network ] || { echo 'run this on a lab server only' >&2; exit 1; }
 trap 'echo "FAILED at line $LINENO: $BASH_COMMAND" >&2' ERR
 cd /root
 mirror=http://$2:8080 registry=$2:5000 config=/etc/containerd/config.toml
@@ -326,6 +326,8 @@ imitate_rhel() {
     make_rpm /srv/kubernetes kubelet "$version" 'Requires: site-library'
     make_rpm /srv/containerd containerd.io 2.3.0 'Conflicts: runc'
     make_rpm /srv/containerd containerd.io 2.4.0
+    install -D -t tree/tar/usr/bin /usr/bin/tar
+    for name in tar=1 kernel-modules-extra=6.12.0 kernel-modules-extra=6.12.9; do make_rpm /srv/site "${name%=*}" "${name#*=}"; done
     make_rpm /srv/site site-tool 1 'Requires: runc'
     for name in runc=1 site-library=1 example=1 example=2 frozen=1 frozen=2 kubelet=1.99.0; do make_rpm /srv/site "${name%=*}" "${name#*=}"; done
     for name in kubernetes containerd site; do createrepo_c -q /srv/$name; done
@@ -336,7 +338,7 @@ imitate_rhel() {
     printf '[main]\ngpgcheck=1\nbest=1\nexclude=frozen kubeadm\n' >/etc/dnf/dnf.conf
     printf 'ID=rocky\nID_LIKE="rhel centos fedora"\nVERSION_ID=9.4\n' >/etc/os-release
     ln -sf bash /bin/sh
-    rm /usr/bin/{apt*,dpkg*,perl}
+    rm /usr/bin/{apt*,dpkg*,perl,tar}
 }
 fingerprint() { gpg -q --with-colons --list-keys "$1" | awk -F : '$1 == "fpr" {print $10}'; }
 rhel_state() {
@@ -363,10 +365,22 @@ case_rhel() {
     undo
     POOLDECK_PACKAGES_KEY_FINGERPRINT=$attacker POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT=$attacker expect 75 prepare apply '::error::.*GPG check FAILED'
     prepare
-    contains "kubectl-$version" rpm -q kubectl site-library containerd.io-2.3.0
+    contains "kubectl-$version" rpm -q kubectl site-library containerd.io-2.3.0 tar
     is_open 10250
     not is_open 8000
     contains '198.51.100.0/24.*10250' firewall-cmd --permanent --list-rich-rules
+
+    # The lab's kernel has br_netfilter built in, so this step pretends that it is in the package.
+    cat steps/prepare.sh - >steps/modules.sh <<'END'
+uname() { if [ "$1" = -r ]; then say "$KERNEL-1.$(command uname -m)"; else command uname "$@"; fi; }
+modprobe() { rpm -q --quiet kernel-modules-extra; }
+module_loaded() { [ "$1" = overlay ] || modprobe; }
+apply() { load_modules; }
+END
+    KERNEL=6.11.0 expect 75 modules apply '::hint::.*newer kernel'
+    KERNEL=6.12.0 POOLDECK_PACKAGES=http://127.0.0.1:9 expect 0 modules apply
+    contains -6.12.0- rpm -q kernel-modules-extra
+    rpm -e kernel-modules-extra
 
     expect 75 update-os apply '::error::.*broken'
     mv /etc/yum.repos.d/broken.repo .
@@ -430,6 +444,24 @@ END
     done
     contains 'replacing the installed key' cat output
     rpm -q example
+}
+
+# Debian's policy confines neither HAProxy nor keepalived, so this does not test the RHEL family's rules for them.
+case_selinux() {
+    contains Enforcing getenforce
+    cp /etc/fstab fstab
+    export POOLDECK_ROLE=control-plane POOLDECK_NODE_IP=$address POOLDECK_VIP=${address%.*}.240 POOLDECK_ROUTER_ID=240
+    expect 0 preflight check
+    prepare
+    expect 0 load-balancer apply
+    expect 0 load-balancer check
+    contains "$POOLDECK_VIP" ip addr
+    restorecon -nvR /etc /usr/libexec >mislabelled
+    not grep -E 'pooldeck|kube|containerd|/etc/(hosts|fstab)' mislabelled
+    clean
+    cmp fstab /etc/fstab
+    contains partition cat /proc/swaps
+    contains Enforcing getenforce
 }
 
 # Debian's own archive is unreachable.

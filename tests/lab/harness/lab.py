@@ -127,6 +127,14 @@ class Lab:
     def sh(self, server: str, script: str, code=0) -> str:
         return self.ctl("exec", server, "sh", "-c", script, code=code).strip()
 
+    def offer_packages(self, server: str, *packages: str):
+        """Adds an apt source with these Debian packages to a server, without installing them."""
+        codename = self.sh(server, ". /etc/os-release; echo $VERSION_CODENAME")
+        repository = pathlib.Path(run(LAB_SOURCE / "debian-packages", codename, "--reinstall", *packages)[0].strip())
+        run("ln", "-sfn", repository, self.dir / "www" / repository.name)
+        url = f"http://{IMAGES.split(':')[0]}:8080/{repository.name}"
+        self.sh(server, f"echo 'deb [trusted=yes] {url} ./' >/etc/apt/sources.list.d/{repository.name}.list")
+
     def kubectl(self, server: str, *args, stdin=None, code=0) -> str:
         return self.ctl("exec", server, *KUBECTL, *args, stdin=stdin, code=code)
 
