@@ -28,7 +28,8 @@ check() {
 
 apply() {
     require_our_cluster
-    hint="delete objects that are not needed, or raise etcd's \`quota-backend-bytes\` in \`cluster_configuration\` and run \`pooldeck pool reconfigure $POOLDECK_POOL\`"
+    # `pool reconfigure` cannot raise the quota, because it writes to the cluster and the alarm returns at once.
+    hint='delete objects that are not needed, or raise `--quota-backend-bytes` in /etc/kubernetes/manifests/etcd.yaml on one control plane after another and in `cluster_configuration`; then repeat the repair'
     active=$(alarms) || retry_later "cannot read etcd's alarms
 $active"
     for member in $(say "$active" | sed -n 's/ NOSPACE$//p'); do
@@ -43,9 +44,9 @@ $large" 'check the logs of the etcd pods'
         [ -n "$large" ] || retry_later "etcd still rejects writes
 $response" 'check the logs of the etcd pods'
         fail "etcd still rejects writes, because its data does not fit its quota
-$large" 'raise `--quota-backend-bytes` in /etc/kubernetes/manifests/etcd.yaml on one control plane after another, then repeat the repair'
+$large" "$hint"
     }
-    [ -z "$large" ] || fail "etcd accepts writes, but its database is still nearly full
+    [ -z "$large" ] || fail "etcd's database is still nearly full, so the alarm may return
 $large" "$hint"
     clear_marker 'etcd-writable-.*'
     set_marker "$marker"

@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Reports etcd's members and alarms, the readiness of the API servers in POOLDECK_CONTROL_PLANES, and whether the endpoint
-# POOLDECK_API answers, if that is set. Read-only. src/model/control_plane.rs parses the output.
+# POOLDECK_API answers, if that is set. With Flannel, also tests the overlay network to each node. Read-only.
+# src/model/control_plane.rs parses the output.
 # Facts: a member list that is not linearizable needs no quorum. Concurrent writes of up to 4096 bytes to a pipe do not mix.
 
 # record SUBJECT COMMAND...: prints `SUBJECT ok|failed OUTPUT` as one line. Of an error, it keeps the innermost cause.
@@ -30,10 +31,29 @@ inspect_etcd() {
     wait
 }
 
+# silent_hosts PORT ADDRESS...: prints those that neither accept nor refuse a TCP connection within two seconds.
+silent_hosts() {
+    port=$1
+    shift
+    # shellcheck disable=SC2016 # for the inner shell
+    answered=$(timeout 2 bash --norc -c 'for host; do { : <"/dev/tcp/$host/$0"; echo "$host"; } & done; wait' "$port" "$@" 2>/dev/null)
+    printf '%s\n' "$@" | grep -vxF "${answered:-none}"
+}
+# Prints this node's address in the overlay, and then those of the nodes that do not answer through it. A closed port is
+# tried first, because the kubelet logs each connection without a TLS handshake.
+inspect_overlay() {
+    ip -o -4 addr show dev flannel.1 | awk '{ sub("/.*", "", $4); print $4; exit }'
+    peers=$(ip -4 route show dev flannel.1 | awk '$2 == "via" { print $3 }')
+    # shellcheck disable=SC2086 # one word per address
+    for port in 9 10250; do [ -z "$peers" ] || peers=$(silent_hosts $port $peers); done
+    say "$peers" | head -n 200
+}
+
 check() {
     [ -r /etc/kubernetes/admin.conf ] || inconclusive 'cannot read /etc/kubernetes/admin.conf'
     for address in $POOLDECK_CONTROL_PLANES; do record "api/$address" api_is_ready "$address" & done
     [ -z "$POOLDECK_API" ] || record endpoint k --server="https://$POOLDECK_API" --request-timeout=5s get --raw=/livez/ping &
+    [ ! -e /sys/class/net/flannel.1 ] || record overlay inspect_overlay &
     has_external_etcd || inspect_etcd
     wait
     say end

@@ -14,9 +14,9 @@ addresses=$({
     [ -n "${POOLDECK_RELEASE:-}" ] || sed -n 's|^ *\([0-9.]*\)/32$|\1|p' /etc/keepalived/pooldeck.conf 2>/dev/null
 } | sort -u)
 
-# A 401 or 403 comes from a running API server that does not allow anonymous requests. A slow etcd makes every API
-# server unready at once. Connections must then neither be cut nor refused, because clients that list everything again
-# would add to the load.
+# A 401 comes from a running API server that does not allow anonymous requests, and a 403 from one that cannot read its
+# RBAC rules. A slow etcd makes every API server unready at once. Connections must then neither be cut nor refused,
+# because clients that list everything again would add to the load.
 haproxy_config() {
     cat <<END
 # $MARK
@@ -39,7 +39,7 @@ listen kube-apiserver
     timeout client 4h
     timeout server 4h
     option httpchk GET /readyz
-    http-check expect rstatus ^(200|401|403)
+    http-check expect rstatus ^(200|401)
     option allbackups
     default-server check inter 1s fastinter 500ms rise 1 fall 3 tcp-ut 10s
 END

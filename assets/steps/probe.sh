@@ -216,12 +216,14 @@ kubelet_credentials() {
     file=/var/lib/kubelet/pki/kubelet-client-current.pem
     ! grep -q "$file" /etc/kubernetes/kubelet.conf || expiries kubelet_certificate "$file" | grep . || emit kubelet_certificate missing
 }
-stopped_load_balancer() {
-    for name in keepalived haproxy; do
-        [ -e "/etc/systemd/system/kube-api-$name.service" ] || continue
-        with_timeout 2 systemctl -q is-active "kube-api-$name"
+node_services() {
+    [ -e /var/lib/pooldeck/claim ] || return 0
+    emit ip_forward "$(first_line /proc/sys/net/ipv4/ip_forward)"
+    for name in containerd kube-api-keepalived kube-api-haproxy; do
+        [ $name = containerd ] || [ -e "/etc/systemd/system/$name.service" ] || continue
+        with_timeout 2 systemctl -q is-active $name
         # 3 means inactive; anything else is a timeout or another error.
-        [ $? != 3 ] || emit stopped_service "kube-api-$name"
+        [ $? != 3 ] || emit stopped_service $name
     done
 }
 # expiries KEY FILE...: reports when the first certificate of each file expires; private keys are skipped. openssl may be
@@ -252,7 +254,7 @@ probe() {
     installed_state
     certificates
     kubelet_credentials
-    stopped_load_balancer
+    node_services
     printf 'pooldeck-probe-end\n'
 }
 probe

@@ -25,7 +25,16 @@ apply() {
         retry_later 'failed to mark the Node as a control plane'
 }
 
+require_manifests() {
+    for component in etcd kube-apiserver kube-controller-manager kube-scheduler; do
+        [ ! -e "/etc/kubernetes/manifests/$component.yaml" ] || continue
+        [ $component != etcd ] || ! has_external_etcd || continue
+        date -u +%Y-%m-%dT%H:%M:%SZ >"$failed"
+        fail "/etc/kubernetes/manifests/$component.yaml is missing" "put it back, or stop the kubelet and run \`pooldeck server replace $POOLDECK_NODE\`"
+    done
+}
 restart() {
+    [ -z "${POOLDECK_ETCD:-}" ] || require_manifests
     for unit in containerd kubelet; do say "$unit is $(systemctl is-active "$unit")"; done
     df -h /var/lib/kubelet || :
     kubelet_errors $(($(date +%s) - 900))

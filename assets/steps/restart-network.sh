@@ -25,6 +25,7 @@ check() { has_marker "$marker" || unsatisfied 'this run has not restarted the po
 
 apply() {
     require_our_cluster
+    [ "$(cat /proc/sys/net/ipv4/ip_forward)" = 1 ] || { say 'enabling IP forwarding'; echo 1 >/proc/sys/net/ipv4/ip_forward; }
     [ "$POOLDECK_CNI" != flannel ] || { remove_stale_interfaces; release_unused_addresses; }
     before=$(network_pods 2>&1) || retry_later "cannot list the node's pods
 $before"
@@ -39,12 +40,15 @@ $before"
     set_marker "$marker"
 }
 
-pod_cidr() { k_node get node "$POOLDECK_NODE" -o 'jsonpath={.spec.podCIDR}' | grep .; }
+read_pod_cidr() { k_node get node "$POOLDECK_NODE" -o 'jsonpath={.spec.podCIDR}'; }
+pod_cidr() { read_pod_cidr | grep .; }
 sandboxes() { timeout 10 ctr -n k8s.io containers ls -q 'labels."io.cri-containerd.kind"==sandbox'; }
 
 # Pods on the host's network, such as etcd, keep running.
 remove_stale_interfaces() {
-    wait_until 90 pod_cidr && cidr=$(pod_cidr) || retry_later 'the Node has no pod CIDR yet' 'check the log of kube-controller-manager'
+    wait_until 90 pod_cidr || :
+    cidr=$(read_pod_cidr 2>&1) || write_failed "read the Node's pod CIDR" "$cidr"
+    [ -n "$cidr" ] || retry_later 'the Node has no pod CIDR yet' 'check the log of kube-controller-manager'
     for link in cni0 flannel.1; do
         [ ! -e "/sys/class/net/$link" ] || [ "$(ip -o -4 addr show dev "$link")" = "$(ip -o -4 addr show dev "$link" to "$cidr")" ] || is_stale=yes
     done

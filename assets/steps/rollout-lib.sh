@@ -33,7 +33,7 @@ local_control_plane_ready() {
     [ -n "${POOLDECK_ETCD:-}" ] || return 0
     control_planes_healthy '' || return
     for component in kube-controller-manager kube-scheduler; do
-        ready=$(k -n kube-system get pod "$component-$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null)
+        ready=$(k -n kube-system get pod "$component-$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) || :
         [ "$ready" = True ] || { unsatisfied "$component is not Ready"; return; }
     done
 }

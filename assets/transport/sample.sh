@@ -1,8 +1,8 @@
 # shellcheck shell=sh disable=SC2154
 # Prints one line of CPU and memory usage for each line on stdin, and exits at end of file. Needs no privileges.
 # Input: MARK. Output: `MARK KEY=VALUE;...`, with the keys of probe.sh and a `fingerprint`.
-# The fingerprint changes with the PIDs of a node's services, the IPv4 addresses and the listening TCP ports. Only the
-# last two start processes, so they are read every 20 seconds, or when the input line is not empty.
+# The fingerprint changes with the PIDs of a node's services, IPv4 forwarding, the IPv4 addresses and the listening TCP
+# ports. Only the last two start processes, so they are read every 20 seconds, or when the input line is not empty.
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 exec 2>/dev/null
 
@@ -41,9 +41,11 @@ while read -r refresh; do
     read -r load _ </proc/loadavg
     read_memory
     read_service_pids
+    # This file ends after a read of one byte, so `read` reports failure, but has the digit.
+    read -r forwarding </proc/sys/net/ipv4/ip_forward
     if [ -n "$refresh" ] || [ "${uptime%.*}" -ge "$network_due" ]; then
         network=$(network_checksum) network_due=$((${uptime%.*} + 20))
     fi
     printf '%s boot_id=%s;uptime=%s;cpu_times=%s;load1=%s;memory=%s;memory_available=%s;fingerprint=%s\n' \
-        "$MARK" "$boot" "$uptime" "$ticks" "$load" "$total" "$available" "$pids$network"
+        "$MARK" "$boot" "$uptime" "$ticks" "$load" "$total" "$available" "$pids$forwarding/$network"
 done

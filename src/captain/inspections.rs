@@ -14,7 +14,7 @@ use crate::{
     model::{
         Pool, PoolName, Role, Script, Server,
         control_plane::{ControlPlaneStatus, Inspection},
-        health::INSPECTION_INTERVAL,
+        health::{FaultKind, INSPECTION_INTERVAL},
     },
     ssh::Transport,
 };
@@ -92,9 +92,12 @@ fn is_current(
     inspection: &Inspection,
     now: Timestamp,
 ) -> bool {
+    let cluster = state.snapshot.observed.pools.get(&pool.name);
+    let mut onsets = cluster.into_iter().flat_map(|it| &it.onsets);
+    let has_network_fault = onsets.any(|it| it.kind == FaultKind::PodNetwork);
     let interval = match &inspection.result {
         Ok(status) if !status.covers(pool) => return false,
-        Ok(status) if status.all_work() => INSPECTION_INTERVAL,
+        Ok(status) if status.all_work() && !has_network_fault => INSPECTION_INTERVAL,
         _ => RETRY_INTERVAL,
     };
     let released_at = &state.snapshot.fleet.released_at;

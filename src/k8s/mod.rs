@@ -1,6 +1,7 @@
 //! Read-only view of Kubernetes clusters. All writes go through step scripts.
 
 mod addons;
+mod backends;
 mod claims;
 mod constraints;
 mod pdb;
@@ -15,7 +16,6 @@ mod volumes;
 mod warnings;
 pub mod watch;
 mod watch_cache;
-mod webhooks;
 
 use std::future::Future;
 

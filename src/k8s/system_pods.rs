@@ -147,8 +147,11 @@ pub(super) fn find_problems(
         .filter_map(|(name, it)| Some((Component::of(name, it)?, &*it.template)))
         .filter(|(component, _)| matches!(component, Component::Cni | Component::KubeProxy))
         .collect();
-    status.lacks_cni_daemon_set =
-        objects.daemon_sets.is_some() && daemon_sets.iter().all(|(it, _)| *it != Component::Cni);
+    let lacks = |component| {
+        objects.daemon_sets.is_some() && daemon_sets.iter().all(|(it, _)| *it != component)
+    };
+    status.lacks_cni_daemon_set = lacks(Component::Cni);
+    status.lacks_kube_proxy = lacks(Component::KubeProxy);
 
     let mut by_node: BTreeMap<(&str, Component), (&str, &CachedPod)> = BTreeMap::new();
     let mut dns = Vec::new();

@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, addons, claims, pdb, pods, snapshot, usage, volumes, warnings::WarningCache,
-    watch_cache::WatchCache, webhooks,
+    ClusterApi, addons, backends, claims, pdb, pods, snapshot, usage, volumes,
+    warnings::WarningCache, watch_cache::WatchCache,
 };
 use crate::{
     model::{ClusterStatus, Pool, Server, endpoint::API_PORT},
@@ -173,8 +173,8 @@ pub async fn stream_snapshots(
     let (mut addon_polls, mut addons) = (addons::poll(client.clone()), None);
     let (mut usage_polls, mut usage_poll) = (usage::poll(&client, pool), None);
     // Without this result, the first snapshot would show the pool's health as unknown.
-    let mut broken_webhooks = webhooks::observe(&client).await;
-    let mut webhook_polls = webhooks::poll(client.clone());
+    let mut backends = backends::observe(&client).await;
+    let mut backend_polls = backends::poll(client.clone());
     let mut snapshot_timer = interval(SNAPSHOT_INTERVAL);
     snapshot_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut ping_timer = interval(PING_INTERVAL);
@@ -200,9 +200,9 @@ pub async fn stream_snapshots(
                 changed |= addons::replace(&mut addons, polled);
                 Ok(None)
             }
-            Some(polled) = webhook_polls.next() => {
-                changed |= polled != broken_webhooks;
-                broken_webhooks = polled;
+            Some(polled) = backend_polls.next() => {
+                changed |= polled != backends;
+                backends = polled;
                 Ok(None)
             }
             poll = usage_polls.next() => {
@@ -247,7 +247,7 @@ pub async fn stream_snapshots(
                 observed_at,
             );
             status.addons.clone_from(&addons);
-            status.broken_webhooks.clone_from(&broken_webhooks);
+            backends.iter().for_each(|it| it.record(&mut status));
             let poll = usage_poll.take();
             status.usage = poll.map(|it| Box::new(it.into_sample(pods, &status.nodes)));
             on_update(status);

@@ -121,10 +121,12 @@ impl Bytes {
 }
 
 impl fmt::Display for Bytes {
-    /// Formats as GiB with at most one decimal: `250.8 GiB`, `48 GiB`.
+    /// Formats as GiB with at most one decimal: `250.8 GiB`, `48 GiB`. A few MiB are formatted as such.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let gib = self.as_gib();
-        if (gib - gib.round()).abs() < 0.05 {
+        if self.0 >= 1 << 20 && gib < 0.05 {
+            write!(f, "{} MiB", self.0 >> 20)
+        } else if (gib - gib.round()).abs() < 0.05 {
             write!(f, "{gib:.0} GiB")
         } else {
             write!(f, "{gib:.1} GiB")

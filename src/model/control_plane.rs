@@ -1,9 +1,10 @@
-//! The state of a pool's etcd, API servers and API endpoint, as seen from one control plane.
+//! The state of a pool's etcd, API servers, API endpoint and overlay network, as seen from one control plane.
 //!
 //! `assets/steps/inspect-control-plane.sh` reports it. The output is untrusted, so it is bounded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
     sync::Arc,
 };
 
@@ -48,6 +49,27 @@ pub struct ControlPlaneStatus {
     pub api_servers: BTreeMap<ServerName, Result<(), String>>,
     /// Why the virtual IP or external load balancer does not lead to an API server.
     pub endpoint_error: Option<String>,
+    /// `None` without Flannel's VXLAN interface.
+    pub overlay: Option<OverlayStatus>,
+}
+
+/// Which nodes one control plane reaches through Flannel. A node has the first address of its pod CIDR.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OverlayStatus {
+    /// The control plane that made the test.
+    pub observer: Ipv4Addr,
+    /// At most 200 nodes that did not answer, including those that are down.
+    pub unreachable: BTreeSet<Ipv4Addr>,
+}
+
+impl OverlayStatus {
+    fn parse(text: &str) -> Option<Self> {
+        let mut addresses = text.split(' ').map_while(|it| it.parse().ok());
+        Some(Self {
+            observer: addresses.next()?,
+            unreachable: addresses.take(200).collect(),
+        })
+    }
 }
 
 impl ControlPlaneStatus {
@@ -86,6 +108,7 @@ impl ControlPlaneStatus {
                 .get("endpoint")
                 .err()
                 .filter(|_| has_load_balancer(pool)),
+            overlay: responses.get("overlay").ok().and_then(OverlayStatus::parse),
         })
     }
 
@@ -114,6 +137,7 @@ impl ControlPlaneStatus {
                 .map(|(name, _)| (name.clone(), Ok(())))
                 .collect(),
             endpoint_error: None,
+            overlay: None,
         }
     }
 

@@ -272,7 +272,10 @@ pub struct Facts {
     /// When `server repair` last restarted the kubelet without success during this boot.
     #[serde(skip_serializing_if = "is_default")]
     pub restart_failed: Option<Timestamp>,
-    /// The virtual IP's systemd units that are installed but not active.
+    /// IPv4 forwarding is off. Only reported by claimed servers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub forwarding_disabled: bool,
+    /// Which of containerd and the virtual IP's systemd units are not active on a claimed server.
     #[serde(skip_serializing_if = "is_default")]
     pub stopped_services: Vec<String>,
 }
@@ -403,6 +406,8 @@ pub struct ClusterStatus {
     pub dns_problem: Option<String>,
     /// No `DaemonSet` belongs to a CNI that pooldeck recognizes.
     pub lacks_cni_daemon_set: bool,
+    /// kube-proxy has no `DaemonSet`.
+    pub lacks_kube_proxy: bool,
     /// `None` if they could not be checked.
     pub broken_webhooks: Option<Vec<BrokenWebhook>>,
     /// Set by the captain, over SSH, even while the API server is unreachable. Read it through

@@ -142,21 +142,24 @@ impl<'a> PlanContext<'a> {
                 .filter(|(name, _)| cluster.nodes.contains_key(name.as_str()))
                 .count()
         };
-        let cause = match self.cluster(pool) {
+        let (cause, hint) = match self.cluster(pool) {
             // A control plane without a Node, as a cancelled restore leaves, is not an etcd member.
             Ok(cluster) if usize::from(ready) > registered(cluster) / 2 => return Ok(()),
-            Ok(_) => format!("only {ready} of {total} control planes are Ready"),
-            Err(error) => Diagnostic::from(error).summary(),
+            Ok(_) => (
+                format!("only {ready} of {total} control planes are Ready"),
+                options_without_quorum(pool),
+            ),
+            Err(error) => (
+                Diagnostic::from(error).summary(),
+                api_unreachable_hint(self.observed, pool, self.now),
+            ),
         };
         let message = format!(
             "cannot change the control planes of pool \"{}\" without etcd quorum",
             pool.name
         );
         let error = Diagnostic::new(ErrorKind::Unavailable, message);
-        Err(error
-            .with_cause(cause)
-            .with_hint(options_without_quorum(pool))
-            .into())
+        Err(error.with_cause(cause).with_hint(hint).into())
     }
 
     /// Fails if pooldeck cannot add or remove control planes of this pool.

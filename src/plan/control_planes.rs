@@ -21,7 +21,7 @@ use super::{
     repos::{ResolvedRepos, parse_version},
     select::CapacityWeights,
 };
-use crate::model::{Capacity, Endpoint, Observed, Pool, Role, ServerName};
+use crate::model::{Capacity, ConnectErrorKind, Endpoint, Observed, Pool, Role, ServerName};
 
 /// Returns how many etcd members can fail without losing quorum.
 ///
@@ -65,12 +65,20 @@ pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) ->
             .get(*name)
             .is_some_and(|it| it.error.is_some())
     };
-    if names.iter().filter(is_down).count() > fault_tolerance(names.len()) {
-        return options_without_quorum(pool);
+    // A host that refuses the connection or the login is running.
+    let may_be_lost = |name: &&ServerName| {
+        let error = observed.servers.get(*name).and_then(|it| it.error.as_ref());
+        error.is_some_and(|it| it.kind.is_gone() && it.kind != ConnectErrorKind::Refused)
+    };
+    if names.iter().filter(may_be_lost).count() > fault_tolerance(names.len()) {
+        let options = options_without_quorum(pool);
+        return format!("check with kubectl whether only SSH fails; otherwise {options}");
     }
     match names.first() {
         None => "check the control plane".to_owned(),
-        Some(name) if is_down(&name) => format!("restore SSH access to {name} first"),
+        Some(name) if is_down(&name) => {
+            format!("restore SSH access to {name} first; the cluster may still be working")
+        }
         Some(name)
             if observed
                 .renewal_deadline(pool, name)

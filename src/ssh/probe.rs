@@ -99,6 +99,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         backup: BackupStatus::parse(values.first("backup")),
         kubelet_certificate: KubeletCertificate::parse(values.first("kubelet_certificate")),
         restart_failed: values.first("restart_failed").parse().ok(),
+        forwarding_disabled: values.first("ip_forward") == "0",
         stopped_services: values.list("stopped_service"),
     };
     Ok((facts, values.usage()))
@@ -109,8 +110,8 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
 pub struct Sample {
     pub usage: Usage,
     pub boot: Option<BootId>,
-    /// An opaque value that changes with the PIDs of the kubelet, keepalived and HAProxy, the IPv4
-    /// addresses and the listening TCP ports.
+    /// An opaque value that changes with the PIDs of the kubelet, keepalived and HAProxy, IPv4
+    /// forwarding, the IPv4 addresses and the listening TCP ports.
     pub fingerprint: String,
 }
 

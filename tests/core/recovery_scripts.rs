@@ -48,9 +48,12 @@ fn run(dir: &Path, script: &Script) -> (String, i32) {
             "PATH=/usr/local/sbin",
             &format!("PATH={}:/usr/local/sbin", dir.display()),
         );
-    let mut shell = Command::new("sh");
-    let output = shell
-        .args(["-c", &text, "sh", script.verb.as_str()])
+    // The text is longer than Linux allows for one argument.
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    let output = Command::new("sh")
+        .arg(file.path())
+        .arg(script.verb.as_str())
         .output()
         .unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();

@@ -111,11 +111,23 @@ class ControlPlaneFaults(HealthScenario):
         self.lab.sh("s05", "mv /root/etcd.yaml /etc/kubernetes/manifests/")
         self.await_healthy(180)
 
-    def test_8_deleted_flannel_daemon_set(self):
-        self.k("-n", "kube-flannel", "delete", "daemonset", "--all")
-        self.await_alert("web/cni-missing")
-        self.go("pool", "repair", "web")
-        self.await_healthy(120)
+    def test_8_partitioned_etcd_member_gets_no_requests(self):
+        rules = "for chain in INPUT OUTPUT; do iptables {} $chain -p tcp --dport 2380 -j DROP; done"
+        self.lab.sh("s05", rules.format("-I"))
+        self.assertIn("2380", self.await_alert("s05/etcd-member")["hint"])
+        eventually("its node is NotReady", lambda: not self.lab.nodes("s01")["s05"], 180, interval=3)
+        self.assertIn("2380", self.alerts()["s05/etcd-member"]["hint"])
+        for _ in range(6):
+            self.k("get", "--raw=/readyz")
+        self.lab.sh("s05", rules.format("-D"))
+        self.await_healthy(240)
+
+    def test_9_missing_manifest_is_named(self):
+        self.lab.sh("s02", "mv /etc/kubernetes/manifests/kube-scheduler.yaml /root/")
+        self.await_alert("s02/control-plane-pod")
+        self.assertIn("kube-scheduler.yaml is missing", self.go("server", "repair", "s02", code=None))
+        self.lab.sh("s02", "mv /root/kube-scheduler.yaml /etc/kubernetes/manifests/")
+        eventually("the fault clears", lambda: "s02/control-plane-pod" not in self.alerts())
 
 
 if __name__ == "__main__":

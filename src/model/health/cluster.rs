@@ -26,6 +26,7 @@ impl PoolHealth<'_> {
             etcd.and_then(size),
             self.vip_conflict(),
             cluster.and_then(|it| self.missing_cni(it)),
+            cluster.and_then(|it| self.missing_kube_proxy(it)),
             cluster.and_then(dns),
             cluster.and_then(webhooks),
             self.unknown(),
@@ -114,13 +115,8 @@ impl PoolHealth<'_> {
         let mut in_service =
             control_planes.filter(|(name, _)| self.fleet.maintenance(name, self.now).is_none());
         let (name, unit) = in_service.find_map(|(name, _)| {
-            Some((
-                name,
-                self.observed
-                    .current_facts(name)?
-                    .stopped_services
-                    .first()?,
-            ))
+            let mut stopped = self.observed.current_facts(name)?.stopped_services.iter();
+            Some((name, stopped.find(|it| it.starts_with("kube-api-"))?))
         })?;
         Some((
             FaultKind::VipFailover,
@@ -161,6 +157,19 @@ impl PoolHealth<'_> {
                 FaultKind::CniMissing,
                 cause,
                 Remedy::Pool("install Flannel again"),
+            )
+        })
+    }
+
+    /// Reports it only with Flannel, because other CNIs can replace kube-proxy.
+    fn missing_kube_proxy(&self, cluster: &ClusterStatus) -> Option<Diagnosis> {
+        (cluster.lacks_kube_proxy && self.pool.cni == Cni::Flannel).then(|| {
+            let cause = "kube-proxy's DaemonSet does not exist, so Services are not updated";
+            let hint = "run `kubeadm upgrade node phase addon kube-proxy` on a control plane";
+            (
+                FaultKind::KubeProxyMissing,
+                cause.to_owned(),
+                Remedy::Manual(hint.to_owned()),
             )
         })
     }
@@ -212,7 +221,7 @@ fn size(etcd: &EtcdStatus) -> Option<Diagnosis> {
 }
 
 fn dns(cluster: &ClusterStatus) -> Option<Diagnosis> {
-    let hint = "see `kubectl -n kube-system logs deployment/coredns`, and check its replicas and ConfigMap";
+    let hint = "see `kubectl -n kube-system logs deployment/coredns`, and check its replicas and ConfigMap; `kubeadm upgrade node phase addon coredns` on a control plane recreates its Service";
     let cause = cluster.dns_problem.clone()?;
     Some((FaultKind::CoreDns, cause, Remedy::Manual(hint.to_owned())))
 }

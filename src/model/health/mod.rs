@@ -45,6 +45,7 @@ pub enum FaultKind {
     /// The virtual IP cannot move to a control plane, because its keepalived or HAProxy is stopped.
     VipFailover,
     CniMissing,
+    KubeProxyMissing,
     #[serde(rename = "coredns")]
     #[strum(to_string = "coredns")]
     CoreDns,
@@ -81,6 +82,7 @@ impl FaultKind {
             Self::VipConflict => "VIP conflict",
             Self::VipFailover => "no failover",
             Self::CniMissing => "no CNI",
+            Self::KubeProxyMissing => "no kube-proxy",
             Self::CoreDns => "no DNS",
             Self::Webhook => "webhook down",
             Self::HealthUnknown => "unknown",
@@ -107,15 +109,28 @@ impl FaultKind {
         self.is_outage() || matches!(self, Self::CniMissing)
     }
 
+    /// Returns whether the fault has a grace period and is observed through the API server.
+    const fn needs_api(self) -> bool {
+        matches!(
+            self,
+            Self::CniMissing
+                | Self::KubeProxyMissing
+                | Self::CoreDns
+                | Self::Webhook
+                | Self::ControlPlanePod
+                | Self::PodNetwork
+        )
+    }
+
     /// Returns how long the fault must last before it is reported, because a healthy cluster shows
     /// it briefly: during an election, a failover or the restart of a pod.
     const fn grace(self) -> SignedDuration {
         SignedDuration::from_secs(match self {
             Self::EtcdQuorum | Self::EtcdMember | Self::ApiServer | Self::ApiEndpoint => 15,
-            Self::Webhook | Self::VipFailover => 20,
+            Self::Webhook | Self::VipFailover | Self::PodNetwork => 20,
             // The probe of the previous holder can take this long to show a failover.
             Self::VipConflict => 25,
-            Self::CniMissing | Self::CoreDns | Self::ControlPlanePod | Self::PodNetwork => 30,
+            Self::CniMissing | Self::CoreDns | Self::ControlPlanePod | Self::KubeProxyMissing => 30,
             Self::HealthUnknown => 45,
             Self::EtcdAlarm
             | Self::EtcdExtraMember
@@ -271,7 +286,17 @@ impl<'a> PoolHealth<'a> {
             server: fault.server,
             since: fault.since.unwrap_or(self.now),
         };
-        self.faults().into_iter().map(onset).collect()
+        let mut onsets: Vec<_> = self.faults().into_iter().map(onset).collect();
+        // Otherwise each reconnection would hide a lasting fault for its grace period.
+        if let (None, Some(status)) = (self.cluster(), self.observed.pools.get(&self.pool.name)) {
+            let hidden: Vec<_> = status
+                .onsets
+                .iter()
+                .filter(|it| !onsets.contains(it) && it.kind.needs_api())
+                .collect();
+            onsets.extend(hidden.into_iter().cloned());
+        }
+        onsets
     }
 
     /// Returns the latest inspection of the control plane.

@@ -21,11 +21,13 @@ impl PoolHealth<'_> {
         let (kind, cause, remedy) = (check.not_joined())
             .or_else(|| check.certificate())
             .or_else(|| check.address())
+            .or_else(|| check.etcd_partition())
             .or_else(|| check.readiness())
             .or_else(|| check.etcd_member())
             .or_else(|| check.control_plane())
             .or_else(|| check.startup_taint())
-            .or_else(|| check.pod_network())?;
+            .or_else(|| check.pod_network())
+            .or_else(|| check.overlay())?;
         Some(self.fault(kind, Some(name), cause, remedy))
     }
 }
@@ -152,6 +154,9 @@ impl NodeCheck<'_> {
                     Remedy::Node(NodeRemedy::Reboot),
                 )
             }
+            Some(facts) if facts.stopped_services.iter().any(|it| it == "containerd") => {
+                ("because containerd is not running", restart)
+            }
             Some(facts) if !facts.runs_kubelet() => ("and its kubelet is not running", restart),
             Some(_) if node.lacks_cni => (
                 "because it has no CNI configuration",
@@ -176,6 +181,27 @@ impl NodeCheck<'_> {
         Some(Remedy::Manual(format!("{}; {}", fault.cause, fault.hint())))
     }
 
+    /// Reports a running member without a leader. Its node then becomes NotReady too, because its
+    /// kubelet uses the local API server.
+    fn etcd_partition(&self) -> Option<Diagnosis> {
+        let etcd = self
+            .health
+            .etcd()
+            .ok()?
+            .filter(|_| self.is_control_plane())?;
+        let member = etcd.member_on(self.health.pool, self.name)?;
+        let is_cut_off = member.status.is_ok() && !member.is_learner && !member.is_healthy();
+        (is_cut_off && etcd.voters().has_quorum()).then(|| {
+            let hint = "allow TCP port 2380 between the control planes";
+            let cause = "its etcd member cannot reach the leader";
+            (
+                FaultKind::EtcdMember,
+                cause.to_owned(),
+                Remedy::Manual(hint.to_owned()),
+            )
+        })
+    }
+
     fn etcd_member(&self) -> Option<Diagnosis> {
         let (pool, name) = (self.health.pool, self.name);
         let etcd = self
@@ -196,10 +222,6 @@ impl NodeCheck<'_> {
                     "run `etcdctl member promote {:x}`, or {replace}",
                     member.id
                 )),
-            ),
-            Some((member, _)) if !member.is_healthy() && etcd.voters().has_quorum() => (
-                "its etcd member cannot reach the leader".to_owned(),
-                Remedy::Manual("allow TCP port 2380 between the control planes".to_owned()),
             ),
             Some(_) => return None,
         };
@@ -252,11 +274,45 @@ impl NodeCheck<'_> {
         let node = self.node.filter(|it| it.ready)?;
         let cause = self
             .stale_pod_cidr(node)
+            .or_else(|| {
+                let cause = "IP forwarding is disabled (net.ipv4.ip_forward)";
+                self.facts?.forwarding_disabled.then(|| cause.to_owned())
+            })
             .or_else(|| node.network_problem.clone())?;
         let remedy = self
             .pool_remedy()
             .unwrap_or(Remedy::Node(NodeRemedy::RestartNetwork));
         Some((FaultKind::PodNetwork, cause, remedy))
+    }
+
+    /// Reports a running node that the inspecting control plane cannot reach through Flannel. If
+    /// that control plane reaches none of several nodes, the fault is its own.
+    fn overlay(&self) -> Option<Diagnosis> {
+        let overlay = self.health.control_plane().ok()?.overlay.as_ref();
+        let overlay = overlay.filter(|it| !it.unreachable.is_empty())?;
+        let address = |node: &NodeStatus| Some(node.pod_cidr.filter(|_| node.ready)?.network());
+        // A node stays Ready for most of a minute after it goes down, but SSH fails at once.
+        let own = self.facts.and(self.node).and_then(address)?;
+        if own != overlay.observer && !overlay.unreachable.contains(&own) {
+            return None;
+        }
+        let nodes = &self.health.cluster()?.nodes;
+        let running = self.health.pool.members.keys();
+        let running = running.filter(|it| self.health.observed.current_facts(it).is_some());
+        let peers = running.filter_map(|name| Some((name, address(nodes.get(name.as_str())?)?)));
+        let (observer, peers): (Vec<_>, Vec<_>) = peers.partition(|it| it.1 == overlay.observer);
+        let is_isolated =
+            peers.len() > 1 && peers.iter().all(|it| overlay.unreachable.contains(&it.1));
+        let cause = match (own == overlay.observer, is_isolated) {
+            (true, true) => "its pod traffic reaches no other node".to_owned(),
+            (false, false) => format!("pod traffic between it and {} is lost", observer.first()?.0),
+            _ => return None,
+        };
+        let hint = format!(
+            "allow UDP port 8472 between the nodes; `pooldeck pool set-sources {}` restores the rules of ufw and firewalld",
+            self.health.pool.name
+        );
+        Some((FaultKind::PodNetwork, cause, Remedy::Manual(hint)))
     }
 
     /// A Node that registers again may get another pod CIDR, which Flannel's bridge plugin rejects.

@@ -1,4 +1,5 @@
-//! Polls a cluster for admission webhooks that fail closed and have no backend.
+//! Polls the backends of the Services that a cluster depends on: DNS, and admission webhooks that
+//! fail closed.
 //!
 //! A webhook that is called by URL is not checked, because Kubernetes knows nothing of its backend.
 
@@ -17,14 +18,32 @@ use kube::{Api, Client, ResourceExt, api::ListParams};
 use tokio::time::{sleep, timeout};
 
 use super::addons::list;
-use crate::model::cluster_health::BrokenWebhook;
+use crate::model::{ClusterStatus, cluster_health::BrokenWebhook};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REPORTED: usize = 10;
 
+/// The result of one poll.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Backends {
+    broken_webhooks: Vec<BrokenWebhook>,
+    has_dns: bool,
+}
+
+impl Backends {
+    /// Adds the result to `status`. A problem of CoreDNS's pods takes precedence over its Service's.
+    pub(super) fn record(&self, status: &mut ClusterStatus) {
+        status.broken_webhooks = Some(self.broken_webhooks.clone());
+        if !self.has_dns && status.dns_problem.is_none() {
+            let problem = "the Service kube-system/kube-dns is missing or has no ready endpoint";
+            status.dns_problem = Some(problem.to_owned());
+        }
+    }
+}
+
 /// Returns an endless stream of the polls that follow [`observe`].
-pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Vec<BrokenWebhook>>> {
+pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Backends>> {
     let polls = stream::unfold(client, |client| async move {
         sleep(POLL_INTERVAL).await;
         Some((observe(&client).await, client))
@@ -32,9 +51,15 @@ pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Vec<BrokenWebhoo
     polls.boxed()
 }
 
-/// Returns the broken webhooks, or `None` if a request failed.
-pub(super) async fn observe(client: &Client) -> Option<Vec<BrokenWebhook>> {
-    timeout(POLL_TIMEOUT, find_broken(client)).await.ok()?
+/// Polls once. Returns `None` if a request failed.
+pub(super) async fn observe(client: &Client) -> Option<Backends> {
+    let poll = async {
+        Some(Backends {
+            broken_webhooks: find_broken(client).await?,
+            has_dns: has_backend(client, "kube-system/kube-dns").await?,
+        })
+    };
+    timeout(POLL_TIMEOUT, poll).await.ok()?
 }
 
 async fn find_broken(client: &Client) -> Option<Vec<BrokenWebhook>> {
