@@ -19,5 +19,10 @@ helm:
     envoy: {enabled: false}
     operator:
       replicas: 1
-      # New workers are tainted until the pod network works, which needs the operator.
-      tolerations: [{operator: Exists}]
+      # Replaces the chart's list. Tolerating every taint would let the operator return to a drained node.
+      tolerations:
+        - {key: node-role.kubernetes.io/control-plane, operator: Exists}
+        - {key: node.kubernetes.io/not-ready, operator: Exists}
+        - {key: node.cloudprovider.kubernetes.io/uninitialized, operator: Exists}
+        # New workers are tainted until the pod network works, which needs the operator.
+        - {key: pooldeck/startup, operator: Exists}
