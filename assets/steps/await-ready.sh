@@ -66,7 +66,7 @@ apply() {
             await_progress "$limit" is_ready cni_progress || not_ready
             ;;
     esac
-    wait_until "$limit" all_members_vote || retry_later "not all etcd members became voters within $limit s: $(all_members_vote)" 'check `crictl logs` of etcd on that server'
+    wait_until "$limit" all_members_vote || retry_later "not all etcd members became voters within $limit s: $(all_members_vote)" 'check the etcd log in /var/log/pods on that server'
     [ -z "${token:-}" ] || wait "$token" || retry_later 'failed to delete the bootstrap token'
 }
 # Deletes a control-plane join's bootstrap token, the uploaded certificates and the token that would expire them.

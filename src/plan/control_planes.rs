@@ -89,7 +89,7 @@ pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) ->
                 pool.name
             )
         }
-        Some(name) => format!("see `crictl ps -a` and `journalctl -u kubelet` on {name}"),
+        Some(name) => format!("check `journalctl -u kubelet` and /var/log/pods on {name}"),
     }
 }
 

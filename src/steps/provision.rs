@@ -76,7 +76,7 @@ pub(super) const PREWARM: StepSpec = StepSpec {
 pub(super) const INIT: StepSpec = StepSpec {
     description: "Create the cluster with kubeadm init",
     label: "init",
-    hint: "check `journalctl -u kubelet` and `crictl ps -a` on the server",
+    hint: "check `journalctl -u kubelet` and /var/log/pods on the server",
     // The sum of kubeadm's own timeouts, plus resetting a failed attempt.
     timeout_s: 720,
     applies_to: AppliesTo::Joining,
