@@ -45,7 +45,6 @@ pub(super) async fn connect(
     };
     let path = service.system_path().await?;
     let system = service.get(&path).await?;
-    let text = |key: &str| system[key].as_str().unwrap_or_default();
     let reset_path = system["Actions"]["#ComputerSystem.Reset"]["target"]
         .as_str()
         .ok_or_else(|| {
@@ -55,7 +54,7 @@ pub(super) async fn connect(
             )
         })?;
     Ok(BmcSession {
-        hardware: HardwareId::new(text("UUID"), text("SerialNumber")),
+        hardware: hardware_id(&system),
         power: power_state(&system),
         switch: Box::new(System {
             service,
@@ -63,6 +62,17 @@ pub(super) async fn connect(
             reset_path: reset_path.to_owned(),
         }),
     })
+}
+
+/// Returns the UUID and serial number that the host has in its DMI table.
+///
+/// On Dell servers that serial number is the service tag. iDRAC reports it as `SKU`, and has a
+/// different number in `SerialNumber`.
+fn hardware_id(system: &Value) -> HardwareId {
+    let text = |key: &str| system[key].as_str().unwrap_or_default();
+    let is_dell = text("Manufacturer").starts_with("Dell");
+    let serial = if is_dell { "SKU" } else { "SerialNumber" };
+    HardwareId::new(text("UUID"), text(serial))
 }
 
 fn power_state(system: &Value) -> PowerState {
@@ -122,5 +132,30 @@ impl PowerSwitch for System {
             .request(Method::POST, &self.reset_path)
             .json(&body);
         Box::pin(async { http::send(request).await.map(drop) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serial_number_is_the_sku_only_on_dell() {
+        let uuid = "f0112233-4455-6677-8899-aabbccddee0f";
+        for (manufacturer, sku, expected) in [
+            (Some("Dell Inc."), Some("7XK2M93"), "7XK2M93"),
+            (Some("Dell Inc."), None, ""),
+            (Some("HPE"), Some("P19766-B21"), "CN7016A42"),
+            (None, Some("P19766-B21"), "CN7016A42"),
+        ] {
+            let system = json!({
+                "Manufacturer": manufacturer,
+                "SKU": sku,
+                "SerialNumber": "CN7016A42",
+                "UUID": uuid,
+            });
+            let expected = HardwareId::new(uuid, expected);
+            assert_eq!(hardware_id(&system), expected, "{system}");
+        }
     }
 }
