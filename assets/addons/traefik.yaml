@@ -1,5 +1,5 @@
 name: traefik
-version: v3.7.1
+version: v3.7.20
 description: Ingress controller with TLS
 provides: [ingress]
 requires: ['{% if settings.service_type == "LoadBalancer" %}load-balancer{% endif %}']
@@ -27,7 +27,7 @@ settings:
     description: also serve Ingresses that name no class
     default: true
 images:
-  - docker.io/library/traefik:v3.7.1
+  - docker.io/library/traefik:v3.7.20
 wait:
   - resource: service/traefik
     namespace: traefik
@@ -119,7 +119,7 @@ template: |
           seccompProfile: {type: RuntimeDefault}
         containers:
           - name: traefik
-            image: docker.io/library/traefik:v3.7.1
+            image: docker.io/library/traefik:v3.7.20
             args:
               - --entrypoints.web.address=:8000
               - --entrypoints.websecure.address=:8443

@@ -134,7 +134,7 @@ fn default_pod_cidr_avoids_explicit_service_cidr() {
 #[test]
 fn control_planes_span_zones_and_join_serially() {
     let small = |name, zone| server(name).size(2, 4).zone(zone);
-    let fixture = fleet_of([
+    let fixture = fleet_of(vec![
         small("s01", "a"),
         small("s02", "a"),
         small("s03", "a"),
