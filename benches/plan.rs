@@ -60,6 +60,7 @@ fn server(n: u32) -> (pooldeck::model::ServerName, Server) {
             user: None,
             key_file: None,
             sudo: false,
+            sudo_password: false,
             options: Vec::new(),
             host_key: None,
         },

@@ -68,6 +68,7 @@ fn server(name: &str) -> Server {
             key_file: None,
             // s05 uses a non-root login.
             sudo: name == "s05",
+            sudo_password: false,
             options: Vec::new(),
             host_key: None,
         },

@@ -149,6 +149,7 @@ fn server(name: &ServerName) -> Server {
             user: None,
             key_file: None,
             sudo: true,
+            sudo_password: false,
             options: Vec::new(),
             host_key: None,
         },

@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use kube::config::Kubeconfig;
 use secrecy::ExposeSecret;
 
-use super::capture::{SSH_TIMEOUT, capture};
+use super::capture::run_as_root;
 use crate::{
     model::{
         Diagnostic, Endpoint, ErrorKind, Fleet, HostPort, Member, Pool, PoolName, Role, Server,
-        SshAccess, script_output,
+        script_output,
     },
     ssh,
 };
@@ -18,7 +18,7 @@ use crate::{
 pub fn admin(fleet: &Fleet, pool: &Pool) -> Result<String, Diagnostic> {
     let fetch = |server: &Server, member: &Member| {
         rebuild(
-            &read_admin_conf(&server.access)?,
+            &read_admin_conf(server)?,
             &pool.name,
             &pool.api(),
             direct_address(pool, member),
@@ -92,14 +92,11 @@ pub fn from_control_plane<T>(
         ))
 }
 
-fn read_admin_conf(access: &SshAccess) -> Result<String, Diagnostic> {
+fn read_admin_conf(server: &Server) -> Result<String, Diagnostic> {
     // Separates the file from what the login shell prints before and after it.
     const MARKER: &str = "#pooldeck-kubeconfig";
-    let sudo = if access.needs_sudo() { "sudo -n " } else { "" };
-    let command = format!(
-        r#"{sudo}sh -c 'echo "{MARKER}" && timeout 30 cat /etc/kubernetes/admin.conf && echo "{MARKER}"'"#
-    );
-    let output = capture(ssh::operator_command(access, &command), "", SSH_TIMEOUT)?;
+    let text = format!("timeout 30 cat /etc/kubernetes/admin.conf && echo '{MARKER}'");
+    let output = run_as_root(server, &text, MARKER)?;
     if !output.status.success() {
         return Err(script_output::diagnose(&String::from_utf8_lossy(
             &output.stderr,

@@ -10,10 +10,10 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use self::capture::{SSH_TIMEOUT, capture};
+use self::capture::run_as_root;
 use crate::{
     model::{
-        Diagnostic, ErrorKind, Member, Pool, RunId, Script, ScriptVerb, SshAccess,
+        Diagnostic, ErrorKind, Member, Pool, RunId, Script, ScriptVerb, Server,
         access::{AccessRequest, Grant},
         script_output,
     },
@@ -192,7 +192,7 @@ fn run<T>(
         let script = variables
             .iter()
             .fold(script, |it, (key, value)| it.with(key, value));
-        parse(&fetch(&server.access, &script)?, pool, member).ok_or_else(|| {
+        parse(&fetch(server, &script)?, pool, member).ok_or_else(|| {
             Diagnostic::new(ErrorKind::Unavailable, "the server's response is malformed")
                 .with_hint("check that kubectl on the server matches the cluster's version")
         })
@@ -201,11 +201,12 @@ fn run<T>(
 
 /// Runs `script` over SSH and returns its stdout. Errors quote only stderr, because stdout may hold
 /// a token.
-fn fetch(access: &SshAccess, script: &Script) -> Result<String, Diagnostic> {
+fn fetch(server: &Server, script: &Script) -> Result<String, Diagnostic> {
     const MARKER: &str = "#pooldeck-access";
-    let (command, input) = ssh::scripts::for_ssh(script, access.needs_sudo(), MARKER)
+    let text = ssh::scripts::render(ssh::scripts::file, script)
         .ok_or_else(|| Diagnostic::new(ErrorKind::Internal, "the script is not embedded"))?;
-    let output = capture(ssh::operator_command(access, &command), &input, SSH_TIMEOUT)?;
+    let text = format!("set -- {}\n{text}", script.verb.as_str());
+    let output = run_as_root(server, &text, MARKER)?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     match stdout.split_once(MARKER) {
         Some((_, text)) if output.status.success() => Ok(text.to_owned()),

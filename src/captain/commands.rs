@@ -119,6 +119,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 }
             }
             CommandKind::SetFleet(update) => set_fleet(&mut self.state, key, command, *update),
+            CommandKind::RetrySudo(names) => {
+                let result = self.retry_sudo(names);
+                respond(&mut self.state, result)
+            }
             CommandKind::Trust(server) => {
                 self.transport.clear_host_key_error(server);
                 if let Some(server) = self.state.snapshot.fleet.servers.get(server) {
@@ -245,6 +249,14 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             unprobed: names.into_iter().collect(),
             since: now,
         }
+    }
+
+    fn retry_sudo(&self, names: &[ServerName]) -> CommandResult {
+        let servers = &self.state.snapshot.fleet.servers;
+        for server in names.iter().filter_map(|name| servers.get(name)) {
+            self.transport.retry_sudo_password(server);
+        }
+        CommandResult::Done("the next probe tries the sudo password".to_owned())
     }
 
     /// Whether all probes and the pool's API have responded, or the wait has timed out.
@@ -869,6 +881,10 @@ fn describe_command(kind: &CommandKind) -> Option<String> {
         }
         CommandKind::CollectLogs(request) => format!("collect the logs of {}", request.pool),
         CommandKind::SetFleet(update) => format!("set {update}"),
+        CommandKind::RetrySudo(names) => {
+            let names: Vec<_> = names.iter().map(ServerName::as_str).collect();
+            format!("retry the sudo password on {}", names.join(", "))
+        }
         CommandKind::Trust(server) => format!("trust the host key of {server}"),
         CommandKind::Forget(server) => format!("forget the machine ID of {server}"),
         CommandKind::Protect { pool, on: true, .. } => format!("protect {pool}"),

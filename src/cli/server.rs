@@ -231,7 +231,11 @@ fn inventory_lines(server: &Server) -> [String; 3] {
     let via = access.proxy().map_or_else(String::new, |it| {
         format!(", proxy {}", it.public_value().unwrap_or("command"))
     });
-    let sudo = if access.sudo { ", with sudo" } else { "" };
+    let sudo = match (access.sudo, access.sudo_password) {
+        (true, true) => ", with sudo and a password",
+        (true, false) => ", with sudo",
+        (false, _) => "",
+    };
     [
         field("Defined at", &server.location),
         field("Zone", or_dash(server.zone.as_ref())),
@@ -297,6 +301,12 @@ fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     super::inventory::mention_warnings(ctx, &status.snapshot)?;
     for name in names {
         find(&status, name)?;
+    }
+    let snapshot = &status.snapshot;
+    let is_refused = |name: &&ServerName| snapshot.is_sudo_password_refused(name);
+    let refused: Vec<_> = names.iter().filter(is_refused).cloned().collect();
+    if !refused.is_empty() {
+        session::submit(ctx, &opened, CommandKind::RetrySudo(refused))?;
     }
     let since = ctx.now();
     let accepted = session::submit(ctx, &opened, CommandKind::Check(names.to_vec()))?;

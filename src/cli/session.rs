@@ -12,7 +12,7 @@ use super::{CliContext, CliError, CliResult};
 use crate::{
     client::{self, ApiClient, CaptainLauncher, OpenStore},
     inventory::{self, Environment, Inventory},
-    model::{Diagnostic, ErrorKind, Fleet, RunId, logs::LogRequest},
+    model::{Diagnostic, ErrorKind, Fleet, RunId, SshAccess, SudoPassword, logs::LogRequest},
     status::FleetStatus,
     store::{
         StoreError,
@@ -109,11 +109,15 @@ pub(super) fn open_for_ssh(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     Ok(opened)
 }
 
-/// Reads the operator's inventory if `fleet` has SSH options that are not kept in the store.
+/// Reads the operator's inventory if `fleet` has SSH options or sudo passwords, which are not kept in the store.
 pub(super) fn load_ssh_options(ctx: &mut CliContext<'_>, fleet: &Fleet) -> CliResult<()> {
+    let is_incomplete = |access: &SshAccess| {
+        access.option_arguments(None).is_err()
+            || access.sudo_password && SudoPassword::of(access).is_err()
+    };
     let mut servers = fleet.servers.values();
     // Not fatal: the servers that this command needs may have no such options.
-    if servers.any(|it| it.access.option_arguments(None).is_err())
+    if servers.any(|it| is_incomplete(&it.access))
         && let Err(CliError::Inventory(errors)) = inventory(ctx)
     {
         errors.iter().try_for_each(|error| ctx.warn(error))?;

@@ -27,7 +27,7 @@ const CONNECTION_SETTINGS: [(&str, &str, &str); 26] = [
     ("defaults.timeout", "TIMEOUT", "timeout"),
     ("defaults.ask_pass", "ASK_PASS", "ask_pass"),
     ("defaults.connection_password_file", "CONNECTION_PASSWORD_FILE", "password"),
-    ("defaults.become_password_file", "BECOME_PASSWORD_FILE", "become_password"),
+    ("defaults.become_password_file", "BECOME_PASSWORD_FILE", "become_password_file"),
     ("ssh_connection.ssh_args", "SSH_ARGS", "ssh_args"),
     ("ssh_connection.ssh_common_args", "SSH_COMMON_ARGS", "ssh_common_args"),
     ("ssh_connection.ssh_extra_args", "SSH_EXTRA_ARGS", "ssh_extra_args"),

@@ -5,7 +5,7 @@
 use super::{
     InventoryError,
     project::Project,
-    ssh_args,
+    ssh_args, sudo_password,
     value::{self, Errors},
     vars::Settings,
     yaml::{Position, YamlNode},
@@ -99,7 +99,7 @@ fn require_ssh(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<()> {
 /// The value is never evaluated or quoted, because it may be a password.
 pub(super) fn unsupported(key: &str, node: &YamlNode) -> Option<InventoryError> {
     let name = key.strip_prefix("ansible_")?;
-    if node.is_unset() || KEYS.iter().any(|aliases| aliases.contains(&key)) {
+    if node.is_unset() || Settings::keys().any(|aliases| aliases.contains(&key)) {
         return None;
     }
     let flag = value::boolean(key, node, &mut Vec::new());
@@ -119,8 +119,9 @@ pub(super) fn unsupported(key: &str, node: &YamlNode) -> Option<InventoryError> 
         ("timeout" | "ssh_timeout" | "ssh_retries" | "control_path" | "control_path_dir", _) => {
             "pooldeck manages connection sharing, timeouts and retries itself"
         }
+        ("become_password_file" | "become_ask_pass", _) => sudo_password::HINT,
         _ if has_prefix(&["become_", "sudo", "su_", "doas_"]) => {
-            "log in as root, or set `ansible_become: true` and allow sudo without a password"
+            "log in as root, or set `ansible_become: true` to use sudo"
         }
         _ if has_prefix(&["ssh", "paramiko_", "libssh_", "private_key"]) => {
             "set the equivalent OpenSSH option in `ansible_ssh_common_args` or ~/.ssh/config"

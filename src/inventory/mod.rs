@@ -22,6 +22,7 @@ mod repos;
 pub mod salt;
 mod servers;
 mod ssh_args;
+mod sudo_password;
 mod template;
 mod value;
 mod vars;
@@ -39,7 +40,9 @@ pub use self::{
     project::{find, unused_files, watched_paths},
 };
 use self::{files::Loader, project::Project, value::Errors, yaml::Position};
-use crate::model::{Diagnostic, FileLocation, Server, ServerName, proxmox::ProxmoxSettings};
+use crate::model::{
+    Diagnostic, FileLocation, Server, ServerName, SshAccess, SudoPassword, proxmox::ProxmoxSettings,
+};
 
 /// A successfully loaded inventory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,6 +131,8 @@ struct Report {
     skipped: Vec<String>,
     files: Vec<PathBuf>,
     needs_ansible: bool,
+    /// Registered only if the load succeeds.
+    sudo_passwords: Vec<(SshAccess, SudoPassword)>,
 }
 
 impl Report {
@@ -172,6 +177,9 @@ fn read_with(
     }
     if !report.errors.is_empty() {
         return Err(report.errors);
+    }
+    for (access, password) in report.sudo_passwords {
+        password.register(&access);
     }
     Ok(Inventory {
         servers,

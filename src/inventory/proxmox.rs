@@ -11,6 +11,7 @@ use super::{
     groups::{Host, Hosts},
     project::Project,
     repos::{Fields, is_word, items, path, reject, variable_name},
+    sudo_password,
     template::{self, Unresolved},
     value::{Errors, bytes, number, ssh_argument, text},
     vars::{Settings, Vars},
@@ -72,7 +73,8 @@ pub(super) fn resolve(
     let (mut settings, config) = (Settings::default(), project.config.defaults());
     for key in Settings::keys()
         .flatten()
-        .filter(|it| !NOT_INHERITED.contains(it))
+        // cloud-init grants the user of a VM passwordless sudo.
+        .filter(|it| !NOT_INHERITED.contains(it) && !sudo_password::is_key(it))
     {
         let Some(node) = all.get(key).or(config.get(key)) else {
             continue;

@@ -6,12 +6,13 @@ use super::{
     InventoryError, Report, ansible, connection,
     groups::{Host, Hosts},
     project::Project,
+    sudo_password,
     template::{self, Unresolved},
     value::{self, Errors},
     vars::{Settings, Vars},
     yaml::Position,
 };
-use crate::model::{Diagnostic, FileLocation, Server, ServerName};
+use crate::model::{Diagnostic, FileLocation, Server, ServerName, SudoPassword};
 
 /// A host whose variables are being evaluated.
 struct Draft<'h> {
@@ -26,6 +27,7 @@ struct Draft<'h> {
 /// A server that has not been compared with the others yet.
 struct Candidate {
     server: Server,
+    sudo_password: Option<SudoPassword>,
     /// `pooldeck_use` is false, not merely unset.
     opted_out: bool,
     /// Its connection settings have no faults. Otherwise only its opt-out counts.
@@ -72,6 +74,13 @@ impl<'h> Draft<'h> {
         let (mut settings, mut deferred, mut failed) =
             (Settings::default(), Vec::new(), Vec::new());
         for aliases in Settings::keys() {
+            let is_literal_password = aliases == sudo_password::LITERAL;
+            if is_literal_password {
+                let is_become_known = deferred.iter().all(|(key, _)| *key != "ansible_become");
+                if sudo_password::ignores_literal(&settings, is_become_known) {
+                    continue;
+                }
+            }
             let definitions = [&host.vars, defaults].into_iter().flat_map(|vars| {
                 aliases
                     .iter()
@@ -82,6 +91,12 @@ impl<'h> Draft<'h> {
                     Ok(value) if value.is_null() => continue,
                     Ok(value) => settings.insert(key, value),
                     Err(Unresolved::NeedsAnsible) => deferred.push((key, node.at.clone())),
+                    // The variable's name may be part of a password that contains `{{`.
+                    Err(Unresolved::Undefined(_)) if is_literal_password => {
+                        let message = format!("`{key}` uses an undefined variable");
+                        let error = InventoryError::new(&node.at, message, sudo_password::HINT);
+                        failed.push((key, error));
+                    }
                     Err(Unresolved::Undefined(variable)) => {
                         let message = format!("`{key}` uses `{variable}`, which is undefined");
                         let hint = "define it in the inventory; facts, play variables and `--extra-vars` are not available";
@@ -141,7 +156,7 @@ impl<'h> Draft<'h> {
         report
             .warnings
             .extend(host.vars.warnings().chain(defaults.warnings()).cloned());
-        let access = connection::access(
+        let mut access = connection::access(
             name,
             &host.at,
             &settings,
@@ -149,6 +164,10 @@ impl<'h> Draft<'h> {
             &mut connection_faults,
             &mut report.warnings,
         );
+        let sudo_password = (access.needs_sudo())
+            .then(|| sudo_password::parse(&settings, &mut connection_faults))
+            .flatten();
+        access.sudo_password = sudo_password.is_some();
         let mut server = settings.to_server(
             ServerName::derive(name),
             access,
@@ -187,6 +206,7 @@ impl<'h> Draft<'h> {
         );
         Candidate {
             server,
+            sudo_password,
             opted_out: enabled == Some(false),
             is_usable,
             addresses,
@@ -204,6 +224,7 @@ fn reject_duplicates(
     let mut owners = BTreeMap::<(String, _), (ServerName, FileLocation)>::new();
     'candidates: for Candidate {
         server,
+        sudo_password,
         opted_out,
         is_usable,
         addresses,
@@ -269,6 +290,8 @@ fn reject_duplicates(
         for (address, location) in addresses {
             owners.insert(key(&address), (server.name.clone(), location));
         }
+        let password = sudo_password.map(|it| (server.access.clone(), it));
+        report.sudo_passwords.extend(password);
         servers.insert(server.name.clone(), server);
     }
     servers

@@ -7,13 +7,13 @@ use super::{
     bmc::parse_bmc,
     connection, nearest,
     repos::parse_repos,
-    value,
+    sudo_password, value,
     value::{Errors, duplicate_key},
     yaml::{Position, YamlKey, YamlNode, YamlValue},
 };
 use crate::model::{ExpectedHardware, FileLocation, Server, ServerName, SshAccess};
 
-const POOLDECK_KEYS: [&str; 10] = [
+const POOLDECK_KEYS: [&str; 12] = [
     "pooldeck_use",
     "pooldeck_zone",
     "pooldeck_labels",
@@ -24,6 +24,8 @@ const POOLDECK_KEYS: [&str; 10] = [
     "pooldeck_kubernetes",
     "pooldeck_bmc",
     "pooldeck_proxmox",
+    sudo_password::FILE,
+    sudo_password::ENV,
 ];
 
 /// Unevaluated variables, as layers from lowest to highest precedence. Hosts share group layers.
@@ -132,11 +134,13 @@ impl Vars {
 pub(super) struct Settings(BTreeMap<&'static str, YamlNode>);
 
 impl Settings {
-    /// Yields the aliases of each setting.
+    /// Yields the aliases of each setting. Ansible's sudo password is last, because the others
+    /// decide whether it is evaluated.
     pub(super) fn keys() -> impl Iterator<Item = &'static [&'static str]> {
         connection::KEYS
             .into_iter()
             .chain(POOLDECK_KEYS.iter().map(slice::from_ref))
+            .chain([sudo_password::LITERAL])
     }
 
     /// As in Ansible, an empty connection setting other than the address is left to ssh.

@@ -90,7 +90,7 @@ pub enum ConnectErrorKind {
     HostKeyUnknown,
     /// The host key differs from `known_hosts`. Never retried automatically.
     HostKeyChanged,
-    /// sudo was denied or requires a password.
+    /// sudo was denied, or its password is missing or wrong.
     SudoRefused,
     /// An established connection was lost.
     Disconnected,

@@ -49,6 +49,7 @@ pub mod server_state;
 pub mod serving_request;
 pub mod settings;
 mod ssh_option;
+mod sudo_password;
 pub mod token;
 pub mod usage;
 pub mod vm;
@@ -88,6 +89,7 @@ pub use self::{
     server_state::{PendingCleanup, ServerState, server_state, state_if_enabled},
     settings::{FleetSettings, FleetSettingsUpdate, ReadyTimeout},
     ssh_option::SshOption,
+    sudo_password::SudoPassword,
 };
 
 /// Fleet-wide rate limit: 1,000 servers are each sampled every 20 seconds.

@@ -49,6 +49,7 @@ impl ProxmoxSettings {
                 user: Some(spec.user.clone()),
                 // cloud-init grants its default user passwordless sudo.
                 sudo: true,
+                sudo_password: false,
                 host_key: Some(connection.host_key.clone()),
                 ..self.defaults.access.clone()
             },

@@ -84,8 +84,11 @@ pub struct SshAccess {
     pub user: Option<String>,
     /// `ansible_ssh_private_key_file`.
     pub key_file: Option<PathBuf>,
-    /// `ansible_become`: use passwordless sudo.
+    /// `ansible_become`: use sudo.
     pub sudo: bool,
+    /// Whether commands run through sudo with a [`super::SudoPassword`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sudo_password: bool,
     /// From `ansible_ssh_common_args` and its siblings, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<SshOption>,

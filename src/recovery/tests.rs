@@ -74,6 +74,7 @@ fn server(n: usize) -> Server {
             user: None,
             key_file: None,
             sudo: false,
+            sudo_password: false,
             options: Vec::new(),
             host_key: None,
         },

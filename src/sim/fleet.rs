@@ -129,6 +129,7 @@ fn inventory_entry(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
             user: None,
             key_file: None,
             sudo: false,
+            sudo_password: false,
             options: Vec::new(),
             host_key: None,
         },

@@ -74,7 +74,8 @@ struct HostConnection {
 #[derive(Debug)]
 pub(super) struct SessionPermit {
     pub(super) connection: Arc<SshConnection>,
-    pub(super) sudo: bool,
+    /// The server with the settings that the connection uses.
+    pub(super) server: Arc<Server>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -124,7 +125,7 @@ impl ConnectionPool {
         server: &Server,
         index: usize,
     ) -> Result<SessionPermit, TransportError> {
-        let server = &self.with_current_access(server);
+        let server = &Arc::new(self.with_current_access(server));
         let host = self.host(server, index);
         let closed =
             |_| error::transport_error(server, ConnectErrorKind::Disconnected, "shutting down");
@@ -135,7 +136,7 @@ impl ConnectionPool {
         let connection = self.get_or_connect(&host, server).await?;
         Ok(SessionPermit {
             connection,
-            sudo: server.access.needs_sudo(),
+            server: Arc::clone(server),
             _permit: permit,
         })
     }

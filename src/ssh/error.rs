@@ -124,18 +124,23 @@ pub(super) fn classify_command(server: &Server, stderr: &str) -> TransportError 
             .any(|it| line.contains(it))
         });
     if let Some(line) = sudo {
-        let mut error = transport_error(server, Kind::SudoRefused, line);
-        if line.contains("must have a tty") {
-            let user = server.access.user.as_deref().unwrap_or("USER");
-            error.hint = Some(format!(
-                "sudoers sets `requiretty`; add `Defaults:{user} !requiretty` after it"
-            ));
-        }
-        return error;
+        return sudo_refused(server, line);
     }
     let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
     let last = last.unwrap_or("the command exited without a result");
     transport_error(server, Kind::InvalidResponse, last)
+}
+
+/// Builds the error for a sudo call that failed with the message `line`.
+pub(super) fn sudo_refused(server: &Server, line: &str) -> TransportError {
+    let mut error = transport_error(server, Kind::SudoRefused, line);
+    if line.contains("must have a tty") {
+        let user = server.access.user.as_deref().unwrap_or("USER");
+        error.hint = Some(format!(
+            "sudoers sets `requiretty`; add `Defaults:{user} !requiretty` after it"
+        ));
+    }
+    error
 }
 
 /// Builds an error with the standard message and hint for `kind`.
@@ -175,7 +180,11 @@ pub fn transport_error(server: &Server, kind: Kind, cause: &str) -> TransportErr
         ),
         Kind::SudoRefused => (
             format!("sudo was denied on {name}"),
-            "grant `NOPASSWD: ALL` in sudoers, or set `ansible_user: root`".to_owned(),
+            if server.access.sudo_password {
+                "install sudo and grant `ALL` in sudoers, or set `ansible_user: root`"
+            } else {
+                "set `pooldeck_become_password_file`, grant `NOPASSWD: ALL` in sudoers, or set `ansible_user: root`"
+            }.to_owned(),
         ),
         Kind::Disconnected => (
             format!("lost the SSH connection to {name}"),

@@ -13,6 +13,7 @@ pub(super) fn server(name: &str) -> Server {
             user: None,
             key_file: None,
             sudo: false,
+            sudo_password: false,
             options: Vec::new(),
             host_key: None,
         },

@@ -20,6 +20,8 @@ pub mod scripts;
 pub mod secrets;
 mod shell;
 mod spawn;
+pub(crate) mod sudo;
+mod sudo_attempts;
 pub(crate) mod upload;
 
 use std::{fmt, future::Future, io};
@@ -185,6 +187,12 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Closes the connections to a server that has left the fleet.
     fn disconnect(&self, server: &ServerName) {
+        let _ = server;
+    }
+
+    /// Allows one more attempt with a sudo password that was rejected. Until then, or until the
+    /// password changes, sudo is not called.
+    fn retry_sudo_password(&self, server: &Server) {
         let _ = server;
     }
 

@@ -11,7 +11,7 @@ use super::{
     error,
     host_keys::UntrustedHostKeys,
     remote_command::{RemoteCommand, SessionError, new_marker},
-    scripts, shell, spawn,
+    scripts, shell, spawn, sudo,
 };
 use crate::model::{
     BootId, ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit, script_output,
@@ -85,10 +85,10 @@ impl OpenSsh {
         // Retry: an idle connection may have died unnoticed.
         let mut delays = [50, 100, 200, 400].map(Duration::from_millis).into_iter();
         while index < MAX_CONNECTIONS {
-            let mut permit = self.connections.acquire(server, index).await?;
-            permit.sudo &= privileged;
-            match RemoteCommand::start(server, permit, marker.clone(), &message).await {
+            let permit = self.connections.acquire(server, index).await?;
+            match RemoteCommand::start(server, permit, privileged, marker.clone(), &message).await {
                 Ok(command) => return Ok(command),
+                Err(SessionError::Sudo(error)) => return Err(error),
                 Err(SessionError::SessionLimit) => {
                     "sshd session limit reached (`MaxSessions`)".clone_into(&mut last);
                     index += 1;
@@ -415,6 +415,10 @@ impl Transport for OpenSsh {
 
     fn disconnect(&self, server: &ServerName) {
         self.connections.reset(server);
+    }
+
+    fn retry_sudo_password(&self, server: &Server) {
+        sudo::allow_retry(server);
     }
 
     fn clear_host_key_error(&self, server: &ServerName) {

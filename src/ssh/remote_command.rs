@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     Stream, TransportError, connection::SshConnection, connection_pool::SessionPermit, error,
-    sampler::Sampler, shell,
+    sampler::Sampler, shell, sudo,
 };
 use crate::model::{ConnectErrorKind, Diagnostic, ErrorKind, Server};
 
@@ -28,6 +28,9 @@ const MAX_STDERR_BYTES: usize = 4 * 1024;
 
 /// How long to wait for a session to close before releasing its permit anyway.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Limits the login shell, the wait for other sudo calls, and sudo itself.
+const ELEVATE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running command. Dropping it closes stdin, which tells `follow.sh` to exit.
 pub(super) struct RemoteCommand<'a> {
@@ -49,11 +52,13 @@ struct OpenSession {
     child: Child<Arc<Session>>,
 }
 
-/// The command was not started, so it is safe to retry.
+/// Why the command was not started.
 pub(super) enum SessionError {
     Disconnected(Arc<SshConnection>),
     /// sshd's `MaxSessions` limit was reached.
     SessionLimit,
+    /// sudo did not start a root shell with the password. Unlike the others, this is not retried.
+    Sudo(TransportError),
 }
 
 /// Returns a random delimiter that does not occur in script output.
@@ -65,15 +70,18 @@ pub(super) fn new_marker() -> String {
 }
 
 impl<'a> RemoteCommand<'a> {
-    /// Opens a session and writes `message` to its stdin.
+    /// Opens a session and writes `message` to its stdin. A `privileged` one uses sudo if the
+    /// server's settings ask for it.
     pub(super) async fn start(
         server: &'a Server,
         permit: SessionPermit,
+        privileged: bool,
         marker: String,
         message: &str,
     ) -> Result<Self, SessionError> {
         let session = Arc::clone(&permit.connection.session);
-        let mut command = session.arc_raw_command(shell::command(permit.sudo));
+        let current = Arc::clone(&permit.server);
+        let mut command = session.arc_raw_command(shell::command(&current.access, privileged));
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -81,27 +89,38 @@ impl<'a> RemoteCommand<'a> {
         let Ok(mut child) = command.spawn().await else {
             return Err(session_error(&permit).await);
         };
-        let (Some(mut stdin), Some(output), Some(stderr)) = (
+        let (Some(stdin), Some(output), Some(stderr)) = (
             child.stdin().take(),
             child.stdout().take(),
             child.stderr().take(),
         ) else {
             return Err(SessionError::Disconnected(Arc::clone(&permit.connection)));
         };
-        // The write fails if the shell exits early, as when sudo is denied. Its stderr gives a
-        // better error.
-        drop(stdin.write_all(message.as_bytes()).await);
+        let connection = Arc::clone(&permit.connection);
+        let stderr = tokio::spawn(read_stderr_tail(stderr));
+        let mut output = BufReader::new(output);
+        let mut open = SessionGuard(Some(OpenSession {
+            permit,
+            stdin,
+            child,
+        }));
+        if privileged && current.access.sudo_password {
+            (open, output) = elevate(current, open, output)
+                .await
+                .map_err(SessionError::Sudo)?;
+        }
+        if let Some(OpenSession { stdin, .. }) = &mut open.0 {
+            // The write fails if the shell exits early, as when sudo is denied. Its stderr gives a
+            // better error.
+            drop(stdin.write_all(message.as_bytes()).await);
+        }
         Ok(Self {
             server,
-            connection: Arc::clone(&permit.connection),
+            connection,
             marker,
-            output: BufReader::new(output),
-            stderr: tokio::spawn(read_stderr_tail(stderr)),
-            open: SessionGuard(Some(OpenSession {
-                permit,
-                stdin,
-                child,
-            })),
+            output,
+            stderr,
+            open,
         })
     }
 
@@ -286,6 +305,24 @@ impl Drop for SessionGuard {
             drop(permit);
         });
     }
+}
+
+/// Runs [`sudo::authenticate`] in a task that outlives a cancelled caller. Closing stdin at sudo's
+/// prompt would count as a failed authentication.
+async fn elevate(
+    server: Arc<Server>,
+    mut open: SessionGuard,
+    mut output: BufReader<ChildStdout>,
+) -> Result<(SessionGuard, BufReader<ChildStdout>), TransportError> {
+    let cause = "the root shell did not start in time";
+    let stalled = error::transport_error(&server, ConnectErrorKind::Disconnected, cause);
+    let task = tokio::spawn(timeout(ELEVATE_TIMEOUT, async move {
+        if let Some(OpenSession { stdin, .. }) = &mut open.0 {
+            sudo::authenticate(&server, stdin, &mut output).await?;
+        }
+        Ok((open, output))
+    }));
+    task.await.ok().and_then(Result::ok).ok_or(stalled)?
 }
 
 async fn session_error(permit: &SessionPermit) -> SessionError {

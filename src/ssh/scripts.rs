@@ -2,7 +2,10 @@
 
 use super::shell;
 pub use crate::steps::source as file;
-use crate::{model::Script, steps::LIBRARIES};
+use crate::{
+    model::{Script, SshAccess},
+    steps::LIBRARIES,
+};
 
 /// Returns the complete script text, or `None` for an unknown script. The probe omits the libraries
 /// because it also runs on unclaimed servers.
@@ -17,15 +20,13 @@ pub fn render(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option
     Some(format!("{exports}{libraries}\n{step}\nmain \"$1\"\n"))
 }
 
-/// Returns the remote command line and stdin for running a script with a plain `ssh`, or `None` for
-/// an unknown script.
+/// Returns the remote command line and stdin for running the shell code `text` as root with a plain
+/// `ssh`. With a sudo password, call [`super::sudo::authenticate`] before writing to stdin.
 ///
-/// The script's output starts after a line equal to `marker`.
-pub fn for_ssh(script: &Script, sudo: bool, marker: &str) -> Option<(String, String)> {
-    let verb = format!("set -- {}", script.verb.as_str());
-    let text = render(file, script)?;
-    let message = shell::message(marker, &[], &[&verb, &text]);
-    Some((shell::command(sudo), message))
+/// The output starts after a line equal to `marker`.
+pub(crate) fn for_ssh(text: &str, access: &SshAccess, marker: &str) -> (String, String) {
+    let message = shell::message(marker, &[], &[text]);
+    (shell::command(access, true), message)
 }
 
 #[cfg(test)]

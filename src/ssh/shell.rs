@@ -2,6 +2,8 @@
 //!
 //! Scripts and variables are sent on stdin, so secrets never appear in `ps`.
 
+use crate::model::SshAccess;
+
 /// Loads the HTTP proxy variables. Sent before [`EXEC`] and [`START`].
 pub(super) const PROXIES: &str = include_str!("../../assets/transport/proxies.sh");
 /// Runs a read-only script.
@@ -16,6 +18,8 @@ pub(super) const RELAY: &str = include_str!("../../assets/transport/relay.sh");
 pub(super) const SAMPLE: &str = include_str!("../../assets/transport/sample.sh");
 /// Stops and removes units.
 pub(super) const REMOVE: &str = include_str!("../../assets/transport/remove.sh");
+/// Starts a root shell with a sudo password.
+const SUDO: &str = include_str!("../../assets/transport/sudo.sh");
 /// The wrapper that runs inside a unit.
 pub(super) const UNIT: &str = include_str!("../../assets/transport/unit.sh");
 
@@ -23,9 +27,10 @@ pub(super) const UNIT: &str = include_str!("../../assets/transport/unit.sh");
 /// first, so it avoids anything that bash, dash, zsh, fish and csh treat differently.
 const LOADER: &str = r#"read -r n && s=$(head -c "$n") && eval "$s""#;
 
-/// Returns the remote command line.
-pub(super) fn command(sudo: bool) -> String {
-    if sudo {
+/// Returns the remote command line. With a sudo password the shell starts unprivileged, and needs
+/// [`super::sudo::authenticate`].
+pub(super) fn command(access: &SshAccess, privileged: bool) -> String {
+    if privileged && access.needs_sudo() && !access.sudo_password {
         format!("sudo -n sh -c '{LOADER}'")
     } else {
         format!("sh -c '{LOADER}'")
@@ -45,6 +50,11 @@ pub(super) fn message(marker: &str, variables: &[(&str, &str)], fragments: &[&st
         body.push('\n');
     }
     format!("{}\n{body}", body.len())
+}
+
+/// Builds the [`message`] that replaces the shell with a root shell, which reads another message.
+pub(super) fn sudo_message(marker: &str) -> String {
+    message(marker, &[("MARK", marker), ("LOADER", LOADER)], &[SUDO])
 }
 
 /// Renders `export KEY='value'` lines. Keys are unquoted and come from a shared store, so anything
@@ -88,7 +98,7 @@ mod tests {
 
     fn run(input: &str) -> String {
         let mut shell = Command::new("sh")
-            .args(["-c", &command(false)])
+            .args(["-c", &command(&SshAccess::default(), false)])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -118,7 +128,11 @@ mod tests {
     #[test]
     fn command_line_is_portable_across_login_shells() {
         for sudo in [false, true] {
-            let line = command(sudo);
+            let access = SshAccess {
+                sudo,
+                ..SshAccess::default()
+            };
+            let line = command(&access, true);
             assert_eq!(line.matches('\'').count(), 2, "{line}");
             assert!(!line.contains(['!', '\n', '\\']), "{line}");
         }

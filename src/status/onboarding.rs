@@ -183,6 +183,9 @@ impl SetupTasks {
                     let fingerprint = error.and_then(|error| error.presented_key.clone());
                     it.untrusted_keys.push((name, fingerprint));
                 }
+                Readiness::NeedsSudo if snapshot.is_sudo_password_refused(&name) => {
+                    it.not_probed.push(name);
+                }
                 Readiness::NeedsSudo => {
                     let server = snapshot.fleet.servers.get(&name);
                     let user = server.and_then(|server| server.access.user.as_deref());

@@ -105,11 +105,21 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String>
             "find out why: this could be a man-in-the-middle attack".to_owned(),
             format!("after a reinstall, `pooldeck server trust {name}` names the key to remove"),
         ],
+        ConnectErrorKind::SudoRefused if server.access.sudo_password => {
+            return vec![
+                format!("correct the sudo password, then run `pooldeck server check {name}`"),
+                "a rejected password is not tried again until then".to_owned(),
+                format!(
+                    "on the server, check `sudo -l -U {0}` and `faillock --user {0}`",
+                    user.unwrap_or("USER")
+                ),
+            ];
+        }
         ConnectErrorKind::SudoRefused => vec![
-            "allow passwordless sudo without `requiretty`, using `visudo`".to_owned(),
+            "set a sudo password, or allow passwordless sudo with `visudo`".to_owned(),
             sudoers_line(user),
             format!("Defaults:{} !requiretty", user.unwrap_or("USER")),
-            "or set `ansible_user: root` in the inventory".to_owned(),
+            "or set `pooldeck_become_password_file` or `ansible_user: root`".to_owned(),
         ],
         ConnectErrorKind::Disconnected => vec![
             "wait for the automatic reconnect; running steps continue".to_owned(),
@@ -214,6 +224,7 @@ mod tests {
                 user: user.map(str::to_owned),
                 key_file: None,
                 sudo: true,
+                sudo_password: false,
                 options: Vec::new(),
                 host_key: None,
             },

@@ -102,6 +102,9 @@ pub enum CommandKind {
     SetFleet(FleetSettingsUpdate),
     /// Probe these servers now, or all servers if empty.
     Check(Vec<ServerName>),
+    /// Allow one more attempt with the rejected sudo password of these servers. This is not part of
+    /// `Check`, which planning also submits.
+    RetrySudo(Vec<ServerName>),
     /// Reconnect to a server whose host key was just accepted.
     Trust(ServerName),
     /// Forget the machine ID recorded for a server that was replaced.

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     model::{
-        Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName,
+        ConnectErrorKind, Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName,
         automation::WARM_SPARES,
         name::TokenName,
         power::{Bmc, PowerAction},
@@ -66,6 +66,18 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns whether the server has a sudo password, and sudo was denied at its last probe.
+    pub fn is_sudo_password_refused(&self, name: &ServerName) -> bool {
+        let server = self.fleet.servers.get(name);
+        let error = self
+            .observed
+            .servers
+            .get(name)
+            .and_then(|it| it.error.as_ref());
+        server.is_some_and(|it| it.access.sudo_password)
+            && error.is_some_and(|it| it.kind == ConnectErrorKind::SudoRefused)
+    }
+
     /// Reads the durable records and the cache.
     ///
     /// # Errors

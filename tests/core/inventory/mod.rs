@@ -5,6 +5,7 @@ mod ansible;
 mod projects;
 mod properties;
 mod proxmox;
+mod sudo_password;
 
 use std::{
     fmt::Write as _,
@@ -88,6 +89,7 @@ fn describe(server: &Server) -> String {
     put("key", format!("{:?}", access.key_file));
     put("options", format!("{:?}", access.option_line()));
     put("sudo", access.sudo.to_string());
+    put("sudo password", access.sudo_password.to_string());
     put("enabled", server.enabled.to_string());
     put("zone", format!("{:?}", server.zone));
     put("labels", format!("{:?}", server.labels));

@@ -63,7 +63,7 @@ prop_compose! {
         Server {
             name: "x".parse().unwrap(),
             inventory_name: None,
-            access: SshAccess { host: String::new(), port, user, key_file: key_file.map(|it| format!("/{it}").into()), sudo: flags.0, options: Vec::new(), host_key: None },
+            access: SshAccess { host: String::new(), port, user, key_file: key_file.map(|it| format!("/{it}").into()), sudo: flags.0, sudo_password: false, options: Vec::new(), host_key: None },
             enabled: flags.1,
             zone,
             labels,

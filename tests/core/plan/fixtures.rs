@@ -56,6 +56,7 @@ pub fn server(text: &str) -> TestServer {
                 user: None,
                 key_file: None,
                 sudo: false,
+                sudo_password: false,
                 options: Vec::new(),
                 host_key: None,
             },

@@ -10,6 +10,7 @@ all:
       ansible_become_password: !vault |
         $ANSIBLE_VAULT;1.1;AES256
         6162
+      pooldeck_become_password_env: SUDO_PASSWORD
       http_port: 80
       motd: "{{ lookup('file', 'motd') }}"
       pooldeck_use: "true"

@@ -107,6 +107,7 @@ impl TestSshd {
                 user: None,
                 key_file: None,
                 sudo: false,
+                sudo_password: false,
                 options: Vec::new(),
                 host_key: None,
             },

@@ -14,15 +14,16 @@ if [ -e fail ]; then
   printf '::error:: etcd is down\n::hint:: restart etcd\n' >&2
   exit 1
 fi
-case "$*" in
-*admin.conf*)
+cat >input
+case "$(cat input)" in
+*pooldeck-kubeconfig*)
   echo 'Welcome: [#pooldeck-kubeconfig'
   echo "clusters: [{name: k, cluster: {server: 'https://web.pooldeck.internal:6443', certificate-authority-data: QUJD}}]"
   echo "users: [{name: u, user: {client-certificate-data: QUJE, client-key-data: QUJF}}]"
   printf '#pooldeck-kubeconfig\nGoodbye'
   ;;
 *)
-  cat >script
+  mv input script
   echo 'grant from-the-login-shell ann view * 2030-01-01T00:00:00Z'
   echo '#pooldeck-access'
   echo 'grant ann-1234 ann edit shop 2031-01-01T00:00:00Z'

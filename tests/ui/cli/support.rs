@@ -215,6 +215,7 @@ fn server(name: &ServerName, enabled: bool) -> Server {
             user: None,
             key_file: None,
             sudo: false,
+            sudo_password: false,
             options: Vec::new(),
             host_key: None,
         },
