@@ -4,6 +4,7 @@ mod bastion;
 mod host_keys;
 mod sampler;
 pub mod sshd;
+mod sudo;
 
 use std::{fs, sync::Arc};
 
