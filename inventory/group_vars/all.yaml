@@ -5,7 +5,7 @@ pooldeck_use: true
 
 # Other SSH settings, such as keys and jump hosts, come from ~/.ssh/config.
 ansible_user: ops
-# Requires passwordless sudo.
+# Uses sudo. If it asks for a password, also set pooldeck_become_password_file.
 ansible_become: true
 
 # Mirrors for new pools. For proxies, credentials and more, see docs/guides/sources.md.
