@@ -247,7 +247,9 @@ pub async fn stream_snapshots(
                 observed_at,
             );
             status.addons.clone_from(&addons);
-            backends.iter().for_each(|it| it.record(&mut status));
+            if let Some(backends) = &backends {
+                backends.record(&mut status);
+            }
             let poll = usage_poll.take();
             status.usage = poll.map(|it| Box::new(it.into_sample(pods, &status.nodes)));
             on_update(status);
