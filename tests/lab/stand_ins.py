@@ -36,7 +36,7 @@ class StandIns(Scenario):
         self.lab.ctl("install", RUST, "sudo-rs", "rust-coreutils")
         self.lab.sh(RUST, "ln -s -t /usr/local/bin /usr/lib/cargo/bin/coreutils/* /usr/lib/cargo/bin/sudo")
         self.assertIn("sudo-rs", self.lab.ctl("ssh", RUST, "sudo --version 2>&1"))
-        self.assertIn("uutils", self.lab.sh(RUST, "sync --version"))
+        self.assertEqual(self.lab.sh(RUST, "realpath $(command -v sync)"), "/usr/bin/coreutils")
 
     def test_2_preflight_names_missing_programs(self):
         self.lab.offer_packages(MINIMAL, "procps", "iproute2", "kmod")
