@@ -76,9 +76,14 @@ remove_images() {
     # shellcheck disable=SC2086 # word splitting is intended
     timeout 300 ctr -n k8s.io images rm --sync $images >/dev/null || retry_later 'failed to remove container images'
 }
+# Prints the mounts of volumes, sandboxes and containers. /var/lib/kubelet itself may be a separate disk and stays mounted.
+# containerd can leave the root file system of a deleted container mounted.
+pod_mounts() {
+    awk '$2 ~ "^(/var/lib/kubelet/.|/run/netns/cni-|/run/containerd/io.containerd.(runtime.v2.task/k8s.io|grpc.v1.cri)/)" {print $2}' /proc/mounts
+}
 remove_mounts() {
-    # Deepest first. /var/lib/kubelet itself may be a separate disk and stays mounted.
-    awk '$2 ~ "^/var/lib/kubelet/." || $2 ~ "^/run/netns/cni-" {print $2}' /proc/mounts | sort -r | while read -r mount; do
+    # Deepest first.
+    pod_mounts | sort -r | while read -r mount; do
         timeout 20 umount "$mount" 2>/dev/null || timeout 20 umount -l "$mount" || say "failed to unmount $mount" >&2
     done
     ! grep -qE ' /var/lib/kubelet/[^ ]' /proc/mounts || retry_later 'volumes are still mounted under /var/lib/kubelet' 'unmount them; no files are deleted until then'
@@ -245,7 +250,7 @@ list_leftovers() {
     done
     { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || has_external_etcd || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'
     grep -lsE "$MARK|pooldeck-begin|pooldeck-swap|held-by-pooldeck" /etc/dnf/dnf.conf /etc/hosts /etc/fstab /etc/containerd/config.toml | sed 's/.*/& still has pooldeck entries/'
-    awk '$2 ~ "^/var/lib/kubelet/." {print "`" $2 "` is mounted"}' /proc/mounts
+    pod_mounts | sed 's/.*/`&` is mounted/'
     for tool in $(iptables_tools); do
         count=$("$tool-save" 2>/dev/null | grep -cE '^:(KUBE|CNI|FLANNEL)-' || :)
         [ "$count" = 0 ] || say "$tool has $count Kubernetes or CNI chains"
