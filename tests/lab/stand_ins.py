@@ -10,7 +10,8 @@ RUST, MINIMAL = "s91", "s92"
 VIP = f"{os.environ.get('LAB_NET', '10.77.0')}.242"
 # The example key in age's README.
 RECIPIENT = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
-OPTIONAL = "ca-certificates cron e2fsprogs fdisk iputils-ping less logrotate nftables procps python3 python3-minimal sudo wget"
+# sshd depends on procps, and dpkg on tar and diffutils.
+OPTIONAL = "ca-certificates cron e2fsprogs fdisk iputils-ping less logrotate nftables python3 python3-minimal sudo wget"
 
 
 class StandIns(Scenario):
@@ -39,8 +40,8 @@ class StandIns(Scenario):
         self.assertEqual(self.lab.sh(RUST, "realpath $(command -v sync)"), "/usr/bin/coreutils")
 
     def test_2_preflight_names_missing_programs(self):
-        self.lab.offer_packages(MINIMAL, "procps", "iproute2", "kmod")
-        self.lab.sh(MINIMAL, f"SUDO_FORCE_REMOVE=yes apt-get -qq -y purge {OPTIONAL} iproute2 kmod")
+        self.lab.offer_packages(MINIMAL, "iproute2", "kmod")
+        self.lab.sh(MINIMAL, f"SUDO_FORCE_REMOVE=yes apt-get -qq -y --allow-remove-essential purge {OPTIONAL} iproute2 kmod")
         self.assertIn("missing: ip modprobe ss", self.lab.pooldeck("server", "check", MINIMAL, code=1))
         self.lab.sh(MINIMAL, "apt-get -qq update && apt-get -qq -y --no-install-recommends install iproute2 kmod")
         self.lab.pooldeck("server", "check", MINIMAL)

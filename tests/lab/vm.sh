@@ -9,7 +9,7 @@ SWAP_START_MIB=1 ROOT_START_MIB=513
 create_vm_disk() {
   local server image swap codename variant
   server=$(server_dir "$1")
-  type -P qemu-system-x86_64 sfdisk >/dev/null || apt-get -qq -y --no-install-recommends install qemu-system-x86 fdisk >&2
+  type -P qemu-system-x86_64 sfdisk >/dev/null || apt-get -qq -y --no-install-recommends install qemu-system-x86 fdisk >/dev/null
   read -r _ _ _ _ _ codename variant <<<"$(server_spec "$1")"
   image=$("$here/vm-image" "$codename" "$variant")
   echo "$image" >"$server/image"
