@@ -26,16 +26,20 @@ pub(super) fn is_key(key: &str) -> bool {
     key == FILE || key == ENV || LITERAL.contains(&key)
 }
 
-/// Returns whether the host cannot use [`LITERAL`], which then need not be decrypted.
+/// Returns whether `ansible_become_password` is unused for this host, and so need not be decrypted:
+/// the host takes its password from a file or the environment, or does not use sudo.
 ///
-/// `is_become_known` is false if only Ansible can evaluate `ansible_become`.
+/// Pass `is_become_known = false` if pooldeck cannot evaluate `ansible_become`. The host is then
+/// assumed to use sudo.
 pub(super) fn ignores_literal(settings: &Settings, is_become_known: bool) -> bool {
     let uses_sudo = settings.get("ansible_become", &mut Errors::new(), value::boolean);
     has_source(settings) || is_become_known && uses_sudo != Some(true)
 }
 
-/// Reads the password of a host that uses sudo. Even an empty [`FILE`] or [`ENV`] overrides
-/// Ansible's variables.
+/// Parses a host's sudo password, or its location, from the inventory variables.
+///
+/// `pooldeck_become_password_file` and `pooldeck_become_password_env` take precedence over
+/// `ansible_become_password`, even if they are set to an empty string.
 pub(super) fn parse(settings: &Settings, errors: &mut Errors) -> Option<SudoPassword> {
     if !has_source(settings) {
         return settings.any(LITERAL, errors, literal);

@@ -32,7 +32,8 @@ pub(super) struct Backends {
 }
 
 impl Backends {
-    /// Adds the result to `status`. A problem of CoreDNS's pods takes precedence over its Service's.
+    /// Writes the broken webhooks to `status`, and reports a kube-dns Service without ready endpoints
+    /// unless `status` already reports failing CoreDNS pods.
     pub(super) fn record(&self, status: &mut ClusterStatus) {
         status.broken_webhooks = Some(self.broken_webhooks.clone());
         if !self.has_dns && status.dns_problem.is_none() {
@@ -51,7 +52,8 @@ pub(super) fn poll(client: Client) -> BoxStream<'static, Option<Backends>> {
     polls.boxed()
 }
 
-/// Polls once. Returns `None` if a request failed.
+/// Checks whether kube-dns and the Services of fail-closed admission webhooks have ready endpoints.
+/// Returns `None` if an API request fails or the check times out.
 pub(super) async fn observe(client: &Client) -> Option<Backends> {
     let poll = async {
         Some(Backends {

@@ -57,7 +57,8 @@ struct History {
     results: BTreeMap<ServerName, Outcome>,
     /// When the password was last accepted, unless it was rejected later.
     accepted_at: Option<Instant>,
-    /// The last server to reject the password, unless it was accepted later.
+    /// The server on which sudo most recently rejected the password. Cleared when any server accepts
+    /// it, or when the operator requests a retry.
     rejected_by: Option<ServerName>,
     /// Consecutive rejections by servers that used to accept the password.
     revocations: u32,
