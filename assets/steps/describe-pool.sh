@@ -7,8 +7,8 @@ fetch() {
     uid=$(k get namespace kube-system -o 'jsonpath={.metadata.uid}') || return
     config=$(k -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}') || return
     nodes=$(nodes) || return
-    flannel=$(k -n kube-flannel get daemonsets -l app.kubernetes.io/managed-by=pooldeck -o name) || return
-    [ -z "$flannel" ] || say 'cni flannel'
+    k -n kube-flannel get daemonsets -l app.kubernetes.io/managed-by=pooldeck \
+        -o 'jsonpath={range .items[*]}cni flannel {.metadata.annotations.pooldeck/images}{"\n"}{end}' || return
     k -n kube-system get configmaps -l pooldeck/addon-record \
         -o 'jsonpath={range .items[*]}addon {.metadata.labels.pooldeck/addon-record} {.data.installed}/{.data.ready} {.data.record}{"\n"}{end}' || return
     printf 'cluster %s\n' "$uid"

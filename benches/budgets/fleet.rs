@@ -10,8 +10,8 @@ use jiff::Timestamp;
 use pooldeck::{
     model::{
         AutomationSettings, Bytes, Capacity, Claim, ClusterStatus, Cni, ConnectError,
-        ConnectErrorKind, ExpectedHardware, Facts, FileLocation, MachineId, Member, NodeStatus,
-        Pool, Repos, Role, Server, ServerName, ServerStatus, SshAccess, Usage,
+        ConnectErrorKind, ExpectedHardware, Facts, FileLocation, FlannelRelease, MachineId, Member,
+        NodeStatus, Pool, Repos, Role, Server, ServerName, ServerStatus, SshAccess, Usage,
         pods::{EvictablePods, NamedPod},
         scheduling::{PodTemplate, Workload},
         usage::{HistoryRange, UsageHistory, UsageScope, Utilization},
@@ -241,6 +241,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         pod_cidr: "10.16.0.0/16".parse().unwrap(),
         service_cidr: "10.17.0.0/16".parse().unwrap(),
         cni: Cni::Flannel,
+        flannel: FlannelRelease::LATEST,
         addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
         env: Some("PROD".to_owned()),

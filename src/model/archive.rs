@@ -6,7 +6,9 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Capacity, Cni, Endpoint, Member, Pool, PoolName, ServerName, addon::Addons};
+use super::{
+    Capacity, Cni, Endpoint, FlannelRelease, Member, Pool, PoolName, ServerName, addon::Addons,
+};
 
 /// The archive's `pool.json`: the part of a pool's record that is needed to restore it.
 ///
@@ -23,6 +25,8 @@ pub struct ArchivedPool {
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
     pub cni: Cni,
+    #[serde(default)]
+    pub flannel: FlannelRelease,
     /// Read them through [`super::addon::from_untrusted`].
     #[serde(default)]
     pub addons: Addons,
@@ -41,6 +45,7 @@ impl From<&Pool> for ArchivedPool {
             pod_cidr: pool.pod_cidr,
             service_cidr: pool.service_cidr,
             cni: pool.cni,
+            flannel: pool.flannel,
             addons: pool.addons.clone(),
             members: pool.members.clone(),
         }

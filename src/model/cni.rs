@@ -37,6 +37,47 @@ pub enum Cni {
     None,
 }
 
+/// The Flannel release of a pool, which selects its default images. It is fixed when the pool is
+/// created, so that a newer pooldeck does not upgrade Flannel during a repair or restore.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum FlannelRelease {
+    /// Also the release of records and backups that name none.
+    #[default]
+    #[serde(rename = "v0.28.4")]
+    V0_28_4,
+    #[serde(rename = "v0.28.11")]
+    V0_28_11,
+}
+
+impl FlannelRelease {
+    /// The release of new pools.
+    pub const LATEST: Self = Self::V0_28_11;
+
+    /// Returns the images of the daemon and of the CNI plugin, as paired in the release's
+    /// `Documentation/kube-flannel.yml`.
+    pub fn images(self) -> [&'static str; 2] {
+        match self {
+            Self::V0_28_4 => [
+                "ghcr.io/flannel-io/flannel:v0.28.4",
+                "ghcr.io/flannel-io/flannel-cni-plugin:v1.9.1-flannel1",
+            ],
+            Self::V0_28_11 => [
+                "ghcr.io/flannel-io/flannel:v0.28.11",
+                "ghcr.io/flannel-io/flannel-cni-plugin:v1.10.0-flannel1",
+            ],
+        }
+    }
+
+    /// Returns the release with the tag of the daemon's `image`, or else the latest.
+    pub fn of_image(image: &str) -> Self {
+        if image.ends_with(":v0.28.4") {
+            Self::V0_28_4
+        } else {
+            Self::LATEST
+        }
+    }
+}
+
 impl Cni {
     /// Returns the add-on that installs this CNI, if one does.
     pub fn addon(self) -> Option<AddonName> {

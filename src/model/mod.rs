@@ -72,7 +72,7 @@ pub use self::{
     },
     capacity::{Bytes, Capacity, SizeChange},
     claim::Claim,
-    cni::{Cni, STARTUP_TAINT},
+    cni::{Cni, FlannelRelease, STARTUP_TAINT},
     connect::{ConnectError, ConnectErrorKind},
     endpoint::{Endpoint, HostPort},
     error::{Diagnostic, ErrorKind},

@@ -10,7 +10,7 @@ use super::{
     AutomationSettings, BackupSettings, Diagnostic, ErrorKind,
     addon::{Addons, NodeRequirements},
     capacity::Capacity,
-    cni::Cni,
+    cni::{Cni, FlannelRelease},
     endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
     id::MachineId,
     name::{PoolName, ServerName},
@@ -66,6 +66,9 @@ pub struct Pool {
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
     pub cni: Cni,
+    /// Has no effect with another CNI.
+    #[serde(default)]
+    pub flannel: FlannelRelease,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub addons: Addons,
     pub repos: Repos,

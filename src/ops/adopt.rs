@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::{Create, Operation};
 use crate::{
     model::{
-        AutomationSettings, Capacity, Cni, Diagnostic, Endpoint, ErrorKind, Facts, HostPort,
-        Member, Pool, PoolName, Repos, Role, ServerName, ServerState,
+        AutomationSettings, Capacity, Cni, Diagnostic, Endpoint, ErrorKind, Facts, FlannelRelease,
+        HostPort, Member, Pool, PoolName, Repos, Role, ServerName, ServerState,
         discovery::{ClusterSettings, DiscoveredCluster, DiscoveredNode},
         endpoint::API_PORT,
         overrides::Overrides,
@@ -229,6 +229,7 @@ impl Adopt {
             pod_cidr: cidr("podSubnet", &settings.pod_subnet)?,
             service_cidr: cidr("serviceSubnet", &settings.service_subnet)?,
             cni: Cni::None,
+            flannel: FlannelRelease::LATEST,
             addons: BTreeMap::new(),
             repos: Repos {
                 // The inventory's overrides were never applied to this cluster.

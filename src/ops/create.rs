@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::Operation;
 use crate::{
     model::{
-        AutomationSettings, Bytes, Capacity, Cni, Endpoint, Pool, PoolName, Repos, Role,
-        ServerName, error::ErrorKind,
+        AutomationSettings, Bytes, Capacity, Cni, Endpoint, FlannelRelease, Pool, PoolName, Repos,
+        Role, ServerName, error::ErrorKind,
     },
     plan::{
         PlanError, Request, ServerGroup,
@@ -312,6 +312,7 @@ fn new_pool(
         pod_cidr,
         service_cidr,
         cni: request.cni,
+        flannel: FlannelRelease::LATEST,
         addons: BTreeMap::new(),
         repos: placement.sources.clone(),
         env: None,

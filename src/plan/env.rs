@@ -198,7 +198,7 @@ pub(super) fn smoke_image(repos: &Repos) -> &str {
 pub(crate) fn extra_images(pool: &Pool, awaits_cni: bool) -> Vec<&str> {
     let mut images = Vec::new();
     if pool.cni == Cni::Flannel {
-        images.extend(flannel::images(&pool.repos));
+        images.extend(flannel::images(&pool.repos, pool.flannel));
     }
     images.extend((!awaits_cni).then(|| smoke_image(&pool.repos)));
     images

@@ -6,10 +6,8 @@
 
 use serde_json::{Value, json};
 
-use crate::model::{Pool, Repos};
+use crate::model::{FlannelRelease, Pool, Repos};
 
-const IMAGE: &str = "ghcr.io/flannel-io/flannel:v0.28.4";
-const PLUGIN_IMAGE: &str = "ghcr.io/flannel-io/flannel-cni-plugin:v1.9.1-flannel1";
 const NAMESPACE: &str = "kube-flannel";
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 
@@ -19,13 +17,11 @@ const INSTALL_CONFIG: &str = "until [ -e /run/flannel/subnet.env ]; do sleep 0.1
     cp -f /etc/kube-flannel/cni-conf.json /etc/cni/net.d/10-flannel.conflist";
 
 /// Returns the images of the daemon and of the CNI plugin.
-pub(crate) fn images(repos: &Repos) -> [&str; 2] {
+pub(crate) fn images(repos: &Repos, release: FlannelRelease) -> [&str; 2] {
+    let [daemon, plugin] = release.images();
     [
-        repos.flannel_image.as_deref().unwrap_or(IMAGE),
-        repos
-            .flannel_cni_plugin_image
-            .as_deref()
-            .unwrap_or(PLUGIN_IMAGE),
+        repos.flannel_image.as_deref().unwrap_or(daemon),
+        repos.flannel_cni_plugin_image.as_deref().unwrap_or(plugin),
     ]
 }
 
@@ -89,7 +85,7 @@ fn config(pool: &Pool) -> Value {
 }
 
 fn daemon_set(pool: &Pool) -> Value {
-    let images @ [image, plugin_image] = images(&pool.repos);
+    let images @ [image, plugin_image] = images(&pool.repos, pool.flannel);
     let mount = |name, path| json!({"name": name, "mountPath": path});
     let host_path =
         |name, path, kind| json!({"name": name, "hostPath": {"path": path, "type": kind}});

@@ -176,7 +176,10 @@ fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
         }
         Action::Network => variables([
             ("MANIFEST", flannel::manifest(pool)),
-            ("FLANNEL_IMAGES", flannel::images(&pool.repos).join(" ")),
+            (
+                "FLANNEL_IMAGES",
+                flannel::images(&pool.repos, pool.flannel).join(" "),
+            ),
         ]),
         Action::VerifyPool => {
             let nodes = expected_nodes(pool, step, plan, env);

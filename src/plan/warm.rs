@@ -12,7 +12,8 @@ use super::{
     workers::WorkerSelection,
 };
 use crate::model::{
-    Capacity, Facts, Fleet, Pool, PoolName, Repos, ServerName, release::DEFAULT_VERSION,
+    Capacity, Facts, FlannelRelease, Fleet, Pool, PoolName, Repos, ServerName,
+    release::DEFAULT_VERSION,
 };
 
 /// Servers with the same cores are comparable if their memory differs by at most this much.
@@ -36,7 +37,7 @@ impl<'a> NodeSoftware<'a> {
     /// Returns the software of a new pool with these inventory settings and the default CNI.
     pub fn of_inventory(repos: &'a Repos) -> Result<Self, PlanError> {
         let version = parse_version(repos.version.as_deref().unwrap_or(DEFAULT_VERSION))?;
-        let [daemon, plugin] = flannel::images(repos);
+        let [daemon, plugin] = flannel::images(repos, FlannelRelease::LATEST);
         Ok(Self {
             repos: ResolvedRepos::of(repos, &version)?,
             extra_images: vec![daemon, plugin, env::smoke_image(repos)],

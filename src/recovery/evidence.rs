@@ -7,8 +7,8 @@ use jiff::Timestamp;
 
 use crate::{
     model::{
-        Bytes, Capacity, Claim, Cni, Endpoint, Epoch, Facts, FleetId, HostPort, MachineId,
-        Maintenance, Member, PoolName, Quarantine, Role, RunId, Server, ServerName,
+        Bytes, Capacity, Claim, Cni, Endpoint, Epoch, Facts, FlannelRelease, FleetId, HostPort,
+        MachineId, Maintenance, Member, PoolName, Quarantine, Role, RunId, Server, ServerName,
         addon::{AddonName, Addons, InstalledAddon},
         endpoint::VIP_PORT,
         error::{Diagnostic, ErrorKind},
@@ -126,6 +126,7 @@ pub struct PoolSettings {
     pub pod_cidr: Ipv4Net,
     pub service_cidr: Ipv4Net,
     pub cni: Cni,
+    pub flannel: FlannelRelease,
     /// Read them through [`crate::model::addon::from_untrusted`].
     pub addons: Addons,
     pub endpoint: Endpoint,
@@ -280,6 +281,7 @@ impl FetchedBackup {
                     pod_cidr: pool.pod_cidr,
                     service_cidr: pool.service_cidr,
                     cni: pool.cni,
+                    flannel: pool.flannel,
                     addons: pool.addons,
                     endpoint: pool.endpoint,
                     adopted: pool.adopted,
@@ -440,6 +442,7 @@ impl ClusterDescription {
                         .find(is_installed)
                         .unwrap_or(Cni::None)
                 },
+                flannel: FlannelRelease::of_image(&field(&["cni", "flannel"]).unwrap_or_default()),
                 addons,
                 adopted: !has_internal_name && endpoint != Endpoint::Hosts,
                 endpoint,

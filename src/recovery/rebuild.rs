@@ -298,6 +298,7 @@ impl<'a> PoolEvidence<'a> {
             service_cidr: settings.service_cidr,
             // pooldeck never manages the CNI of an adopted cluster, whatever its labels say.
             cni: if adopted { Cni::None } else { settings.cni },
+            flannel: settings.flannel,
             addons: crate::model::addon::from_untrusted(&settings.addons),
             // Whoever chooses the repositories gets root on every server that joins later.
             repos: control_plane.server.repos.clone(),

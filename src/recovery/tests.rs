@@ -11,8 +11,8 @@ use super::{
     *,
 };
 use crate::model::{
-    Bytes, Capacity, Claim, Cni, Endpoint, ExpectedHardware, Facts, FileLocation, FleetId,
-    MachineId, Member, Repos, Role, Server, ServerName, SshAccess,
+    Bytes, Capacity, Claim, Cni, Endpoint, ExpectedHardware, Facts, FileLocation, FlannelRelease,
+    FleetId, MachineId, Member, Repos, Role, Server, ServerName, SshAccess,
 };
 
 const FLEET: &str = "91c2aabbccddeeff";
@@ -139,6 +139,7 @@ fn settings(version: &str, pod_cidr: Ipv4Net) -> PoolSettings {
         pod_cidr,
         service_cidr: "10.200.0.0/16".parse().unwrap(),
         cni: Cni::Flannel,
+        flannel: FlannelRelease::LATEST,
         addons: std::collections::BTreeMap::new(),
         endpoint: Endpoint::Hosts,
         adopted: false,

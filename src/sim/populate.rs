@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     model::{
-        AutomationSettings, Bytes, Capacity, Claim, Cni, FleetId, Member, Pool, PoolName, Repos,
-        Role, ServerName,
+        AutomationSettings, Bytes, Capacity, Claim, Cni, FlannelRelease, FleetId, Member, Pool,
+        PoolName, Repos, Role, ServerName,
         addon::{AddonCatalog, AddonName, InstalledAddon},
         release::DEFAULT_VERSION,
     },
@@ -150,6 +150,7 @@ fn pool(
         pod_cidr: range(100 + number),
         service_cidr: range(200 + number),
         cni: Cni::Flannel,
+        flannel: FlannelRelease::LATEST,
         addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
         env: None,
@@ -204,7 +205,9 @@ fn install(sim_fleet: &SimFleet, pool: &Pool, fleet: &FleetId, deploy: fn(&mut S
             ]
             .into();
             cluster.cni = match pool.cni {
-                Cni::Flannel => Some(SimCni::Flannel(flannel::images(&pool.repos).join(" "))),
+                Cni::Flannel => Some(SimCni::Flannel(
+                    flannel::images(&pool.repos, pool.flannel).join(" "),
+                )),
                 Cni::Calico | Cni::Cilium => Some(SimCni::Other),
                 Cni::None => None,
             };

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use pooldeck::{
-    model::{RunId, Script, ScriptVerb},
+    model::{FlannelRelease, RunId, Script, ScriptVerb},
     recovery::{ClusterDescription, HostHistory},
     ssh::scripts,
 };
@@ -134,6 +134,7 @@ fn describe_pool_reports_cluster_or_fails() {
     let api = "#!/bin/sh\ncase \"$*\" in\n\
         *'get namespace'*) printf 7f3a ;;\n\
         *'get configmap'*) printf 'apiServer:\n  certSANs:\n  - web.pooldeck.internal\ncontrolPlaneEndpoint: web.pooldeck.internal:6443\nkubernetesVersion: \"v1.37.3\"\nnetworking:\n  podSubnet: 10.100.0.0/16\n  serviceSubnet: 10.200.0.0/16\n' ;;\n\
+        *'get daemonsets'*) echo cni flannel mirror/flannel:v0.28.4 mirror/plugin:1 ;;\n\
         *'get nodes'*) printf 'node s01 aa joined 10.0.0.11 control-plane 4 4028296Ki\n' ;;\n\
         esac\n";
     let serve = |text: &str| {
@@ -152,6 +153,7 @@ fn describe_pool_reports_cluster_or_fails() {
         (cluster.settings.version.as_str(), cluster.nodes.len()),
         ("v1.37.3", 1)
     );
+    assert_eq!(cluster.settings.flannel, FlannelRelease::V0_28_4);
     serve("#!/bin/sh\nexit 1\n");
     assert_ne!(run(dir.path(), &script).1, 0);
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pooldeck::{
     k8s::{ClusterApi, watch::KubeApi},
-    model::{AutomationSettings, Capacity, Cni, Pool, Repos},
+    model::{AutomationSettings, Capacity, Cni, FlannelRelease, Pool, Repos},
     ssh::Transport,
 };
 use secrecy::SecretString;
@@ -38,6 +38,7 @@ async fn watch_reports_closed_ssh_connection() {
         pod_cidr: "10.1.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
         cni: Cni::Flannel,
+        flannel: FlannelRelease::LATEST,
         addons: std::collections::BTreeMap::new(),
         repos: Repos::default(),
         env: None,

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::{
     model::release::Release,
-    model::{Repos, addon::AddonDefinition},
+    model::{FlannelRelease, Repos, addon::AddonDefinition},
     ops::drill::drill_image,
     plan::{
         PlanError, env, flannel,
@@ -68,7 +68,7 @@ pub fn of_pool(version: &str) -> Result<Vec<Source>, PlanError> {
     let components = ["apiserver", "controller-manager", "scheduler", "proxy"];
     let kubeadm = components.iter().map(|it| format!("kube-{it}:v{version}"));
     let kubeadm = kubeadm.chain(release.images.clone());
-    let own = flannel::images(&repos)
+    let own = flannel::images(&repos, FlannelRelease::LATEST)
         .into_iter()
         .chain([env::smoke_image(&repos), drill_image(&repos)]);
     let images = kubeadm.map(|it| format!("{}/{it}", resolved.images));

@@ -76,8 +76,8 @@ pub fn describe_pool(world: &SimState, call: &ScriptCall) -> Result<SecretString
     if let Some(balancer) = balancer.and_then(|it| it.disk.load_balancer.as_ref()) {
         lines.push(format!("vrrp {}", balancer.router_id));
     }
-    if matches!(cluster.cni, Some(SimCni::Flannel(_))) {
-        lines.push("cni flannel".to_owned());
+    if let Some(SimCni::Flannel(images)) = &cluster.cni {
+        lines.push(format!("cni flannel {images}"));
     }
     lines.extend(
         cluster

@@ -1,12 +1,13 @@
 //! Flannel, pools without a CNI, and the smoke test.
 
 use pooldeck::{
-    model::Repos,
+    model::{Pool, Repos},
+    ops::SetSources,
     plan::{Action, Request},
 };
 
 use super::{
-    fixtures::{TestFleet, create, fleet_of, name, resize, server},
+    fixtures::{TestFleet, create, fleet_of, name, pool, resize, server},
     scripts::{env, script_for},
 };
 
@@ -23,13 +24,33 @@ fn two_subnets() -> TestFleet {
 fn flannel_manifest() {
     let mut request = create("web", 8, 0);
     request.sources = Some(Box::new(Repos {
-        flannel_image: Some("registry.example/flannel:v0.28.4".to_owned()),
+        flannel_image: Some("registry.example/flannel:v0.28.11".to_owned()),
         flannel_cni_plugin_image: Some("registry.example/flannel-cni-plugin:lab".to_owned()),
         ..Repos::default()
     }));
     let plan = two_subnets().plan(&request.into()).unwrap();
     let script = script_for(&plan, Action::Network, "s01", &env());
     insta::assert_snapshot!(script.env["POOLDECK_MANIFEST"]);
+}
+
+#[test]
+fn existing_pool_keeps_its_flannel_release() {
+    let images = |fixture: &TestFleet| {
+        let request = SetSources { pool: pool("web") }.into();
+        let plan = fixture.plan(&request).unwrap();
+        script_for(&plan, Action::Network, "s01", &env()).env["POOLDECK_FLANNEL_IMAGES"].clone()
+    };
+    let mut fixture = two_subnets().pool("web", "s01", &["s02"]);
+    assert!(images(&fixture).contains("flannel:v0.28.11 "));
+
+    let web = fixture.fleet.pools.get_mut("web").unwrap();
+    let mut record = serde_json::to_value(&*web).unwrap();
+    record.as_object_mut().unwrap().remove("flannel").unwrap();
+    *web = serde_json::from_value::<Pool>(record).unwrap();
+    assert_eq!(
+        images(&fixture),
+        "ghcr.io/flannel-io/flannel:v0.28.4 ghcr.io/flannel-io/flannel-cni-plugin:v1.9.1-flannel1"
+    );
 }
 
 #[test]
