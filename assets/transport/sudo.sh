@@ -9,14 +9,15 @@
 # another failure. Only killing sudo avoids that.
 run_sudo() {
     # -k neither uses nor leaves a timestamp, which other processes of the user could use.
-    sh -c 'echo $$ >&2; exec sudo "$@"' sh -k -S -p "$MARK prompt
+    sh -c 'echo "$0 pid $$" >&2; exec sudo "$@"' "$MARK" -k -S -p "$MARK prompt
 " sh -c "echo >&2; echo $MARK root >&2; $LOADER"
 }
 watch_sudo() {
-    read -r pid
-    prompted=
+    pid='' prompted=
     while IFS= read -r line || [ -n "$line" ]; do
         case $line in
+            # Not always the first line: bash may warn about a missing locale.
+            "$MARK pid "*) pid=${line##* } && continue ;;
             *"$MARK prompt")
                 [ -z "$prompted" ] || kill -s KILL "$pid"
                 prompted=1

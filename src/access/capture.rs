@@ -35,7 +35,8 @@ pub fn run_as_root(server: &Server, text: &str, marker: &str) -> Result<Output, 
     capture(command, sudo, &input, SSH_TIMEOUT)
 }
 
-/// Like [`Command::output`], with `input` on stdin. First uses the password of the server `sudo`.
+/// Like [`Command::output`], with `input` on stdin. If `sudo` is set, first authenticates with
+/// that server's sudo password.
 ///
 /// # Errors
 /// If the command cannot start, sudo does not accept the password, or the command is killed for

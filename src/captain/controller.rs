@@ -181,6 +181,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             self.state.refresh()?;
             self.poll_inventory(self.now())?;
         }
+        self.restore_sudo_blocks();
         lifecycle::pause_stale_runs(&mut self.state, lease_age, now)?;
         self.fence_servers(&fence::servers_to_fence(&self.state));
         let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
@@ -384,6 +385,18 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let idle_for = now.duration_since(self.last_needed);
         let limit = jiff::SignedDuration::try_from(self.options.idle_after).unwrap_or_default();
         Ok((limit < idle_for && self.engine.is_idle()).then_some(ExitReason::Idle))
+    }
+
+    /// Passes the stored sudo password rejections to the transport. Otherwise every restart would
+    /// add an authentication failure, and a few restarts would lock the account.
+    fn restore_sudo_blocks(&self) {
+        let snapshot = &self.state.snapshot;
+        for (name, server) in &snapshot.fleet.servers {
+            let status = snapshot.observed.servers.get(name);
+            if let Some(block) = status.and_then(|it| it.error.as_ref()?.sudo_block) {
+                self.transport.block_sudo_password(server, block);
+            }
+        }
     }
 
     /// Reloads the inventory if it may have changed.

@@ -177,14 +177,6 @@ impl<T: Transport> Prober<T> {
                 name if min_interval < interval && awaits_cpu_sample(state, name) => min_interval,
                 _ => interval,
             };
-            if !self.last.contains_key(&server.name)
-                && state.snapshot.is_sudo_password_refused(&server.name)
-            {
-                // After a restart, let the other servers verify the password first. A rejection
-                // before that would block them.
-                self.last
-                    .insert(server.name.clone(), (now, server.access.clone()));
-            }
             let last = self.last.get(&server.name);
             let is_due = last.is_none_or(|(last, access)| {
                 !is_within(*last, interval, now)

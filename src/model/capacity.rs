@@ -121,7 +121,8 @@ impl Bytes {
 }
 
 impl fmt::Display for Bytes {
-    /// Formats as GiB with at most one decimal: `250.8 GiB`, `48 GiB`. A few MiB are formatted as such.
+    /// Formats as GiB with at most one decimal: `250.8 GiB`, `48 GiB`. Values from 1 to 51 MiB are
+    /// formatted in MiB.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let gib = self.as_gib();
         if self.0 >= 1 << 20 && gib < 0.05 {

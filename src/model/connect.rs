@@ -13,8 +13,22 @@ pub struct ConnectError {
     pub diagnostic: Diagnostic,
     /// The untrusted host key that the server presented: `ED25519 SHA256:…`.
     pub presented_key: Option<String>,
+    /// Why the sudo password is no longer tried on the server, if that is the failure.
+    #[serde(default)]
+    pub sudo_block: Option<SudoBlock>,
     /// When the failures started.
     pub since: Timestamp,
+}
+
+/// Why a sudo password is not sent to a server. It is stored, so that a restarted captain does not
+/// cause another authentication failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SudoBlock {
+    /// This server rejected the password.
+    Rejected,
+    /// Another server rejected it before this one was tried.
+    NotTried,
 }
 
 impl ConnectError {
@@ -24,6 +38,7 @@ impl ConnectError {
             kind,
             diagnostic: Diagnostic::new(kind.into(), kind.label()).with_cause(cause),
             presented_key: None,
+            sudo_block: None,
             since,
         }
     }

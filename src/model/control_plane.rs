@@ -56,7 +56,7 @@ pub struct ControlPlaneStatus {
 /// Which nodes one control plane reaches through Flannel. A node has the first address of its pod CIDR.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlayStatus {
-    /// The control plane that made the test.
+    /// Overlay address of the control plane that ran the test.
     pub observer: Ipv4Addr,
     /// At most 200 nodes that did not answer, including those that are down.
     pub unreachable: BTreeSet<Ipv4Addr>,

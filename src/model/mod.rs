@@ -73,7 +73,7 @@ pub use self::{
     capacity::{Bytes, Capacity, SizeChange},
     claim::Claim,
     cni::{Cni, FlannelRelease, STARTUP_TAINT},
-    connect::{ConnectError, ConnectErrorKind},
+    connect::{ConnectError, ConnectErrorKind, SudoBlock},
     endpoint::{Endpoint, HostPort},
     error::{Diagnostic, ErrorKind},
     id::{BootId, Epoch, FleetId, MachineId, PlanId, RunId},

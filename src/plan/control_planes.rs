@@ -72,7 +72,9 @@ pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) ->
     };
     if names.iter().filter(may_be_lost).count() > fault_tolerance(names.len()) {
         let options = options_without_quorum(pool);
-        return format!("check with kubectl whether only SSH fails; otherwise {options}");
+        return format!(
+            "run `kubectl get nodes`; if it works, restore SSH access, otherwise {options}"
+        );
     }
     match names.first() {
         None => "check the control plane".to_owned(),

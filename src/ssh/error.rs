@@ -14,6 +14,7 @@ pub struct TransportError {
     pub hint: Option<String>,
     /// The server's key (`ED25519 SHA256:…`), if a probe failed with `HostKeyUnknown`.
     pub presented_key: Option<String>,
+    pub sudo_block: Option<crate::model::SudoBlock>,
 }
 
 impl TransportError {
@@ -25,6 +26,7 @@ impl TransportError {
             cause: diagnostic.cause,
             hint: diagnostic.hint,
             presented_key: None,
+            sudo_block: None,
         }
     }
 
@@ -38,6 +40,7 @@ impl TransportError {
         ConnectError {
             kind: self.kind,
             presented_key: self.presented_key.take(),
+            sudo_block: self.sudo_block,
             diagnostic: self.into(),
             since,
         }

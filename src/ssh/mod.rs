@@ -196,6 +196,11 @@ pub trait Transport: Send + Sync + 'static {
         let _ = server;
     }
 
+    /// Restores the block that an earlier captain recorded for the server's sudo password.
+    fn block_sudo_password(&self, server: &Server, block: crate::model::SudoBlock) {
+        let _ = (server, block);
+    }
+
     /// Allows connecting again after `HostKeyChanged`. Until then, every call fails immediately.
     fn clear_host_key_error(&self, server: &ServerName) {
         let _ = server;

@@ -421,6 +421,10 @@ impl Transport for OpenSsh {
         sudo::allow_retry(server);
     }
 
+    fn block_sudo_password(&self, server: &Server, block: crate::model::SudoBlock) {
+        sudo::restore_block(server, block);
+    }
+
     fn clear_host_key_error(&self, server: &ServerName) {
         self.connections.reset(server);
         self.untrusted_keys.invalidate(server);

@@ -29,7 +29,7 @@ const MAX_STDERR_BYTES: usize = 4 * 1024;
 /// How long to wait for a session to close before releasing its permit anyway.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Limits the login shell, the wait for other sudo calls, and sudo itself.
+/// Timeout for starting a root shell, including the wait for other sudo calls.
 const ELEVATE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running command. Dropping it closes stdin, which tells `follow.sh` to exit.

@@ -17,7 +17,7 @@ use super::{
     shell,
     sudo_attempts::{Attempt, Attempts, Blocked},
 };
-use crate::model::{ConnectErrorKind, Diagnostic, ErrorKind, Server, SudoPassword};
+use crate::model::{ConnectErrorKind, Diagnostic, ErrorKind, Server, SudoBlock, SudoPassword};
 
 /// Limits one sudo call, because the server's other sessions wait for it.
 const SUDO_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,8 +50,16 @@ pub(crate) async fn authenticate(
     let mut attempt = attempt.map_err(|blocked| blocked_error(server, &blocked))?;
     let run = run_sudo(server, &marker, &password, &mut attempt, stdin, stdout);
     timeout(SUDO_TIMEOUT, run).await.unwrap_or_else(|_| {
-        // If sudo prompts later, it reads end of file, which PAM counts as a failure.
         let cause = format!("sudo did not respond within {}s", SUDO_TIMEOUT.as_secs());
+        // A network or LDAP outage must not block a password that is known to work.
+        if attempt.has_worked_before() {
+            let name = &server.name;
+            let error = Diagnostic::new(ErrorKind::Timeout, format!("sudo timed out on {name}"))
+                .with_cause(cause)
+                .with_hint(format!("check the network, DNS and LDAP on {name}"));
+            return Err(TransportError::new(ConnectErrorKind::Disconnected, error));
+        }
+        // If sudo prompts later, it reads end of file, which PAM counts as a failure.
         attempt.reject(&cause);
         Err(blocked_error(server, &Blocked::Rejected(cause)))
     })
@@ -61,6 +69,13 @@ pub(crate) async fn authenticate(
 pub(super) fn allow_retry(server: &Server) {
     if let Ok(password) = read_password(server) {
         Attempts::of(server.access.user.as_deref(), &password).allow_retry(&server.name);
+    }
+}
+
+/// Blocks the server's current password as an earlier process did.
+pub(super) fn restore_block(server: &Server, block: SudoBlock) {
+    if let Ok(password) = read_password(server) {
+        Attempts::of(server.access.user.as_deref(), &password).restore(&server.name, block);
     }
 }
 
@@ -115,7 +130,7 @@ fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
     let error = match blocked {
         Blocked::Rejected(cause) => {
             let error = error(format!("sudo rejected the password on {name}")).with_hint(format!(
-                "correct the password, or fix the account and run `pooldeck server check {name}` to try it once more"
+                "correct the password or the account, then run `pooldeck server check {name}` to try once more"
             ));
             match cause.trim().trim_end_matches('.') {
                 "" => error,
@@ -124,13 +139,20 @@ fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
         }
         Blocked::RejectedBy(other) => error(format!("the sudo password was not tried on {name}"))
             .with_cause(format!(
-                "{other} rejected it, and more failures could lock the account"
+                "{} rejected it, and more failures could lock the account",
+                other.as_ref().map_or("another server", |it| it.as_str())
             ))
             .with_hint(format!(
-                "correct the password, or run `pooldeck server check {name}` to try it once"
+                "correct the password if it is wrong, then run `pooldeck server check {name}` to try it once"
             )),
     };
-    TransportError::new(ConnectErrorKind::SudoRefused, error)
+    TransportError {
+        sudo_block: Some(match blocked {
+            Blocked::Rejected(_) => SudoBlock::Rejected,
+            Blocked::RejectedBy(_) => SudoBlock::NotTried,
+        }),
+        ..TransportError::new(ConnectErrorKind::SudoRefused, error)
+    }
 }
 
 /// Ignores errors, because the next read shows that the session has ended.

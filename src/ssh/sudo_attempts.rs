@@ -1,7 +1,7 @@
 //! Decides when a sudo password may be tried, so that a wrong one does not lock the account.
 //!
 //! Servers with the same user and password may share an LDAP account, so they share one history.
-//! It covers the whole process and is never stored. The rules are in `docs/protocol.md`.
+//! It covers the whole process. The rules are in `docs/protocol.md`.
 
 use std::{
     collections::BTreeMap,
@@ -17,12 +17,12 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::model::ServerName;
+use crate::model::{ServerName, SudoBlock};
 
 /// For this long after a server accepts the password, servers use it concurrently.
 const VERIFIED_FOR: Duration = Duration::from_secs(10);
-/// How long one server can keep the others waiting. Longer than PAM's delay after a failure (2 to
-/// 6 s), and shorter than the timeout of a probe.
+/// Maximum time that one attempt holds the fleet-wide lock. Longer than PAM's delay after a failure
+/// (2 to 6 s), and shorter than the timeout of a probe.
 const MAX_TURN: Duration = Duration::from_secs(8);
 /// If this many servers in a row reject a password that they used to accept, it has been changed.
 /// `pam_faillock` locks an account at three failures by default.
@@ -48,8 +48,9 @@ pub(super) struct Attempts {
 pub(super) enum Blocked {
     /// The server rejected it; contains sudo's message, which may be empty.
     Rejected(String),
-    /// This other server rejected it, and none has accepted it since.
-    RejectedBy(ServerName),
+    /// Another server rejected it, and none has accepted it since. The name is unknown after a
+    /// restart.
+    RejectedBy(Option<ServerName>),
 }
 
 #[derive(Default)]
@@ -60,7 +61,7 @@ struct History {
     /// The server on which sudo most recently rejected the password. Cleared when any server accepts
     /// it, or when the operator requests a retry.
     rejected_by: Option<ServerName>,
-    /// Consecutive rejections by servers that used to accept the password.
+    /// Consecutive rejections by servers on which sudo used to work.
     revocations: u32,
 }
 
@@ -70,6 +71,8 @@ enum Outcome {
     /// sudo did not prompt, as with `NOPASSWD`.
     NotNeeded,
     Rejected(String),
+    /// An earlier process did not try the password, because another server had rejected it.
+    NotTried,
 }
 
 /// Permission to call sudo once. Dropping it records the outcome.
@@ -90,7 +93,10 @@ impl Attempts {
         Arc::clone(locked(&BY_LOGIN).entry(login).or_default())
     }
 
-    /// Waits for the attempts whose outcome could forbid this one.
+    /// Acquires the locks for one sudo call.
+    ///
+    /// # Errors
+    /// If an earlier rejection blocks the password on this server.
     pub(super) async fn begin<'a>(
         &'a self,
         server: &'a ServerName,
@@ -130,14 +136,27 @@ impl Attempts {
             history.rejected_by = None;
         }
     }
+
+    /// Applies a block that an earlier process recorded, unless this one has tried `server` since.
+    pub(super) fn restore(&self, server: &ServerName, block: SudoBlock) {
+        let outcome = match block {
+            SudoBlock::Rejected => {
+                Outcome::Rejected("it has not been tried since the captain started".to_owned())
+            }
+            SudoBlock::NotTried => Outcome::NotTried,
+        };
+        let mut history = locked(&self.history);
+        history.results.entry(server.clone()).or_insert(outcome);
+    }
 }
 
 impl History {
-    /// Returns whether `server` must try the password alone, or why it must not try at all.
+    /// Returns whether an attempt on `server` needs the fleet-wide lock, or why it is blocked.
     fn needs_turn(&self, server: &ServerName) -> Result<bool, Blocked> {
         match (self.results.get(server), &self.rejected_by) {
             (Some(Outcome::Rejected(cause)), _) => Err(Blocked::Rejected(cause.clone())),
-            (None, Some(other)) => Err(Blocked::RejectedBy(other.clone())),
+            (None, Some(other)) => Err(Blocked::RejectedBy(Some(other.clone()))),
+            (Some(Outcome::NotTried), other) => Err(Blocked::RejectedBy(other.clone())),
             (Some(Outcome::NotNeeded), _) => Ok(false),
             _ => Ok(self
                 .accepted_at
@@ -149,20 +168,26 @@ impl History {
         self.results.get(server) == Some(&Outcome::Accepted)
     }
 
+    fn has_worked(&self, server: &ServerName) -> bool {
+        self.has_accepted(server) || self.results.get(server) == Some(&Outcome::NotNeeded)
+    }
+
     fn record(&mut self, server: &ServerName, outcome: Outcome) {
         match outcome {
             Outcome::Accepted => {
                 (self.accepted_at, self.rejected_by) = (Some(Instant::now()), None);
                 self.revocations = 0;
+                self.results.retain(|_, it| *it != Outcome::NotTried);
             }
             Outcome::Rejected(_) => {
                 (self.accepted_at, self.rejected_by) = (None, Some(server.clone()));
-                self.revocations += u32::from(self.has_accepted(server));
+                self.revocations += u32::from(self.has_worked(server));
                 if self.revocations >= MAX_REVOCATIONS {
-                    self.results.retain(|_, it| *it != Outcome::Accepted);
+                    self.results
+                        .retain(|_, it| !matches!(it, Outcome::Accepted | Outcome::NotNeeded));
                 }
             }
-            Outcome::NotNeeded => {}
+            Outcome::NotNeeded | Outcome::NotTried => {}
         }
         self.results.insert(server.clone(), outcome);
     }
@@ -171,6 +196,11 @@ impl History {
 impl Attempt<'_> {
     pub(super) const fn has_sent_password(&self) -> bool {
         self.has_sent_password
+    }
+
+    /// Returns whether the previous sudo call on this server succeeded.
+    pub(super) fn has_worked_before(&self) -> bool {
+        locked(&self.attempts.history).has_worked(self.server)
     }
 
     pub(super) const fn mark_password_sent(&mut self) {
@@ -245,6 +275,29 @@ mod tests {
             attempts.allow_retry(&server.parse().unwrap());
         }
         assert_eq!(send_to_all(&attempts, false).await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restored_blocks_last_until_a_retry() {
+        let attempts = Attempts::default();
+        let name = |name: &str| name.parse().unwrap();
+        attempts.restore(&name("s01"), SudoBlock::Rejected);
+        attempts.restore(&name("s02"), SudoBlock::NotTried);
+        assert!(!send(&attempts, "s01", true).await && !send(&attempts, "s02", true).await);
+        attempts.allow_retry(&name("s01"));
+        assert!(send(&attempts, "s01", true).await && send(&attempts, "s02", true).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wrong_password_fails_twice_after_nopasswd_is_removed() {
+        let (attempts, servers) = (Attempts::default(), ["s01", "s02", "s03"]);
+        for server in servers {
+            let server = server.parse().unwrap();
+            attempts.begin(&server).await.unwrap().succeed();
+        }
+        for (server, is_sent) in servers.into_iter().zip([true, true, false]) {
+            assert_eq!(send(&attempts, server, false).await, is_sent);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -116,7 +116,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String>
             ];
         }
         ConnectErrorKind::SudoRefused => vec![
-            "set a sudo password, or allow passwordless sudo with `visudo`".to_owned(),
+            "allow passwordless sudo with `visudo`".to_owned(),
             sudoers_line(user),
             format!("Defaults:{} !requiretty", user.unwrap_or("USER")),
             "or set `pooldeck_become_password_file` or `ansible_user: root`".to_owned(),

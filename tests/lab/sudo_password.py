@@ -41,6 +41,8 @@ class SudoPassword(Scenario):
         for _ in range(10):
             self.assertEqual(self.check()["connect_error"]["kind"], "sudo-refused")
         self.lab.pooldeck("doctor", code=None)
+        self.stop_captain()
+        self.assertEqual(self.check()["connect_error"]["kind"], "sudo-refused")
         self.lab.pooldeck("pool", "create", "web", "--server", self.server, "--yes", code=1)
         self.assertEqual(self.failures(), 1)
 

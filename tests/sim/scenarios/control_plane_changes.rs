@@ -291,7 +291,7 @@ async fn without_quorum_nothing_changes_and_the_options_are_explained() {
         &Site::default(),
     );
     let error = Diagnostic::from(planned.unwrap_err());
-    let options = "check with kubectl whether only SSH fails; otherwise start at least 2 of the 3 control planes again, or run `pooldeck pool restore web --from BACKUP`";
+    let options = "run `kubectl get nodes`; if it works, restore SSH access, otherwise start at least 2 of the 3 control planes again, or run `pooldeck pool restore web --from BACKUP`";
     assert_eq!(error.hint.as_deref(), Some(options));
     let status = FleetStatus::new(snapshot, now);
     assert!(status.alerts.iter().any(|it| it.hint == options));
