@@ -87,9 +87,9 @@ pgp_armor() {
 three_bytes() { printf %b "$(printf '\\0%o' $(($1 >> 16)) $(($1 >> 8 & 255)) $(($1 & 255)))"; }
 # byte_range FILE OFFSET LENGTH
 byte_range() { head -c $(($2 + $3)) "$1" | tail -c "$3"; }
-# pgp_keys FILE: prints `FINGERPRINT OFFSET LENGTH EXPIRY` for each primary key with its user IDs, subkeys and signatures.
+# pgp_keys FILE: prints `FINGERPRINT OFFSET LENGTH EXPIRY SIGNED` for each primary key with its user IDs, subkeys and signatures.
 # EXPIRY is in Unix time, from the newest self-signature. It is 0 if there is none, and for a revoked key, which no copy
-# may replace.
+# may replace. SIGNED is `yes` if the key has a self-signature and is not revoked.
 pgp_keys() {
     od -An -v -tu1 "$1" | awk '
         function number(width,  value) { while (width--) value = value * 256 + byte[at++]; return value }
@@ -149,17 +149,18 @@ pgp_keys() {
             finish()
         }' | while read -r body size offset length expiries; do
         fingerprint=$({ three_bytes $((0x990000 + size)); byte_range "$1" "$body" "$size"; } | sha1sum | cut -c -40)
-        expiry=0
-        for entry in $expiries; do [ "${entry%=*}" != "${fingerprint#????????????????????????}" ] || expiry=${entry#*=}; done
-        say "$fingerprint $offset $length $expiry"
+        expiry=0 signed=no
+        for entry in $expiries; do [ "${entry%=*}" != "${fingerprint#????????????????????????}" ] || expiry=${entry#*=} signed=yes; done
+        say "$fingerprint $offset $length $expiry $signed"
     done
 }
 # pgp_select FILE FINGERPRINT: prints that key, or every key if FINGERPRINT is empty.
 pgp_select() { pgp_keys "$1" | grep -i "^${2:+$2 }" | while read -r _ offset length _; do byte_range "$1" "$offset" "$length"; done; }
 # pgp_expiry FILE: prints when the last of the keys expires, or 0 if one never does.
 pgp_expiry() { pgp_keys "$1" | awk '!$4 { never = 1 } $4 > last + 0 { last = $4 } END { print never || !last ? 0 : last }'; }
-# pgp_outlasts FILE OTHER: whether OTHER expires, and FILE does so later or never.
+# pgp_outlasts FILE OTHER: whether OTHER expires, and FILE is self-signed and expires later or never.
 pgp_outlasts() {
+    pgp_keys "$1" | grep -q ' yes$' || return
     set -- "$(pgp_expiry "$1")" "$(pgp_expiry "$2")"
     [ "$2" != 0 ] && { [ "$1" = 0 ] || [ "$1" -gt "$2" ]; }
 }
