@@ -16,6 +16,7 @@ missing_distribution_packages() {
 # Since version 10, the RHEL family keeps br_netfilter and the modules of kube-proxy in a package that its cloud images
 # lack. Without the release in its name, dnf would install it for the newest kernel.
 missing_modules_package() {
+    case $(uname -r) in *uek* | *elrepo*) return 0 ;; esac # these kernels have their own packages
     [ "$(package_manager)" != dnf ] || rpm -q --quiet "kernel-modules-extra-$(uname -r)" || say "kernel-modules-extra-$(uname -r)"
 }
 missing_packages() {
