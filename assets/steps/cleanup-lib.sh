@@ -140,6 +140,8 @@ remove_loaded_backup() {
     clear_marker 'restore-.*'
 }
 
+# In the RHEL family's SELinux policy, and in Debian's.
+HAPROXY_BOOLEANS='haproxy_connect_any haproxy_connect_kubernetes_port'
 HAPROXY_CHECK=/usr/libexec/keepalived/pooldeck-check-haproxy
 # Stopping keepalived hands the virtual IP to another control plane at once. Its packages stay installed.
 remove_load_balancer() {
@@ -150,7 +152,10 @@ remove_load_balancer() {
     rm -f /etc/systemd/system/kube-api-keepalived.service* /etc/systemd/system/kube-api-haproxy.service* /etc/keepalived/pooldeck.conf* /etc/haproxy/pooldeck.cfg* \
         "$HAPROXY_CHECK"*
     [ "$(package_manager)" = dnf ] || rmdir "${HAPROXY_CHECK%/*}" 2>/dev/null || :
-    ! has_marker load-balancer-selinux || setsebool -P haproxy_connect_any off || say 'failed to reset the SELinux boolean haproxy_connect_any'
+    for boolean in $HAPROXY_BOOLEANS; do
+        ! has_marker "selinux-$boolean" || setsebool -P "$boolean" off || say "failed to reset the SELinux boolean $boolean"
+        clear_marker "selinux-$boolean"
+    done
     systemctl daemon-reload
     clear_marker 'load-balancer.*'
 }

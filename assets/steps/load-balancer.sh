@@ -16,7 +16,7 @@ addresses=$({
 
 # A 401 comes from a running API server that does not allow anonymous requests, and a 403 from one that cannot read its
 # RBAC rules. A slow etcd makes every API server unready at once. Connections must then neither be cut nor refused,
-# because clients that list everything again would add to the load.
+# because clients that list everything again would add to the load. A regular expression would need `execmem` in SELinux.
 haproxy_config() {
     cat <<END
 # $MARK
@@ -39,7 +39,7 @@ listen kube-apiserver
     timeout client 4h
     timeout server 4h
     option httpchk GET /readyz
-    http-check expect rstatus ^(200|401)
+    http-check expect status 200,401
     option allbackups
     default-server check inter 1s fastinter 500ms rise 1 fall 3 tcp-ut 10s
 END
@@ -93,23 +93,33 @@ check() {
         ! has_marker 'load-balancer-reload-.*' || { unsatisfied 'keepalived and HAProxy are not configured'; return; }
     missing=$(firewall_missing) || inconclusive 'cannot read the firewall rules'
     [ -z "$missing" ] || { unsatisfied "firewall rules are missing: $missing"; return; }
-    ! selinux_blocks_haproxy || { unsatisfied 'SELinux does not allow HAProxy to connect to the API servers'; return; }
+    [ -z "$(blocking_booleans)" ] || { unsatisfied 'SELinux does not allow HAProxy to connect to the API servers'; return; }
     is_serving || { unsatisfied 'keepalived or HAProxy is not running'; return; }
     is_held || unsatisfied "no server holds $POOLDECK_VIP"
 }
-# A new address is added by the holder of an earlier one, whose turn may come later in the run.
+# Succeeds if this server is the VRRP master and has the virtual IP, or if another server answers on any configured
+# address. An earlier address counts in that case, because the master may be reconfigured later in the run.
 is_held() {
     for address in $addresses; do
-        if is_own_address "$address" || timeout 2 bash -c ": </dev/tcp/$address/8443" 2>/dev/null; then return 0; fi
+        ! is_own_address "$address" || { is_own_address "$POOLDECK_VIP"; return; }
+    done
+    for address in $addresses; do
+        ! timeout 2 bash -c ": </dev/tcp/$address/8443" 2>/dev/null || return 0
     done
     return 1
 }
-selinux_blocks_haproxy() { getsebool haproxy_connect_any 2>/dev/null | grep -q ' off$'; }
+# Prints the SELinux booleans that keep HAProxy from connecting to port 6443. Each policy has only one of them.
+blocking_booleans() {
+    for boolean in $HAPROXY_BOOLEANS; do
+        ! getsebool "$boolean" 2>/dev/null | grep -q ' off$' || say "$boolean"
+    done
+}
 allow_haproxy_in_selinux() {
-    selinux_blocks_haproxy || return 0
-    set_marker load-balancer-selinux
-    error=$(setsebool -P haproxy_connect_any on 2>&1) || fail "failed to set the SELinux boolean haproxy_connect_any
-$error" 'run `setsebool -P haproxy_connect_any on` on the server'
+    for boolean in $(blocking_booleans); do
+        set_marker "selinux-$boolean"
+        error=$(setsebool -P "$boolean" on 2>&1) || fail "failed to set the SELinux boolean $boolean
+$error" "run \`setsebool -P $boolean on\` on the server"
+    done
 }
 is_serving() {
     for name in haproxy keepalived; do

@@ -446,7 +446,7 @@ END
     rpm -q example
 }
 
-# Debian's policy confines neither HAProxy nor keepalived, so this does not test the RHEL family's rules for them.
+# Debian's policy confines HAProxy but not keepalived, and has other rules than the RHEL family's.
 case_selinux() {
     contains Enforcing getenforce
     cp /etc/fstab fstab
@@ -456,11 +456,14 @@ case_selinux() {
     expect 0 load-balancer apply
     expect 0 load-balancer check
     contains "$POOLDECK_VIP" ip addr
+    # HAProxy is also denied the system's CA certificates, which it does not need.
+    not journalctl -q -k -g 'avc: +denied +[{] (name_connect|name_bind|execmem) .*haproxy'
     restorecon -nvR /etc /usr/libexec >mislabelled
     not grep -E 'pooldeck|kube|containerd|/etc/(hosts|fstab)' mislabelled
     clean
     cmp fstab /etc/fstab
     contains partition cat /proc/swaps
+    contains off getsebool haproxy_connect_kubernetes_port
     contains Enforcing getenforce
 }
 
