@@ -20,6 +20,7 @@ use tempfile::NamedTempFile;
 use super::{
     groups::{Host, Hosts},
     project::Project,
+    sudo_password,
     vars::Vars,
     yaml::{Position, YamlNode, YamlValue},
 };
@@ -121,10 +122,18 @@ pub(super) fn evaluate(
             let heading = format!("{host} |");
             let mut report = stdout.lines().skip_while(|it| !it.starts_with(&heading));
             let cause = report.find_map(|line| line.trim().strip_prefix("\"msg\": "));
-            failed(
+            let error = failed(
                 "ansible HOST -m debug -a var=NAME",
                 cause.unwrap_or(&stderr),
-            )
+            );
+            // Ansible quotes a value that it cannot evaluate, and stderr covers every host.
+            let mut quoted = wanted.iter().filter(|it| cause.is_none() || *it.0 == host);
+            if quoted.any(|(_, keys)| keys.iter().any(|it| sudo_password::LITERAL.contains(it))) {
+                return error
+                    .with_cause("Ansible's message is not shown, because it may contain the sudo password")
+                    .with_hint("check the vault password; tag a password that contains `{{` or `{%` with `!unsafe`, or use `pooldeck_become_password_file`");
+            }
+            error
         });
         (host.to_owned(), result)
     });

@@ -129,3 +129,29 @@ echo "pooldeck-result:$(echo '["vaulted", ["canary{{"]]' | base64)""#;
     let loaded = inventory::read_in(&dir.path().join("inventory"), &env).unwrap();
     assert_eq!(password(&loaded).as_deref(), Some("canary{{"));
 }
+
+#[test]
+fn ansible_error_does_not_quote_the_password() {
+    let inventory = "all: {hosts: {s01: {pooldeck_use: true, ansible_become: true, ansible_become_password: 'canary{%x'}}}";
+    for failure in [
+        r#"printf 's01 | FAILED! => {\n    "msg": "template error. String: canary"\n}\n'"#,
+        "echo 'ERROR! template error. String: canary' >&2",
+    ] {
+        let ansible = format!("#!/bin/sh\n{failure}");
+        let dir = project(&[
+            ("inventory/hosts.yaml", inventory),
+            ("bin/ansible", &ansible),
+        ]);
+        let path = format!("{}/bin:/usr/bin:/bin", dir.path().display());
+        let env = Environment {
+            vars: [("PATH".to_owned(), path)].into(),
+            system_config: None,
+        };
+        let errors = inventory::read_in(&dir.path().join("inventory"), &env).unwrap_err();
+        let errors = format!("{errors:?}");
+        assert!(
+            errors.contains("!unsafe") && !errors.contains("canary"),
+            "{errors}"
+        );
+    }
+}
