@@ -17,7 +17,10 @@ use super::{
     shell,
     sudo_attempts::{Attempt, Attempts, Blocked},
 };
-use crate::model::{ConnectErrorKind, Diagnostic, ErrorKind, Server, SudoBlock, SudoPassword};
+use crate::model::{
+    ConnectErrorKind, Diagnostic, ErrorKind, Server, SudoBlock, SudoPassword,
+    credentials::PasswordSource,
+};
 
 /// Limits one sudo call, because the server's other sessions wait for it.
 const SUDO_TIMEOUT: Duration = Duration::from_secs(30);
@@ -127,10 +130,18 @@ fn read_password(server: &Server) -> Result<SecretString, Diagnostic> {
 fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
     let name = &server.name;
     let error = |message| Diagnostic::new(ErrorKind::PermissionDenied, message);
+    let correct = match SudoPassword::of(&server.access) {
+        Ok(SudoPassword::Source(PasswordSource::Env(variable))) => {
+            format!(
+                "correct ${variable} and restart the captain (`pooldeck store status` shows its process ID)"
+            )
+        }
+        _ => "correct the password".to_owned(),
+    };
     let error = match blocked {
         Blocked::Rejected(cause) => {
             let error = error(format!("sudo rejected the password on {name}")).with_hint(format!(
-                "correct the password or the account, then run `pooldeck server check {name}` to try once more"
+                "{correct} or fix the account, then run `pooldeck server check {name}` to try once more"
             ));
             match cause.trim().trim_end_matches('.') {
                 "" => error,
@@ -143,7 +154,7 @@ fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
                 other.as_ref().map_or("another server", |it| it.as_str())
             ))
             .with_hint(format!(
-                "correct the password if it is wrong, then run `pooldeck server check {name}` to try it once"
+                "if it is wrong, {correct}; then run `pooldeck server check {name}` to try it once"
             )),
     };
     TransportError {

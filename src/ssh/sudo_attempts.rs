@@ -141,7 +141,7 @@ impl Attempts {
     pub(super) fn restore(&self, server: &ServerName, block: SudoBlock) {
         let outcome = match block {
             SudoBlock::Rejected => {
-                Outcome::Rejected("it has not been tried since the captain started".to_owned())
+                Outcome::Rejected("the rejection was before the captain restarted".to_owned())
             }
             SudoBlock::NotTried => Outcome::NotTried,
         };
