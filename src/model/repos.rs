@@ -170,7 +170,7 @@ pub struct Proxy {
 }
 
 /// The settings of one package repository. Unset values default to upstream's.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackageRepo<'a> {
     /// The inventory key of `url`, and the prefix of the other two.
     pub setting: &'static str,

@@ -230,12 +230,13 @@ fn orphaned_units(snapshot: &Snapshot, server: &Probed<'_>) -> Option<Alert> {
         ))
     });
     let (is_running, unit, state, owner) = orphans.clone().max()?;
-    let more = match orphans.count() - 1 {
+    let more = match orphans.clone().count() - 1 {
         0 => String::new(),
         count => format!(", and {count} more"),
     };
     let message = format!("orphaned unit {unit} ({state}) from {owner}{more}");
-    let hint = format!("check `systemctl status {unit}`, then run `systemctl stop {unit}`");
+    let all = orphans.map(|it| it.1).take(8).collect::<Vec<_>>().join(" ");
+    let hint = format!("check `systemctl status {unit}`, then run `systemctl stop {all}`");
     let alert = on_server(&server.row.name, AlertKind::OrphanedUnit, message, &hint);
     Some(if is_running { alert.critical() } else { alert })
 }

@@ -69,6 +69,7 @@ pub enum AlertKind {
     Inventory,
     InventoryOutdated,
     SigningKey,
+    Sources,
     ProbeOverdue,
 
     Stuck,
@@ -133,7 +134,9 @@ impl AlertKind {
             | Self::Partition
             | Self::Notifications => Area::Captain,
             Self::StateBackup => Area::Backups,
-            Self::Inventory | Self::InventoryOutdated | Self::SigningKey => Area::Inventory,
+            Self::Inventory | Self::InventoryOutdated | Self::SigningKey | Self::Sources => {
+                Area::Inventory
+            }
             Self::ProbeOverdue => Area::Probes,
             Self::Stuck
             | Self::Failed

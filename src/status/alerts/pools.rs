@@ -44,6 +44,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         alerts.extend(below_desired(pool));
         alerts.extend(incomplete_control_planes(pool, row));
         alerts.extend(version_skew(pool, row));
+        alerts.extend(outdated_sources(snapshot, pool));
     }
     // A cluster is expected to be incomplete while it is created, adopted or destroyed.
     if !matches!(
@@ -227,6 +228,22 @@ fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
         pool.name
     );
     Some(alert(pool, AlertKind::VersionSkew, message, &hint))
+}
+
+/// Reports package repositories and keys that `pool set-sources` would change. Preflight checks only
+/// the inventory's keys, so it does not notice when the pool's own have expired.
+fn outdated_sources(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let control_planes = pool.with_role(Role::ControlPlane);
+    let mut servers = control_planes.filter_map(|(name, _)| snapshot.fleet.servers.get(name));
+    let wanted = servers.find(|it| it.enabled)?.repos.package_repos();
+    let mut pairs = pool.repos.package_repos().into_iter().zip(wanted);
+    let (used, _) = pairs.find(|(used, wanted)| used != wanted)?;
+    let message = format!(
+        "its `{}` repository or signing key differs from the inventory",
+        used.setting
+    );
+    let hint = format!("run `pooldeck pool set-sources {}`", pool.name);
+    Some(alert(pool, AlertKind::Sources, message, &hint))
 }
 
 /// Judges the oldest kubelet, because the pool's record does not follow a manual upgrade.

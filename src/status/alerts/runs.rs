@@ -106,7 +106,7 @@ fn was_cleaned_up(snapshot: &Snapshot, run: &Run) -> bool {
         && failed.all(|(step, _)| {
             let released = fleet.released_at.get(&step.target);
             released.is_some_and(|at| run.last_event_at < *at)
-                && !fleet.pending_cleanups.contains_key(&step.target)
+                && (fleet.pending_cleanups.get(&step.target)).is_none_or(|it| it.run != run.id())
         })
 }
 

@@ -7,6 +7,7 @@ use pooldeck::{
     sim::ScriptFault,
     status::FleetStatus,
     store::command::{CommandKind, CommandResult},
+    store::snapshot::Snapshot,
 };
 
 use crate::support::{
@@ -137,5 +138,18 @@ async fn expiring_signing_key_raises_one_alert_and_is_checked_by_few_servers() {
     set_findings(&[]);
     sleep_minutes(6).await;
     assert_eq!(alert(), None);
+
+    // A pool keeps its own key until `set-sources`, and preflight does not check that one.
+    let mut snapshot = site.snapshot();
+    let id = "web/sources".parse().unwrap();
+    let has_alert = |it: &Snapshot| {
+        let status = FleetStatus::new(it.clone(), site.sim.clock.now());
+        status.alert(&id).is_some()
+    };
+    assert!(!has_alert(&snapshot));
+    for server in snapshot.fleet.servers.values_mut() {
+        server.repos.packages_key = Some("https://keys.example/new".to_owned());
+    }
+    assert!(has_alert(&snapshot));
     captain.abort();
 }
