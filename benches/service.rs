@@ -30,7 +30,7 @@ use pooldeck::{
     },
     store::{
         Store,
-        change::Change,
+        command::CommandKind,
         location::{DefaultLocations, OpenMode, StoreLocation},
         snapshot::Snapshot,
     },
@@ -149,9 +149,13 @@ fn create_token(store: &dyn Store) -> String {
         expires: now + SignedDuration::from_hours(1),
         sha256: Token::digest(&secret),
     };
-    Change::CreateToken(token)
-        .commit(store, "benchmark", now)
-        .unwrap();
+    pooldeck::client::send(
+        store,
+        &"benchmark".into(),
+        CommandKind::CreateToken(token),
+        now,
+    )
+    .unwrap();
     secret
 }
 

@@ -6,12 +6,12 @@
 
 pub mod access;
 pub mod api;
-mod authorization;
 pub mod automation;
 pub mod backup;
 pub mod captain;
 pub mod cli;
 pub mod client;
+pub mod commands;
 pub mod declarative;
 pub mod download;
 mod http;
@@ -24,6 +24,7 @@ pub mod plan;
 pub mod power;
 pub mod proxmox;
 pub mod recovery;
+pub mod rules;
 pub mod run;
 pub mod scheduler;
 mod secret;

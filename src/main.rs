@@ -32,7 +32,10 @@ fn main() -> ExitCode {
         stdin: &mut io::stdin().lock(),
     };
     let result = match &args.command {
-        None => start::dashboard(ctx, &args.display),
+        None => match &args.change {
+            Some((spec, arguments)) => cli::execute(ctx, spec, &**arguments),
+            None => start::dashboard(ctx, &args.display),
+        },
         Some(CliCommand::Fleet(command)) => cli::dispatch(ctx, command),
         Some(CliCommand::Recover(args)) => start::recover(ctx, args),
         Some(CliCommand::Wall(args)) => start::wall(ctx, args),

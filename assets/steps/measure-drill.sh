@@ -4,7 +4,7 @@
 check() {
     summary=$(k get namespace "$(drill_namespace)" --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/drill-report}' 2>&1) || inconclusive "$summary"
     [ -n "$summary" ] || { unsatisfied 'the results have not been collected'; return; }
-    report drill "$summary"
+    report result "$summary"
 }
 
 apply() {

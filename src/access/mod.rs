@@ -45,7 +45,7 @@ pub struct PoolAccess<'a> {
     pub snapshot: &'a Snapshot,
     pub pool: &'a Pool,
     /// The actor for the audit log.
-    pub by: &'a str,
+    pub by: &'a crate::model::Actor,
 }
 
 impl PoolAccess<'_> {

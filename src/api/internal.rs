@@ -13,22 +13,23 @@ use super::{
     service::Call,
 };
 use crate::{
+    commands,
     model::{Diagnostic, ErrorKind},
-    plan::{Plan, Request, compare},
+    plan::{Plan, Request},
     store::{
-        change::Change,
-        command::CommandKind,
+        command::{Command, CommandKind, Submission},
         record::cache_key,
         replica::{Digests, Update},
     },
 };
 
-pub fn routes() -> [Route; 4] {
+pub fn routes() -> [Route; 5] {
     [
         Route::internal("/internal/replica", replica),
         Route::internal("/internal/cache", cache),
         Route::internal("/internal/plans", plan),
         Route::internal("/internal/changes", change).for_operators(),
+        Route::internal("/internal/withdrawals", withdraw).for_operators(),
     ]
 }
 
@@ -55,41 +56,46 @@ fn plan(call: &Call, request: Request) -> ApiResult<Plan> {
     plans::preview(call, call.snapshot(), &request)
 }
 
-/// Authorizes and commits a change, and returns the result of [`Change::commit`]. A confirmed plan
-/// is replaced by a fresh one, and rejected with 409 if that is worse.
-fn change(call: &Call, mut change: Change) -> ApiResult<String> {
-    call.authorize().change(&change)?;
-    check_size(&change)?;
+/// Authorizes a command and returns the result of [`commands::execute`]. A confirmed plan is
+/// replaced by a fresh one, and rejected with 409 if that is worse.
+fn change(call: &Call, mut submission: Submission) -> ApiResult<String> {
+    let now = Timestamp::now();
+    call.authorize().submission(&submission.kind, now)?;
+    check_size(&submission)?;
     // The captain probes the servers and downloads the files that a confirmed plan names, so it
     // must never receive one that a client wrote.
-    if let Change::Enqueue(CommandKind::Confirm { plan, .. }) = &mut change {
+    if let CommandKind::Confirm(plan) = &mut submission.kind {
         let fresh = plans::preview(call, call.snapshot(), &plan.request)?;
-        let worse = compare::regressions(plan, &fresh);
-        if !worse.is_empty() {
-            let message = format!("changed since the preview: {}", worse.join("; "));
-            let error = Diagnostic::new(ErrorKind::Conflict, message);
-            return Err(ApiError::from(
-                error.with_hint("review and confirm the new plan"),
-            ));
-        }
+        commands::require_no_regression(plan, &fresh)?;
         **plan = fresh;
     }
-    let result = change.commit(call.store(), &call.token.actor(), Timestamp::now())?;
+    let result = commands::execute(
+        call.store(),
+        &Command::new(call.token.actor(), now, submission),
+    )?;
     // The client's next read must see its change. If this fails, so does that read.
     drop(call.service.views.current(call.store()));
     Ok(result)
 }
 
-/// Rejects a change that exceeds [`MAX_BODY_BYTES`] with 413, because even a rejected command stays
+#[expect(clippy::needless_pass_by_value, reason = "a handler owns its body")]
+fn withdraw(call: &Call, key: String) -> ApiResult<bool> {
+    let command = call.snapshot().commands.get(&key);
+    if command.is_none_or(|it| it.by != call.token.actor()) {
+        let message = "a token can withdraw only its own commands";
+        return Err(Diagnostic::new(ErrorKind::PermissionDenied, message).into());
+    }
+    Ok(Command::withdraw(call.store(), &key)?)
+}
+
+/// Rejects a command that exceeds [`MAX_BODY_BYTES`] with 413, because even a rejected one stays
 /// in the store for an hour. The steps of a confirmed plan are not counted.
-fn check_size(change: &Change) -> ApiResult<()> {
-    let stored = match change {
+fn check_size(submission: &Submission) -> ApiResult<()> {
+    let stored = match &submission.kind {
         // Only admins define add-ons, whose manifests can be large.
-        Change::SetAddons { .. } => return Ok(()),
-        Change::Enqueue(CommandKind::Confirm { plan, typed }) => {
-            serde_json::to_vec(&(&plan.request, typed))?
-        }
-        _ => serde_json::to_vec(change)?,
+        CommandKind::DefineAddon(_) => return Ok(()),
+        CommandKind::Confirm(plan) => serde_json::to_vec(&(&plan.request, &submission.typed))?,
+        _ => serde_json::to_vec(submission)?,
     };
     if stored.len() > MAX_BODY_BYTES {
         let message = format!("the change exceeds {MAX_BODY_BYTES} bytes");

@@ -11,8 +11,8 @@ use prometheus_client::{
 
 use super::{error::ApiResult, service::Service, view::View};
 use crate::{
-    authorization::Visibility,
     cli::events::state,
+    commands::Visibility,
     model::{
         BackupStatus, Diagnostic, ErrorKind,
         token::{Token, TokenRole},

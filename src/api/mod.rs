@@ -3,6 +3,7 @@
 //! It is a client like the CLI: it reads the store, previews operations and queues commands.
 //! `v1` is the public interface. `internal` serves pooldeck's own clients.
 
+mod commands;
 mod error;
 mod events;
 mod internal;
@@ -16,3 +17,8 @@ mod v1;
 mod view;
 
 pub use self::server::{ApiServer, ServerOptions};
+
+/// Returns the `OpenAPI` document of the public endpoints.
+pub fn openapi() -> serde_json::Value {
+    openapi::document(&v1::routes())
+}

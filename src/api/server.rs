@@ -31,7 +31,7 @@ use tower_layer::Layer;
 
 use super::{
     error::{ApiError, ApiResult},
-    internal, metrics, openapi,
+    internal, metrics,
     route::blocking,
     service::Service,
     v1,
@@ -221,7 +221,7 @@ type Shared = State<Arc<Service>>;
 fn router(service: Arc<Service>) -> Router {
     let mut routes = v1::routes();
     routes.extend(internal::routes());
-    let document = Json(Arc::new(openapi::document(&routes)));
+    let document = Json(Arc::new(super::openapi()));
     let mut router = Router::new()
         .route("/openapi.json", get(move || ready(document.clone())))
         .route("/healthz", get(health))

@@ -12,14 +12,14 @@ use super::{
     view::{View, ViewCache},
 };
 use crate::{
-    authorization::{Authorizer, Visibility},
     client,
+    commands::{self, Authorizer, Visibility},
     model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, token::Token},
+    plan::Confirmation,
     run::Run,
     store::{
         Store,
-        change::Change,
-        command::{CommandKind, CommandResult},
+        command::{CommandKind, CommandResult, Submission},
         record::key,
         snapshot::{Snapshot, decode},
     },
@@ -150,19 +150,42 @@ impl Call {
             .ok_or_else(|| ApiError::not_found("run", id))
     }
 
-    /// Has the captain execute a command that starts or controls a run, and returns that run.
-    pub fn submit(&self, command: CommandKind) -> ApiResult<Run> {
-        self.authorize().change(&Change::Enqueue(command.clone()))?;
-        let by = self.token.actor();
-        let id = match client::submit(self.store(), &by, command, || Ok::<_, ApiError>(()))? {
-            CommandResult::Run(id) => id,
-            CommandResult::Rejected(error) => return Err(ApiError::refused(error)),
-            _ => {
-                let message = "unexpected response from the captain";
-                return Err(Diagnostic::new(ErrorKind::Internal, message).into());
-            }
+    /// Submits a command and waits for its result. A rejection is an error.
+    pub fn submit(&self, submission: impl Into<Submission>) -> ApiResult<CommandResult> {
+        let (submission, now) = (submission.into(), Timestamp::now());
+        self.authorize().submission(&submission.kind, now)?;
+        // The captain checks this too, but its hint does not name the field of the request.
+        let confirm = match &submission.kind {
+            CommandKind::Confirm(plan) => Some(plan.summary.confirm.clone()),
+            kind => commands::preview(self.snapshot(), kind, now)
+                .ok()
+                .and_then(|it| it.confirm),
         };
-        // The client's next request must see the run.
+        if let Some(Confirmation::TypeName { name, reason }) = confirm
+            && submission.typed.as_ref() != Some(&name)
+        {
+            let message = "confirmation required; nothing was changed";
+            let error = Diagnostic::new(ErrorKind::FailedPrecondition, message).with_cause(reason);
+            return Err(error
+                .with_hint(format!(r#"send {{"confirm": "{name}"}}"#))
+                .into());
+        }
+        let by = self.token.actor();
+        let result = client::submit(self.store(), &by, submission, || Ok::<_, ApiError>(()))?;
+        // The client's next request must see the result.
+        self.service.views.current(self.store())?;
+        match result {
+            CommandResult::Rejected(error) => Err(ApiError::refused(error)),
+            result => Ok(result),
+        }
+    }
+
+    /// Submits a command that starts or controls a run, and returns that run.
+    pub fn submit_for_run(&self, submission: impl Into<Submission>) -> ApiResult<Run> {
+        let CommandResult::Run(id) = self.submit(submission)? else {
+            let message = "unexpected response from the captain";
+            return Err(Diagnostic::new(ErrorKind::Internal, message).into());
+        };
         let view = self.service.views.current(self.store())?;
         let run = view.snapshot().runs.get(&id).cloned();
         run.ok_or_else(|| ApiError::not_found("run", id))

@@ -12,6 +12,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
+    commands,
     error::{ApiError, ApiResult},
     events,
     plans::{self, ConfirmRequest},
@@ -45,6 +46,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(get("/v1/history"), ("getHistory", "Show the audit log"), history),
         Route::post("/v1/plans", ("createPlan", "Preview an operation without changing anything"), plans::create),
         Route::post("/v1/plans/{plan}/apply", ("applyPlan", "Start a run, unless the plan has become worse or exceeds the quota"), plans::apply).for_operators(),
+        Route::post("/v1/commands", ("executeCommand", "Preview or execute a command that starts no run"), commands::execute).for_operators(),
         Route::new(get("/v1/runs"), ("listRuns", "List runs, newest first"), runs).cached(),
         Route::new(get("/v1/runs/{run}"), ("getRun", "Show a run and its steps"), run),
         Route::new(get("/v1/runs/{run}/events"), ("listRunEvents", "List a run's events, or follow them with `Accept: text/event-stream`"), events::list).streaming_events(),
@@ -121,22 +123,16 @@ fn run(call: &Call) -> ApiResult<RunDetailJson> {
 }
 
 fn pause(call: &Call) -> ApiResult<RunDetailJson> {
-    Ok((&call.submit(CommandKind::Pause(call.run()?.id()))?).into())
+    Ok((&call.submit_for_run(CommandKind::Pause(call.run()?.id()))?).into())
 }
 
 fn resume(call: &Call) -> ApiResult<RunDetailJson> {
-    Ok((&call.submit(CommandKind::Resume(call.run()?.id()))?).into())
+    Ok((&call.submit_for_run(CommandKind::Resume(call.run()?.id()))?).into())
 }
 
 fn cancel(call: &Call, body: ConfirmRequest) -> ApiResult<RunDetailJson> {
-    let run = call.run()?;
-    if let Some(pool) = run.plan().request.pool()
-        && run.is_open()
-        && !run.nodes_lost_on_rollback().is_empty()
-    {
-        body.require(pool.as_str(), "new nodes are reset without a drain")?;
-    }
-    Ok((&call.submit(CommandKind::Cancel(run.id()))?).into())
+    let command = CommandKind::Cancel(call.run()?.id()).typed(body.confirm);
+    Ok((&call.submit_for_run(command)?).into())
 }
 
 /// Limited access to a pool's cluster.

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 
 use super::error::ApiResult;
 use crate::{
-    authorization::Visibility,
+    commands::Visibility,
     status::FleetStatus,
     store::{
         Revision, Store, StoreError,

@@ -328,7 +328,7 @@ impl<'a> Scan<'a> {
                 Some(CommandResult::Rejected(error))
                     if is_acting
                         && error.kind != ErrorKind::Cancelled
-                        && Automation::from_actor(&command.by).is_some()
+                        && command.by.automation().is_some()
                         && action.matches(&command.kind)
                         && self.is_within(command.at, REJECTION_BACKOFF) =>
                 {

@@ -4,128 +4,123 @@
 
 use jiff::Timestamp;
 
-use super::controller::Controller;
+use super::state::ControllerState;
 use crate::{
-    k8s::ClusterApi,
-    model::{Automation, Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
+    automation::Scanner,
+    model::{Actor, Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
     plan::{Confirmation, plan},
-    ssh::Transport,
+    rules::hold::{Hold, JobKind},
     store::{
         Commit, StoreError,
         audit::AuditEntry,
-        command::{Command, CommandKind},
+        command::{Command, CommandKind, Submission},
         decision::{AutomaticChange, Decision, DecisionState},
         json,
         record::key,
     },
 };
 
-impl<T: Transport, C: ClusterApi> Controller<T, C> {
-    /// Scans the pools if that is due, and submits the most urgent action.
-    pub(super) fn automate(&mut self, now: Timestamp) -> Result<(), StoreError> {
-        if !self.scanner.is_due(now) {
-            return Ok(());
-        }
-        self.scan(now);
-        let snapshot = &self.state.snapshot;
-        if snapshot
-            .commands
-            .values()
-            .any(|it| it.result.is_none() && Automation::from_actor(&it.by).is_some())
-        {
-            return Ok(());
-        }
-        let Some((decision, kind)) = self
-            .due_actions()
-            .find_map(|(decision, action)| Some((decision, self.command_for(action, now)?)))
-        else {
-            return Ok(());
-        };
-        let by = decision.automation.actor();
-        let command = Command {
-            by: by.to_owned(),
-            at: now,
-            kind,
-            result: None,
-        };
-        let name = format!("{:015}-{}", now.as_millisecond(), decision.automation);
-        let mut commit = Commit::default();
-        commit.put(snapshot, key::command(&name), Some(json(&command)?));
-        AuditEntry::new(
-            by,
-            now,
-            format!(
-                "decision for {}: {}",
-                decision.pool, decision.verdict.reason
-            ),
-            None,
+/// Scans the pools if that is due, and submits the most urgent action.
+pub fn submit_due(
+    scanner: &mut Scanner,
+    state: &mut ControllerState,
+    now: Timestamp,
+) -> Result<(), StoreError> {
+    if !scanner.is_due(now) {
+        return Ok(());
+    }
+    scan(scanner, state, now);
+    let snapshot = &state.snapshot;
+    if snapshot
+        .commands
+        .values()
+        .any(|it| it.result.is_none() && it.by.automation().is_some())
+    {
+        return Ok(());
+    }
+    let Some((decision, kind)) = due_actions(scanner)
+        .find_map(|(decision, action)| Some((decision, command_for(state, action, now)?)))
+    else {
+        return Ok(());
+    };
+    let command = Command::new(Actor::Automation(decision.automation), now, kind);
+    let name = format!("{:015}-{}", now.as_millisecond(), decision.automation);
+    let mut commit = Commit::default();
+    commit.put(snapshot, key::command(&name), Some(json(&command)?));
+    AuditEntry::new(
+        &command.by,
+        now,
+        format!(
+            "decision for {}: {}",
+            decision.pool, decision.verdict.reason
+        ),
+        None,
+    )
+    .add_to(&mut commit, &format!("{name}-decision"))?;
+    state.commit(commit)
+}
+
+/// Rejects an automatic command that a new scan would no longer submit.
+pub fn obsolete_action(
+    scanner: &mut Scanner,
+    state: &ControllerState,
+    command: &Command,
+    now: Timestamp,
+) -> Option<Diagnostic> {
+    command.by.automation()?;
+    scan(scanner, state, now);
+    let is_due = due_actions(scanner).any(|(_, action)| action.matches(&command.kind));
+    (!is_due).then(|| {
+        Diagnostic::new(
+            ErrorKind::Cancelled,
+            "the situation changed before the action started",
         )
-        .add_to(&mut commit, &format!("{name}-decision"))?;
-        self.state.commit(commit)
-    }
+    })
+}
 
-    /// Rejects an automatic command that a new scan would no longer submit.
-    pub(super) fn obsolete_action(
-        &mut self,
-        command: &Command,
-        now: Timestamp,
-    ) -> Option<Diagnostic> {
-        Automation::from_actor(&command.by)?;
-        self.scan(now);
-        let is_due = self
-            .due_actions()
-            .any(|(_, action)| action.matches(&command.kind));
-        (!is_due).then(|| {
-            Diagnostic::new(
-                ErrorKind::Cancelled,
-                "the situation changed before the action started",
+fn scan(scanner: &mut Scanner, state: &ControllerState, now: Timestamp) {
+    let halted = state.conditions().hold(JobKind::NewRun).map(Hold::reason);
+    scanner.scan(&state.snapshot, &state.site, halted, now);
+}
+
+fn due_actions(scanner: &Scanner) -> impl Iterator<Item = (&Decision, &AutomaticChange)> {
+    scanner
+        .decisions()
+        .iter()
+        .filter(|it| it.verdict.state == DecisionState::Acting)
+        .filter_map(|it| Some((it, it.verdict.action.as_ref()?)))
+}
+
+/// Returns the command for an action. The pool's `auto` mode stands in for the operator's typed confirmation.
+fn command_for(
+    state: &ControllerState,
+    action: &AutomaticChange,
+    now: Timestamp,
+) -> Option<Submission> {
+    let snapshot = &state.snapshot;
+    Some(match action {
+        AutomaticChange::PowerOff(server) => CommandKind::Power {
+            server: server.clone(),
+            action: PowerAction::Off,
+        }
+        .typed(Some(server.to_string())),
+        AutomaticChange::CreateVm(request) => {
+            CommandKind::Vm(VmCommand::Create((**request).clone())).into()
+        }
+        AutomaticChange::Run(request) => {
+            let plan = plan(
+                &snapshot.fleet,
+                &snapshot.observed,
+                request,
+                now,
+                &state.site,
             )
-        })
-    }
-
-    fn scan(&mut self, now: Timestamp) {
-        let (site, halted) = (self.site(), self.halt_reason());
-        self.scanner.scan(&self.state.snapshot, &site, halted, now);
-    }
-
-    fn due_actions(&self) -> impl Iterator<Item = (&Decision, &AutomaticChange)> {
-        self.scanner
-            .decisions()
-            .iter()
-            .filter(|it| it.verdict.state == DecisionState::Acting)
-            .filter_map(|it| Some((it, it.verdict.action.as_ref()?)))
-    }
-
-    /// The pool's `auto` mode stands in for the operator's typed confirmation.
-    fn command_for(&self, action: &AutomaticChange, now: Timestamp) -> Option<CommandKind> {
-        let snapshot = &self.state.snapshot;
-        Some(match action {
-            AutomaticChange::PowerOff(server) => CommandKind::Power {
-                server: server.clone(),
-                action: PowerAction::Off,
-                typed: Some(server.to_string()),
-            },
-            AutomaticChange::CreateVm(request) => {
-                CommandKind::Vm(VmCommand::Create((**request).clone()))
-            }
-            AutomaticChange::Run(request) => {
-                let plan = plan(
-                    &snapshot.fleet,
-                    &snapshot.observed,
-                    request,
-                    now,
-                    &self.site(),
-                )
-                .ok()?;
-                let typed = match &plan.summary.confirm {
-                    Confirmation::Yes => None,
-                    Confirmation::TypeName { name, .. } => Some(name.clone()),
-                };
-                CommandKind::Confirm {
-                    plan: Box::new(plan),
-                    typed,
-                }
-            }
-        })
-    }
+            .ok()?;
+            let typed = match &plan.summary.confirm {
+                Confirmation::Yes => None,
+                Confirmation::TypeName { name, .. } => Some(name.clone()),
+            };
+            CommandKind::Confirm(Box::new(plan)).typed(typed)
+        }
+    })
 }

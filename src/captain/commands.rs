@@ -1,30 +1,36 @@
 //! Handles the commands that clients queue in the store.
 //!
-//! Every command gets a result, committed atomically with its effect. A confirmed plan starts only
-//! after its servers are probed again and a fresh plan is no worse than the preview.
+//! A command first gets the fresh observations that it depends on, and is then admitted. Its result
+//! is committed atomically with its effect.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
-use super::{controller::Controller, metadata, state::ControllerState};
+use super::{
+    automation, cache_writer::CacheWriter, inspections::Inspections, jobs::Job, logs::Collection,
+    options::ControllerOptions, power::PowerControl, prober::Prober, state::ControllerState,
+    transfer, vms::VmControl,
+};
 use crate::{
-    k8s::ClusterApi,
+    automation::Scanner,
+    backup::storage::{self, Storage},
+    commands::{Work, permit},
     model::{
-        Automation, BackupSettings, Diagnostic, ErrorKind, FleetSettingsUpdate, Pool, PoolName,
-        RunId, ServerName, control_plane::Inspection, power::PowerAction, token::Token,
-        vm::VmCommand,
+        Diagnostic, ErrorKind, PoolName, ServerName, control_plane::Inspection, logs::LogManifest,
+        power::PowerAction, token::TokenRole,
     },
-    plan::{Confirmation, Plan, Site, compare, lint, plan},
-    run::{AnswerRequest, EventKind, RollbackCause, Run, RunRecord},
+    plan::Plan,
+    rules::hold::JobKind,
     ssh::Transport,
     store::{
-        Commit, FREE_TO_START, StoreError,
-        audit::{AUDIT_PREFIX, AuditEntry, expired},
-        command::{COMMAND_TTL, CONFIRM_PROBE_TIMEOUT, Command, CommandKind, CommandResult},
-        json,
-        metadata::MetadataUpdate,
-        record::key,
+        Commit, StoreError,
+        command::{BackupQuery, CONFIRM_PROBE_TIMEOUT, Command, CommandKind, CommandResult},
+        log_archive,
     },
 };
 
@@ -35,161 +41,301 @@ const MEMBER_PROBE_WAIT: SignedDuration = SignedDuration::from_secs(10);
 /// compare the preview with itself.
 const MAX_CLUSTER_STATUS_AGE: SignedDuration = SignedDuration::from_secs(30);
 
-/// How long a result stays in the store for the client to read.
-const RESULT_RETENTION: SignedDuration = SignedDuration::from_hours(1);
+/// The commands that this captain has started and not completed, by store key.
+#[derive(Default)]
+pub struct CommandQueue(BTreeMap<String, Progress>);
 
-/// A command waiting for fresh probe results.
-pub struct ProbeWait {
-    /// Servers whose probe has not returned.
-    pub unprobed: BTreeSet<ServerName>,
-    pub since: Timestamp,
+#[derive(Default)]
+struct Progress {
+    probes: Option<ProbeWait>,
+    job: Option<Job<Answer>>,
+    has_downloads: bool,
 }
 
-impl<T: Transport, C: ClusterApi> Controller<T, C> {
-    /// Executes a command, or starts the probes it needs. Called on every tick until it has a
-    /// result.
-    pub fn handle_command(
+/// A command waiting for fresh probe results.
+struct ProbeWait {
+    /// Servers whose probe has not returned.
+    unprobed: BTreeSet<ServerName>,
+    since: Timestamp,
+}
+
+/// The result of a command's job.
+enum Answer {
+    Downloaded,
+    Logs(LogManifest, Vec<u8>),
+    Result(CommandResult),
+}
+
+/// The parts of the captain that commands use.
+pub struct Handler<'a, T> {
+    pub state: &'a mut ControllerState,
+    pub cache: &'a mut CacheWriter,
+    pub prober: &'a mut Prober<T>,
+    pub inspections: &'a mut Inspections,
+    pub power: &'a mut PowerControl,
+    pub vms: &'a mut VmControl<T>,
+    pub scanner: &'a mut Scanner,
+    pub transport: &'a Arc<T>,
+    pub options: &'a ControllerOptions,
+}
+
+impl CommandQueue {
+    /// Advances every pending command, and drops the work of those that were withdrawn.
+    pub fn tick<T: Transport>(
+        &mut self,
+        handler: &mut Handler<'_, T>,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let mut pending = handler
+            .state
+            .snapshot
+            .commands
+            .iter()
+            .filter(|(_, it)| it.result.is_none())
+            .map(|(key, it)| (key.clone(), it.clone()))
+            .collect::<BTreeMap<_, _>>();
+        self.0.retain(|key, _| pending.contains_key(key));
+        while let Some((key, command)) = pending.pop_first() {
+            let has_started = handler.state.snapshot.has_started(&key);
+            let is_expired = command.kind.lifetime() < now.duration_since(command.at);
+            if is_expired && !has_started && !self.0.contains_key(&key) {
+                let error =
+                    Diagnostic::new(ErrorKind::Timeout, "command expired; nothing was changed")
+                        .with_cause("no captain started it within 60s, or its captain restarted");
+                handler
+                    .state
+                    .reject(&key, error.with_hint("run the command again"))?;
+                continue;
+            }
+            match permit(&handler.state.conditions(), &command) {
+                // A hold cannot undo an external effect, so its result is still reported.
+                Err(reason) if !has_started => handler.state.reject(&key, reason)?,
+                _ => {
+                    handler.advance(&key, &command, self.0.entry(key.clone()).or_default(), now)?
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Records a probe that was sent at `sent`. Returns whether a command needs another one.
+    pub fn on_probed(
+        &mut self,
+        server: &ServerName,
+        sent: Timestamp,
+        is_sample_only: bool,
+    ) -> bool {
+        let mut is_stale = false;
+        for wait in self.0.values_mut().filter_map(|it| it.probes.as_mut()) {
+            // A probe sent before the command arrived may predate the change that prompted it.
+            if wait.since <= sent && !is_sample_only {
+                wait.unprobed.remove(server);
+            } else {
+                is_stale |= wait.unprobed.contains(server);
+            }
+        }
+        is_stale
+    }
+}
+
+impl<T: Transport> Handler<'_, T> {
+    /// Starts or checks what the command waits for, and completes it once nothing remains.
+    fn advance(
         &mut self,
         key: &str,
         command: &Command,
+        progress: &mut Progress,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let respond = |state: &mut ControllerState, result: CommandResult| {
-            complete(state, key, command, result)
+        let done = |state: &mut ControllerState, message| {
+            state.complete(key, CommandResult::Done(message), Commit::default())
         };
-        if is_expired(command, now)
-            && !self.probe_waits.contains_key(key)
-            && !self.backup_queries.has_taken(key)
-            && !self.download_checks.has_taken(key)
-            && !self.log_collections.has_taken(key)
-            && !self.vms.has_taken(key)
-            && !self.power.has_taken(&self.state.snapshot, key)
-        {
-            let result = Diagnostic::new(
-                ErrorKind::Timeout,
-                "command expired: no captain picked it up within 60s",
-            )
-            .with_hint("run the command again");
-            return respond(&mut self.state, CommandResult::Rejected(result));
+        match Job::take(&mut progress.job) {
+            None if progress.job.is_some() => return Ok(()),
+            None => (),
+            Some(Ok(Answer::Downloaded)) => progress.has_downloads = true,
+            Some(Ok(Answer::Logs(manifest, archive))) => {
+                return self.store_logs(key, manifest, &archive);
+            }
+            Some(Ok(Answer::Result(result))) => {
+                return self.state.complete(key, result, Commit::default());
+            }
+            Some(Err(reason)) => return self.state.reject(key, reason),
         }
-        // Opening a BMC session takes long enough for a worker to recover.
-        if matches!(command.kind, CommandKind::Power { .. })
-            && !super::power::is_started(&self.state.snapshot, key)
-            && let Some(reason) = self.obsolete_action(command, now)
+        // Contacting a BMC or Proxmox takes long enough for a worker to recover.
+        if matches!(command.kind, CommandKind::Power { .. } | CommandKind::Vm(_))
+            && !self.state.snapshot.has_started(key)
+            && let Some(reason) =
+                automation::obsolete_action(self.scanner, self.state, command, now)
         {
-            return respond(&mut self.state, CommandResult::Rejected(reason));
+            return self.state.reject(key, reason);
         }
         match &command.kind {
-            CommandKind::Confirm { plan, .. } => {
-                match self
-                    .download_checks
-                    .poll(key, plan, &self.options.downloader)
-                {
-                    None => Ok(()),
-                    Some(Ok(())) => self.probe_then_execute(key, command, now),
-                    Some(Err(reason)) => respond(&mut self.state, CommandResult::Rejected(reason)),
+            CommandKind::Confirm(plan)
+                if !progress.has_downloads && plan.downloads().next().is_some() =>
+            {
+                progress.job = self.check_downloads(plan);
+                Ok(())
+            }
+            CommandKind::Confirm(_)
+            | CommandKind::Resume(_)
+            | CommandKind::Check(_)
+            | CommandKind::RetrySudo(_) => {
+                let wait = progress
+                    .probes
+                    .get_or_insert_with(|| self.start_probes(command, now));
+                if !self.probes_finished(command, wait, now) {
+                    return Ok(());
                 }
-            }
-            CommandKind::Check(_) | CommandKind::Resume(_) => {
-                self.probe_then_execute(key, command, now)
-            }
-            CommandKind::Pause(run) | CommandKind::Cancel(run) | CommandKind::Rollback(run) => {
-                match run_control_events(
-                    self.state.snapshot.runs.get(run),
-                    &command.kind,
-                    &command.by,
-                ) {
-                    Ok(events) => {
-                        complete_with_events(&mut self.state, *run, &events, key, command, now)
-                    }
-                    Err(reason) => respond(&mut self.state, CommandResult::Rejected(reason)),
+                if is_check(command) {
+                    // The client reads the probe results as soon as it sees the command result.
+                    self.cache.flush(self.state.store.as_ref())?;
+                    return done(self.state, probe_summary(&command.kind, &wait.unprobed));
                 }
-            }
-            CommandKind::Decide(decision) => {
-                match decision_events(&self.state, decision, &command.by) {
-                    Ok(events) => complete_with_events(
-                        &mut self.state,
-                        decision.run,
-                        &events,
-                        key,
-                        command,
-                        now,
-                    ),
-                    Err(reason) => respond(&mut self.state, CommandResult::Rejected(reason)),
+                let obstacle = automation::obsolete_action(self.scanner, self.state, command, now);
+                match obstacle.or_else(|| self.stale_data_error(command, &wait.unprobed, now)) {
+                    Some(reason) => self.state.reject(key, reason),
+                    None => self.commit(key, command, now),
                 }
-            }
-            CommandKind::SetFleet(update) => set_fleet(&mut self.state, key, command, *update),
-            CommandKind::RetrySudo(names) => {
-                let result = self.retry_sudo(names);
-                respond(&mut self.state, result)
             }
             CommandKind::Trust(server) => {
                 self.transport.clear_host_key_error(server);
-                if let Some(server) = self.state.snapshot.fleet.servers.get(server) {
-                    self.prober.probe_now(&self.state, server, now);
-                }
-                respond(
-                    &mut self.state,
-                    CommandResult::Done(format!("reconnecting to {server}")),
-                )
+                self.probe_now(server, now);
+                done(self.state, format!("reconnecting to {server}"))
             }
             CommandKind::Power { .. } => {
-                if !self.power.has_taken(&self.state.snapshot, key)
-                    && !self.await_inspection(key, command, now)
+                if self.state.snapshot.has_started(key)
+                    || self.await_inspection(command, progress, now)
                 {
-                    return Ok(());
-                }
-                self.power
-                    .handle_command(&mut self.state, key, command, now)
-            }
-            CommandKind::Vm(request) => self.handle_vm_command((key, command), request, now),
-            CommandKind::ReadBackups(query) => {
-                self.backup_queries
-                    .handle(&mut self.state, &self.transport, (key, command), query)
-            }
-            CommandKind::CollectLogs(request) => self.log_collections.handle(
-                &mut self.state,
-                &self.transport,
-                (key, command),
-                request,
-                now,
-            ),
-            CommandKind::Forget(server) => {
-                let (result, mut commit) = self.state.forget(server)?;
-                put_result(&self.state, &mut commit, key, command, result)?;
-                self.state.commit(commit)?;
-                // Pin the new machine ID without waiting for the next periodic probe.
-                if let Some(server) = self.state.snapshot.fleet.servers.get(server) {
-                    self.prober.probe_now(&self.state, server, now);
+                    self.power.handle_command(self.state, key, command, now)?;
                 }
                 Ok(())
             }
-            CommandKind::Protect { pool, on, typed } => metadata::set_protection(
-                &mut self.state,
-                key,
-                command,
-                (pool, *on, typed.as_deref()),
-            ),
-            CommandKind::UpdateMetadata(update) => {
-                metadata::apply_update(&mut self.state, key, command, update, now)
+            CommandKind::Vm(request) => {
+                self.vms
+                    .handle_command(self.state, self.cache, (key, command), request, now)
             }
+            CommandKind::ReadBackups(query) => {
+                let kind = match query {
+                    BackupQuery::List { .. } => JobKind::BackupListing,
+                    BackupQuery::Inspect(_) => JobKind::BackupInspection,
+                };
+                let work = read_backups(self.state, Arc::clone(self.transport), query.clone());
+                progress.job = self.state.start_job(kind, work);
+                Ok(())
+            }
+            CommandKind::CollectLogs(request) => {
+                let collection = Collection::new(self.state, request, now);
+                let transport = Arc::clone(self.transport);
+                progress.job = self.state.start_job(JobKind::LogCollection, async move {
+                    let (manifest, archive) =
+                        collection?.run(&*transport).await.map_err(|error| {
+                            Diagnostic::new(ErrorKind::Internal, "failed to build the archive")
+                                .with_cause(error)
+                        })?;
+                    Ok(Answer::Logs(manifest, archive))
+                });
+                Ok(())
+            }
+            CommandKind::Forget(server) => {
+                self.commit(key, command, now)?;
+                // Pin the new machine ID without waiting for the next periodic probe.
+                self.probe_now(server, now);
+                Ok(())
+            }
+            _ => self.commit(key, command, now),
+        }
+    }
+
+    /// Admits the command, and commits its work together with its result, so that a crash cannot
+    /// apply it twice.
+    fn commit(&mut self, key: &str, command: &Command, now: Timestamp) -> Result<(), StoreError> {
+        match self.state.admit(command, now) {
+            Err(reason) => self.state.reject(key, reason),
+            Ok(Work::Run(plan)) => {
+                let mut commit = Commit::default();
+                let run = self
+                    .state
+                    .create_run(&mut commit, *plan, &command.by, now)?;
+                self.state.complete(key, CommandResult::Run(run), commit)
+            }
+            Ok(Work::Control(run, events)) => {
+                self.state.record_with(run, &events, now, |state, commit| {
+                    state.put_result(commit, key, CommandResult::Run(run))
+                })
+            }
+            Ok(Work::Write(commit, message)) => {
+                self.state
+                    .complete(key, CommandResult::Done(message), commit)
+            }
+            Ok(Work::Job) => {
+                let error = Diagnostic::new(ErrorKind::Internal, "the command has no handler");
+                self.state.reject(key, error)
+            }
+        }
+    }
+
+    /// Fetches and verifies a plan's add-on files before its run is created, so that a missing or
+    /// altered file changes nothing. The steps fetch and verify them again.
+    fn check_downloads(&self, plan: &Plan) -> Option<Job<Answer>> {
+        let all: Vec<_> = plan.downloads().cloned().collect();
+        let downloader = Arc::clone(&self.options.downloader);
+        self.state.start_job(JobKind::DownloadCheck, async move {
+            for downloads in &all {
+                for file in &downloads.files {
+                    downloader.fetch(file, downloads).await?;
+                }
+            }
+            Ok(Answer::Downloaded)
+        })
+    }
+
+    fn store_logs(
+        &mut self,
+        key: &str,
+        manifest: LogManifest,
+        archive: &[u8],
+    ) -> Result<(), StoreError> {
+        let store = Arc::clone(&self.state.store);
+        let result = match log_archive::write(&*store, key, manifest, archive) {
+            Ok(()) => CommandResult::Logs(key.to_owned()),
+            Err(error) => CommandResult::Rejected(error.into()),
+        };
+        // Without a result, nothing would delete the archive later.
+        let completed = self.state.complete(key, result, Commit::default());
+        completed.inspect_err(|_| drop(log_archive::delete(&*store, key)))
+    }
+
+    fn probe_now(&mut self, name: &ServerName, now: Timestamp) {
+        if let Some(server) = self.state.snapshot.fleet.servers.get(name) {
+            self.prober.probe_now(self.state, server, now);
         }
     }
 
     /// Returns whether the control planes that a power command concerns have been inspected since it
     /// arrived. After a timeout, their state becomes unknown.
-    fn await_inspection(&mut self, key: &str, command: &Command, now: Timestamp) -> bool {
-        if !self.probe_waits.contains_key(key) {
-            let wait = self.start_probes(command, now);
-            self.probe_waits.insert(key.to_owned(), wait);
-        }
-        let since = self.probe_waits[key].since;
+    fn await_inspection(
+        &mut self,
+        command: &Command,
+        progress: &mut Progress,
+        now: Timestamp,
+    ) -> bool {
+        let since = progress
+            .probes
+            .get_or_insert_with(|| self.start_probes(command, now))
+            .since;
         if CONFIRM_PROBE_TIMEOUT <= now.duration_since(since) && !self.is_inspected(command, since)
         {
             // An inspection hangs when its server has just failed, so the previous one is not valid.
-            for pool in pools_to_inspect(&self.state, command) {
+            for pool in pools_to_inspect(self.state, command) {
                 let result = Err("the inspection timed out".to_owned());
-                self.on_inspected(&pool, Inspection { at: now, result }, now);
+                self.inspections.finish(&pool);
+                self.state.record_inspection(
+                    self.cache,
+                    &pool,
+                    Inspection { at: now, result },
+                    now,
+                );
             }
         }
         self.is_inspected(command, since)
@@ -197,51 +343,35 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
 
     /// Returns whether each pool whose control planes the command concerns was inspected after `since`.
     fn is_inspected(&self, command: &Command, since: Timestamp) -> bool {
-        pools_to_inspect(&self.state, command).iter().all(|pool| {
+        pools_to_inspect(self.state, command).iter().all(|pool| {
             let cluster = self.state.snapshot.observed.pools.get(pool);
             cluster.is_none_or(|it| it.inspection.as_ref().is_some_and(|it| since <= it.at))
         })
     }
 
-    fn probe_then_execute(
-        &mut self,
-        key: &str,
-        command: &Command,
-        now: Timestamp,
-    ) -> Result<(), StoreError> {
-        if !self.probe_waits.contains_key(key) {
-            let wait = self.start_probes(command, now);
-            self.probe_waits.insert(key.to_owned(), wait);
-        }
-        let Some(wait) = self.probe_waits.get(key) else {
-            return Ok(());
-        };
-        if !self.probes_finished(command, wait, now) {
-            return Ok(());
-        }
-        let unprobed = wait.unprobed.clone();
-        let result = self.execute_probed(key, command, &unprobed, now);
-        if !matches!(result, Err(StoreError::Conflict(_))) {
-            self.probe_waits.remove(key);
-        }
-        self.start_ready_steps();
-        result
-    }
-
     fn start_probes(&mut self, command: &Command, now: Timestamp) -> ProbeWait {
-        for pool in pools_to_inspect(&self.state, command) {
+        for pool in pools_to_inspect(self.state, command) {
             self.inspections.request(&pool);
         }
+        let tokens = &self.state.snapshot.tokens;
+        // Discovery reads a foreign cluster with its admin credentials.
+        let token = command.by.token().map(|name| tokens.get(name));
+        let may_discover = token.is_none_or(|it| it.is_some_and(|it| it.role == TokenRole::Admin));
         let listed = &self.state.snapshot.fleet.servers;
-        let mut names = servers_to_probe(&self.state, command);
-        if names.is_empty() && matches!(command.kind, CommandKind::Check(_)) {
+        let mut names = servers_to_probe(self.state, command);
+        if names.is_empty() && is_check(command) {
             names = listed.keys().cloned().collect();
             self.prober.probe_all(now);
         } else {
             for server in names.iter().filter_map(|name| listed.get(name)) {
+                if matches!(command.kind, CommandKind::RetrySudo(_)) {
+                    self.transport.retry_sudo_password(server);
+                }
                 self.prober.expire_preflight(&server.name);
-                self.prober.request_discovery(&server.name);
-                self.prober.probe_now(&self.state, server, now);
+                if may_discover {
+                    self.prober.request_discovery(&server.name);
+                }
+                self.prober.probe_now(self.state, server, now);
             }
         }
         names.retain(|name| listed.contains_key(name));
@@ -251,18 +381,10 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
     }
 
-    fn retry_sudo(&self, names: &[ServerName]) -> CommandResult {
-        let servers = &self.state.snapshot.fleet.servers;
-        for server in names.iter().filter_map(|name| servers.get(name)) {
-            self.transport.retry_sudo_password(server);
-        }
-        CommandResult::Done("the next probe tries the sudo password".to_owned())
-    }
-
-    /// Whether all probes and the pool's API have responded, or the wait has timed out.
+    /// Returns whether all probes and the pool's API have responded, or the wait has timed out.
     fn probes_finished(&self, command: &Command, wait: &ProbeWait, now: Timestamp) -> bool {
         let pool = match &command.kind {
-            CommandKind::Confirm { plan, .. } => self.existing_pool(plan),
+            CommandKind::Confirm(plan) => self.existing_pool(plan),
             _ => None,
         };
         let is_recent = |at: Timestamp| now.duration_since(at) < MAX_CLUSTER_STATUS_AGE;
@@ -271,7 +393,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             && self.is_inspected(command, wait.since);
         // Probes of healthy servers may be queued behind unreachable ones, and preflight may wait
         // for an unreachable mirror.
-        let max_wait = if matches!(command.kind, CommandKind::Check(_))
+        let max_wait = if is_check(command)
             || !cluster_is_fresh
             || unprobed_joiner(command, &wait.unprobed).is_some()
         {
@@ -283,64 +405,28 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         all || max_wait <= now.duration_since(wait.since)
     }
 
-    /// The pool that the plan changes, unless the plan creates it.
+    /// Returns the pool that the plan changes, unless the plan creates it.
     fn existing_pool<'a>(&self, plan: &'a Plan) -> Option<&'a PoolName> {
         let pools = &self.state.snapshot.fleet.pools;
         plan.request.pool().filter(|pool| pools.contains_key(*pool))
     }
 
-    /// When this controller last tried the pool's API, successfully or not.
+    /// Returns when this controller last tried the pool's API, successfully or not.
     fn last_api_attempt(&self, pool: &PoolName, now: Timestamp) -> Option<Timestamp> {
         let tried = self.state.snapshot.observed.pools.get(pool)?.last_attempt;
         tried.filter(|at| self.state.is_in_epoch(*at, now))
-    }
-
-    fn execute_probed(
-        &mut self,
-        key: &str,
-        command: &Command,
-        unprobed: &BTreeSet<ServerName>,
-        now: Timestamp,
-    ) -> Result<(), StoreError> {
-        let result = match &command.kind {
-            CommandKind::Resume(_) => return resume_run(&mut self.state, key, command, now),
-            CommandKind::Confirm { plan, .. } => {
-                let Some(reason) = self
-                    .obsolete_action(command, now)
-                    .or_else(|| self.stale_data_error(command, plan, unprobed, now))
-                else {
-                    let site = self.site();
-                    return confirm_plan(&mut self.state, &site, key, command, now);
-                };
-                CommandResult::Rejected(reason)
-            }
-            kind => {
-                // The client reads the probe results as soon as it sees the command result.
-                self.cache.flush(self.state.store.as_ref())?;
-                CommandResult::Done(probe_summary(kind, unprobed))
-            }
-        };
-        complete(&mut self.state, key, command, result)
     }
 
     /// Returns why observations are too unreliable to start the plan.
     fn stale_data_error(
         &self,
         command: &Command,
-        plan: &Plan,
         unprobed: &BTreeSet<ServerName>,
         now: Timestamp,
     ) -> Option<Diagnostic> {
-        if let Some(partition) = &self.partition {
-            return Some(
-                Diagnostic::new(
-                    ErrorKind::Unavailable,
-                    "cannot start a run during a suspected network partition",
-                )
-                .with_cause(&partition.reason)
-                .with_hint("retry when connectivity is restored"),
-            );
-        }
+        let CommandKind::Confirm(plan) = &command.kind else {
+            return None;
+        };
         if let Some(name) = unprobed_joiner(command, unprobed) {
             return Some(
                 Diagnostic::new(
@@ -368,7 +454,7 @@ fn unprobed_joiner<'a>(
     command: &'a Command,
     unprobed: &BTreeSet<ServerName>,
 ) -> Option<&'a ServerName> {
-    let CommandKind::Confirm { plan, .. } = &command.kind else {
+    let CommandKind::Confirm(plan) = &command.kind else {
         return None;
     };
     let mut joining = plan.policy.joining.iter();
@@ -381,7 +467,7 @@ fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String 
             let missing = unprobed.iter().map(ServerName::as_str);
             ("no response yet from", missing.collect())
         }
-        CommandKind::Check(names) if !names.is_empty() => {
+        CommandKind::Check(names) | CommandKind::RetrySudo(names) if !names.is_empty() => {
             let probed = names.iter().map(ServerName::as_str);
             ("probed", probed.collect())
         }
@@ -390,45 +476,11 @@ fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String 
     format!("{prefix} {}", names.join(", "))
 }
 
-/// Commands without a result, with their store keys.
-pub fn pending_commands(state: &ControllerState) -> Vec<(String, Command)> {
-    let open = state
-        .snapshot
-        .commands
-        .iter()
-        .filter(|(_, command)| command.result.is_none());
-    open.map(|(key, command)| (key.clone(), command.clone()))
-        .collect()
-}
-
-/// Deletes expired command results and audit entries.
-pub fn prune_commands(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
-    let commands = state.snapshot.commands.iter();
-    let old = commands.filter(|(_, command)| {
-        command.result.is_some() && RESULT_RETENTION < now.duration_since(command.at)
-    });
-    let mut commit = Commit::default();
-    for (key, command) in old {
-        // Its client may have exited without taking the archive.
-        if matches!(command.result, Some(CommandResult::Logs(_)))
-            && crate::store::log_archive::delete(&*state.store, key).is_err()
-        {
-            continue;
-        }
-        commit.put(&state.snapshot, key.clone(), None);
-    }
-    let expired_entries = expired(&state.snapshot.audit_log, now).into_iter();
-    let expired_entries = expired_entries.map(|name| (format!("{AUDIT_PREFIX}{name}"), None));
-    commit.writes.extend(expired_entries);
-    if commit.writes.is_empty() {
-        return Ok(());
-    }
-    state.commit(commit)
-}
-
-/// Whether the command has been queued for so long that its client gave up.
-fn is_expired(command: &Command, now: Timestamp) -> bool {
-    now.duration_since(command.at) > COMMAND_TTL
+const fn is_check(command: &Command) -> bool {
+    matches!(
+        command.kind,
+        CommandKind::Check(_) | CommandKind::RetrySudo(_)
+    )
 }
 
 fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerName> {
@@ -438,7 +490,7 @@ fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerNam
             let targets = run.map(|run| run.plan().targets());
             targets.into_iter().flatten().cloned().collect()
         }
-        CommandKind::Confirm { plan, .. } => {
+        CommandKind::Confirm(plan) => {
             let control_planes = plan.control_planes.iter();
             plan.targets()
                 .into_iter()
@@ -446,7 +498,7 @@ fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerNam
                 .cloned()
                 .collect()
         }
-        CommandKind::Check(servers) => servers.clone(),
+        CommandKind::Check(servers) | CommandKind::RetrySudo(servers) => servers.clone(),
         _ => Vec::new(),
     }
 }
@@ -461,503 +513,53 @@ fn pools_to_inspect(state: &ControllerState, command: &Command) -> Vec<PoolName>
         CommandKind::Power { server, .. } => vec![server.clone()],
         _ => servers_to_probe(state, command),
     };
-    let is_all = servers.is_empty() && matches!(command.kind, CommandKind::Check(_));
+    let is_all = servers.is_empty() && is_check(command);
     let pools = state.snapshot.fleet.pools.values();
     let pools = pools.filter(|pool| is_all || servers.iter().any(|it| pool.is_control_plane(it)));
     pools.map(|pool| pool.name.clone()).collect()
 }
 
-pub fn complete(
-    state: &mut ControllerState,
-    key: &str,
-    command: &Command,
-    result: CommandResult,
-) -> Result<(), StoreError> {
-    let mut commit = Commit::default();
-    put_result(state, &mut commit, key, command, result)?;
-    state.commit(commit)
-}
-
-/// Adds the result and its audit entry to `commit`.
-pub(super) fn put_result(
+/// Reads from a backup destination. The captain does so, because it has the S3 credentials and must
+/// be able to read the key during a restore.
+fn read_backups<T: Transport>(
     state: &ControllerState,
-    commit: &mut Commit,
-    name: &str,
-    command: &Command,
-    result: CommandResult,
-) -> Result<(), StoreError> {
-    // The client may have withdrawn the command. Writing the missing key would recreate it.
-    let Some(revision) = state.snapshot.revisions.get(name).copied() else {
-        return Err(StoreError::Conflict(name.to_owned()));
-    };
-    if let Some(entry) = audit_entry(command, &result) {
-        entry.add_to(commit, name.trim_start_matches(key::COMMANDS))?;
-    }
-    let completed = Command {
-        result: Some(result),
-        ..command.clone()
-    };
-    commit.reads.insert(name.to_owned(), revision);
-    commit
-        .writes
-        .insert(name.to_owned(), Some(json(&completed)?));
-    Ok(())
-}
-
-fn set_fleet(
-    state: &mut ControllerState,
-    name: &str,
-    command: &Command,
-    update: FleetSettingsUpdate,
-) -> Result<(), StoreError> {
-    let settings = update.applied_to(state.snapshot.fleet.settings);
-    let mut commit = Commit::default();
-    commit.put(
-        &state.snapshot,
-        key::SETTINGS.to_owned(),
-        Some(json(&settings)?),
-    );
-    let result = CommandResult::Done(format!("set {update}"));
-    put_result(state, &mut commit, name, command, result)?;
-    state.commit(commit)
-}
-
-/// Starts a run for a confirmed plan, or rejects it.
-fn confirm_plan(
-    state: &mut ControllerState,
-    site: &Site,
-    key: &str,
-    command: &Command,
-    now: Timestamp,
-) -> Result<(), StoreError> {
-    let CommandKind::Confirm {
-        plan: previewed,
-        typed,
-    } = &command.kind
-    else {
-        return Ok(());
-    };
-    let fresh = revalidate_plan(state, previewed, typed.as_deref(), site, now)
-        .and_then(|fresh| check_token(state, &command.by, &fresh).map(|()| fresh));
-    match fresh {
-        Ok(fresh) => accept_plan(state, key, command, fresh, now),
-        Err(reason) => complete(state, key, command, CommandResult::Rejected(reason)),
-    }
-}
-
-/// Enforces the quota of an API token. Commands are handled one at a time, so two concurrent
-/// requests cannot both use the same room.
-fn check_token(state: &ControllerState, by: &str, plan: &Plan) -> Result<(), Diagnostic> {
-    let Some(name) = Token::name_of_actor(by) else {
-        return Ok(());
-    };
-    let token = state.snapshot.tokens.get(name).ok_or_else(|| {
-        let message = format!("token \"{name}\" has been revoked");
-        Diagnostic::new(ErrorKind::PermissionDenied, message)
-    })?;
-    token.check_quota(&state.snapshot.fleet, plan.pools())
-}
-
-/// Resumes a run if its remaining steps are no worse than what was confirmed.
-fn resume_run(
-    state: &mut ControllerState,
-    key: &str,
-    command: &Command,
-    now: Timestamp,
-) -> Result<(), StoreError> {
-    let CommandKind::Resume(id) = &command.kind else {
-        return Ok(());
-    };
-    let snapshot = &state.snapshot;
-    let run = snapshot.runs.get(id);
-    let allowed = run_control_events(run, &command.kind, &command.by).and_then(|events| {
-        // A rollback may always resume; otherwise it could never finish.
-        let run = run.filter(|run| run.rollback.is_none());
-        let rest = run.map(|run| {
-            run.resume_preview(
-                &snapshot.fleet,
-                &snapshot.observed,
-                &|name| snapshot.is_enabled(name),
-                now,
-            )
-        });
-        match rest
-            .map(|rest| rest.blockers.join("; "))
-            .filter(|worse| !worse.is_empty())
-        {
-            None => Ok(events),
-            Some(worse) => Err(Diagnostic::new(
-                ErrorKind::Conflict,
-                format!("cannot resume run {id}: {worse}"),
-            )
-            .with_hint(format!("fix this, or run `pooldeck run cancel {id}`"))),
+    transport: Arc<T>,
+    query: BackupQuery,
+) -> BoxFuture<'static, Result<Answer, Diagnostic>> {
+    match query {
+        BackupQuery::List { pool, location } => Box::pin(async move {
+            let backups = Storage::open(&location)?.list(&pool).await?;
+            Ok(Answer::Result(CommandResult::Backups(backups)))
+        }),
+        BackupQuery::Inspect(mut request) => {
+            let holder = transfer::holder(state, &request.from);
+            Box::pin(async move {
+                request.from = storage::resolve(&request.from, &request.pool).await?;
+                let (from, identity) = (&request.from, request.identity.as_deref());
+                let archive = transfer::open(&*transport, from, identity, holder.as_ref()).await?;
+                request.archive = Some(Box::new(archive.contents));
+                Ok(Answer::Result(CommandResult::Inspected(request)))
+            })
         }
-    });
-    match allowed {
-        Ok(events) => complete_with_events(state, *id, &events, key, command, now),
-        Err(reason) => complete(state, key, command, CommandResult::Rejected(reason)),
     }
-}
-
-/// Commits run events together with the command's result, so that a crash cannot apply it twice.
-fn complete_with_events(
-    state: &mut ControllerState,
-    run: RunId,
-    events: &[EventKind],
-    key: &str,
-    command: &Command,
-    now: Timestamp,
-) -> Result<(), StoreError> {
-    state.record_with(run, events, now, |state, commit| {
-        put_result(state, commit, key, command, CommandResult::Run(run))
-    })
-}
-
-/// Plans the request again and returns the fresh plan if it may start.
-fn revalidate_plan(
-    state: &ControllerState,
-    previewed: &Plan,
-    typed: Option<&str>,
-    site: &Site,
-    now: Timestamp,
-) -> Result<Plan, Diagnostic> {
-    if let Some(stop) = &state.snapshot.stop {
-        return Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            format!("new runs were stopped by {}", stop.by),
-        )
-        .with_hint("run `pooldeck stop --clear` to allow them again"));
-    }
-    if let Some(reason) = state.snapshot.inventory.blocking_error() {
-        return Err(reason);
-    }
-    if let Some(free) = state
-        .store
-        .free_bytes()
-        .filter(|free| *free < FREE_TO_START)
-    {
-        let full = StoreError::Full {
-            location: state.store.location(),
-            free_mb: free / 1_000_000,
-        };
-        return Err(full.into());
-    }
-    let snapshot = &state.snapshot;
-    let fresh = plan(
-        &snapshot.fleet,
-        &snapshot.observed,
-        &previewed.request,
-        now,
-        site,
-    )
-    .map_err(Diagnostic::from)?;
-    if fresh.is_empty() {
-        return Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            "nothing to do: already in the requested state",
-        ));
-    }
-    let violations = lint::lint(&fresh);
-    if !violations.is_empty() {
-        return Err(
-            Diagnostic::new(ErrorKind::Internal, "internal error: the plan is invalid")
-                .with_cause(violations.join("; "))
-                .with_hint("report this bug and keep a copy of the store"),
-        );
-    }
-    let worse = compare::regressions(previewed, &fresh);
-    if !worse.is_empty() {
-        return Err(Diagnostic::new(
-            ErrorKind::Conflict,
-            format!("changed since the preview: {}", worse.join("; ")),
-        )
-        .with_hint("review and confirm the new plan"));
-    }
-    match &fresh.summary.confirm {
-        Confirmation::TypeName { name, reason } if typed != Some(name.as_str()) => {
-            Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("typed confirmation required: {reason}"),
-            )
-            .with_hint(format!("pass `--confirm {name}`")))
-        }
-        _ => Ok(fresh),
-    }
-}
-
-/// Creates the run and completes the command in one commit.
-fn accept_plan(
-    state: &mut ControllerState,
-    key: &str,
-    command: &Command,
-    mut plan: Plan,
-    now: Timestamp,
-) -> Result<(), StoreError> {
-    if let Some(automation) = Automation::from_actor(&command.by) {
-        plan.summary.title = format!("{automation}: {}", plan.summary.title);
-    }
-    let mut commit = Commit::default();
-    let id = create_run(state, &mut commit, plan, &command.by, now)?;
-    put_result(state, &mut commit, key, command, CommandResult::Run(id))?;
-    state.commit(commit)
-}
-
-/// Adds a new run to `commit`, marks its servers busy and increments their generations and the
-/// pool's.
-pub fn create_run(
-    state: &ControllerState,
-    commit: &mut Commit,
-    plan: Plan,
-    by: &str,
-    now: Timestamp,
-) -> Result<RunId, StoreError> {
-    let snapshot = &state.snapshot;
-    // Remote unit names contain the run ID, so IDs used before a recovery are never reused.
-    let last = snapshot.runs.keys().last().map_or(0, |last| last.0);
-    let recovered = snapshot.recovered.as_ref().map_or(0, |it| it.run.0);
-    let id = RunId(last.max(recovered) + 1);
-    if let Some(pool) = &plan.pool {
-        let pool = Pool {
-            generation: pool_generation(state, pool) + 1,
-            ..pool.clone()
-        };
-        commit.put(snapshot, key::pool(&pool.name), Some(json(&pool)?));
-    }
-    for server in plan.reserved() {
-        let mut record = snapshot.records.get(server).cloned().unwrap_or_default();
-        record.generation += 1;
-        record.busy = Some(id);
-        record.last_inventory_entry = snapshot
-            .fleet
-            .servers
-            .get(server)
-            .cloned()
-            .or(record.last_inventory_entry);
-        commit.put(snapshot, key::server(server), Some(json(&record)?));
-    }
-    let record = RunRecord {
-        id,
-        plan: Arc::new(plan),
-        by: by.to_owned(),
-        accepted: now,
-    };
-    commit.put(snapshot, key::run(id), Some(json(&record)?));
-    // Conflict with a concurrent `pooldeck stop`.
-    let stop = snapshot.revisions.get(key::STOP).copied();
-    commit.reads.insert(key::STOP.to_owned(), stop.unwrap_or(0));
-    Ok(id)
-}
-
-fn pool_generation(state: &ControllerState, pool: &Pool) -> u64 {
-    state
-        .snapshot
-        .fleet
-        .pools
-        .get(&pool.name)
-        .map_or(0, |pool| pool.generation)
-}
-
-fn run_not_found() -> Diagnostic {
-    Diagnostic::new(ErrorKind::NotFound, "run not found")
-        .with_hint("list runs with `pooldeck run list`")
-}
-
-/// Translates an operator's decision about one server into run events.
-fn decision_events(
-    state: &ControllerState,
-    decision: &AnswerRequest,
-    by: &str,
-) -> Result<Vec<EventKind>, Diagnostic> {
-    let run = state
-        .snapshot
-        .runs
-        .get(&decision.run)
-        .ok_or_else(run_not_found)?;
-    run.answer(decision, by, state.snapshot.is_protected(run))
-}
-
-/// Translates pause, resume, cancel or rollback into run events.
-///
-/// # Errors
-/// If the run does not exist, has finished or is already in the requested state.
-fn run_control_events(
-    run: Option<&Run>,
-    kind: &CommandKind,
-    by: &str,
-) -> Result<Vec<EventKind>, Diagnostic> {
-    let run = run.ok_or_else(run_not_found)?;
-    if let Some(outcome) = &run.outcome {
-        let id = run.id();
-        return Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            format!("run {id} has ended: {}", outcome.label()),
-        )
-        .with_hint(format!("see `pooldeck run show {id}`")));
-    }
-    let by = by.to_owned();
-    let resume = || {
-        let servers = run.waiting.keys().cloned();
-        let resumed = servers.map(|server| EventKind::WaitEnded { server });
-        resumed
-            .chain(
-                run.paused
-                    .is_some()
-                    .then(|| EventKind::Resumed { by: by.clone() }),
-            )
-            .collect()
-    };
-    let events: Vec<EventKind> = match kind {
-        CommandKind::Pause(_) if run.paused.is_none() => {
-            let reason = "requested by the operator".to_owned();
-            vec![EventKind::Paused { by, reason }]
-        }
-        CommandKind::Resume(_) => resume(),
-        CommandKind::Cancel(_) if run.rollback.is_none() => vec![EventKind::RollingBack {
-            by,
-            cause: RollbackCause::Cancel,
-        }],
-        CommandKind::Rollback(_) if run.rollback.is_none() => {
-            vec![EventKind::RollingBack {
-                by,
-                cause: RollbackCause::Rollback,
-            }]
-        }
-        _ => Vec::new(),
-    };
-    if events.is_empty() {
-        let id = run.id();
-        return Err(Diagnostic::new(
-            ErrorKind::FailedPrecondition,
-            format!("run {id} is already in that state"),
-        )
-        .with_hint(format!("see `pooldeck run show {id}`")));
-    }
-    Ok(events)
-}
-
-/// Returns the audit entry for a command. Probes and commands journaled by a run have none.
-fn audit_entry(command: &Command, result: &CommandResult) -> Option<AuditEntry> {
-    let rejection = match result {
-        CommandResult::Run(_) | CommandResult::Backups(_) | CommandResult::Inspected(_) => {
-            return None;
-        }
-        CommandResult::Done(_) | CommandResult::Logs(_) => None,
-        CommandResult::Rejected(reason) => Some(reason.summary()),
-    };
-    Some(AuditEntry::new(
-        &command.by,
-        command.at,
-        describe_command(&command.kind)?,
-        rejection.as_deref(),
-    ))
-}
-
-fn describe_command(kind: &CommandKind) -> Option<String> {
-    let until = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
-    Some(match kind {
-        CommandKind::Check(_)
-        | CommandKind::ReadBackups(_)
-        | CommandKind::Vm(VmCommand::Refresh)
-        | CommandKind::Power {
-            action: PowerAction::Status,
-            ..
-        } => return None,
-        CommandKind::Power { server, action, .. } => format!("power {action} {server}"),
-        CommandKind::Vm(VmCommand::Create(request)) => match &request.name {
-            Some(name) => format!("create VM {name}"),
-            None => "create a VM".to_owned(),
-        },
-        CommandKind::Vm(VmCommand::Reconnect(name)) => format!("read the host key of VM {name}"),
-        CommandKind::Vm(VmCommand::Delete { name, forget, .. }) => {
-            format!("{} VM {name}", if *forget { "forget" } else { "delete" })
-        }
-        CommandKind::Confirm { plan, .. } => plan.summary.title.clone(),
-        CommandKind::Pause(run) => format!("pause run {run}"),
-        CommandKind::Resume(run) => format!("resume run {run}"),
-        CommandKind::Cancel(run) => format!("cancel run {run}"),
-        CommandKind::Rollback(run) => format!("roll back run {run}"),
-        CommandKind::Decide(decision) => {
-            format!("resolve run {} for {}", decision.run, decision.server)
-        }
-        CommandKind::CollectLogs(request) => format!("collect the logs of {}", request.pool),
-        CommandKind::SetFleet(update) => format!("set {update}"),
-        CommandKind::RetrySudo(names) => {
-            let names: Vec<_> = names.iter().map(ServerName::as_str).collect();
-            format!("retry the sudo password on {}", names.join(", "))
-        }
-        CommandKind::Trust(server) => format!("trust the host key of {server}"),
-        CommandKind::Forget(server) => format!("forget the machine ID of {server}"),
-        CommandKind::Protect { pool, on: true, .. } => format!("protect {pool}"),
-        CommandKind::Protect { pool, .. } => format!("unprotect {pool}"),
-        CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
-            alert,
-            until: at,
-            reason,
-            ..
-        }) => format!("acknowledge {alert} until {}: {reason}", until(at)),
-        CommandKind::UpdateMetadata(MetadataUpdate::EndQuarantine(server)) => {
-            format!("end the quarantine of {server}")
-        }
-        CommandKind::UpdateMetadata(MetadataUpdate::Automation { pool, settings }) => {
-            format!("set {pool}: {}", settings.summary())
-        }
-        CommandKind::UpdateMetadata(MetadataUpdate::Backups { pool, settings }) => {
-            format!(
-                "set {pool}: backups {}",
-                BackupSettings::describe(settings.as_ref())
-            )
-        }
-        CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(alert)) => {
-            format!("unacknowledge {alert}")
-        }
-        CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
-            server,
-            until: at,
-            reason,
-        }) => format!(
-            "put {server} into maintenance until {}: {reason}",
-            until(at)
-        ),
-        CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(server)) => {
-            format!("end the maintenance of {server}")
-        }
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        model::PoolName,
-        store::{Store, memory::MemoryStore},
-    };
+    use crate::store::{Store, memory::MemoryStore};
 
     #[test]
     fn withdrawn_command_is_not_completed() {
-        let store = std::sync::Arc::new(MemoryStore::new().unwrap());
+        let (store, now) = (Arc::new(MemoryStore::new().unwrap()), Timestamp::UNIX_EPOCH);
         let epoch = store.campaign("ops1").unwrap().unwrap();
-        let pool: PoolName = "web".parse().unwrap();
-        let command = Command {
-            by: "ops1@jump1".to_owned(),
-            at: Timestamp::UNIX_EPOCH,
-            kind: CommandKind::Protect {
-                pool,
-                on: true,
-                typed: None,
-            },
-            result: None,
-        };
+        let command = Command::new("ops1@jump1".into(), now, CommandKind::Check(Vec::new()));
         let name = command.submit(&*store).unwrap();
-        let mut state = ControllerState::new(store.clone(), epoch, Timestamp::UNIX_EPOCH).unwrap();
+        let mut state = ControllerState::new(store.clone(), epoch, now).unwrap();
         assert!(Command::withdraw(&*store, &name).unwrap());
         // The first attempt has a stale snapshot and the second a fresh one. Both must conflict.
         for _ in 0..2 {
-            let done = complete(
-                &mut state,
-                &name,
-                &command,
-                CommandResult::Done("done".to_owned()),
-            );
+            let done = state.complete(&name, CommandResult::Done(String::new()), Commit::default());
             assert!(matches!(done, Err(StoreError::Conflict(_))), "{done:?}");
         }
         assert_eq!(store.get(&name).unwrap(), None);

@@ -1,10 +1,6 @@
 //! The controller's event loop. It owns all mutable state and handles one input at a time.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use tokio::{
@@ -14,25 +10,20 @@ use tokio::{
 };
 
 use super::{
-    ExitReason,
-    backup_queries::BackupQueries,
+    ExitReason, automation,
     backup_schedule::BackupSchedule,
     cache_writer::CacheWriter,
     channel::ControllerInput,
     cluster_watch::ClusterWatches,
-    commands,
-    commands::ProbeWait,
-    download_checks::DownloadChecks,
+    commands::{CommandQueue, Handler},
     engine::Engine,
-    external_change, fence,
+    expiry, external_change, fence,
     fence::FenceOutcome,
     gateway,
     inspections::Inspections,
     inventory_watch, lifecycle,
     lifecycle::ShutdownSignals,
-    logs::LogCollections,
     manual_upload::ManualUploader,
-    metadata,
     options::{ControllerOptions, InventoryProvider},
     partition::detect_partition,
     power::PowerControl,
@@ -50,17 +41,17 @@ use crate::{
     k8s::ClusterApi,
     model::{
         BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
-        ScriptVerb, ServerName, ServerStatus, control_plane::Inspection, health::PoolHealth,
+        ScriptVerb, ServerName, ServerStatus,
     },
     notifications::Notifier,
     plan::Site,
     recovery::backup::StateBackup,
+    rules::hold::{Hold, JobKind},
     run::{Direction, EventKind, Run},
     ssh::{Transport, TransportError},
     store::{
-        FREE_TO_COMMIT, FREE_TO_START, Store, StoreError,
-        heartbeat::{ControllerStatus, GatewayStatus, SuspectedPartition},
-        snapshot::Snapshot,
+        FREE_TO_COMMIT, Store, StoreError,
+        heartbeat::{ControllerStatus, GatewayStatus},
     },
 };
 
@@ -72,36 +63,31 @@ pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Event loop state for one epoch.
 pub struct Controller<T, C> {
-    pub(super) state: ControllerState,
-    pub(super) options: ControllerOptions,
-    pub(super) transport: Arc<T>,
+    state: ControllerState,
+    options: ControllerOptions,
+    transport: Arc<T>,
     cluster: Arc<C>,
     engine: Engine<T>,
-    pub(super) prober: Prober<T>,
-    pub(super) power: PowerControl,
-    pub(super) vms: VmControl,
+    prober: Prober<T>,
+    power: PowerControl,
+    vms: VmControl<T>,
     watches: ClusterWatches,
-    pub(super) inspections: Inspections,
+    inspections: Inspections,
     fences: JoinSet<()>,
     /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
     deferred_fences: BTreeSet<ServerName>,
-    /// Commands waiting for fresh probes, by store key.
-    pub(super) probe_waits: BTreeMap<String, ProbeWait>,
+    commands: CommandQueue,
     inventory: inventory_watch::InventoryLoader,
     backup: StateBackup,
     pool_backups: BackupSchedule,
     serving_certificates: ServingCertificates,
-    pub(super) download_checks: DownloadChecks,
-    pub(super) backup_queries: BackupQueries,
-    pub(super) log_collections: LogCollections,
     notifier: Option<Notifier>,
     captains: Option<standby::CaptainWatch>,
     manuals: ManualUploader,
     usage: UsageRecorder,
-    pub(super) scanner: Scanner,
-    pub(super) partition: Option<SuspectedPartition>,
+    scanner: Scanner,
     gateway: Option<GatewayStatus>,
-    pub(super) cache: CacheWriter,
+    cache: CacheWriter,
     /// When a client or a run last needed the controller. Drives the idle exit.
     last_needed: Timestamp,
     sender: mpsc::Sender<ControllerInput>,
@@ -120,14 +106,17 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         // When the channel is full, run events wait and output lines are dropped.
         let (sender, receiver) = mpsc::channel(1024);
         let usage = UsageRecorder::load(store.as_ref(), (options.clock)())?;
-        let state = ControllerState::new(store, epoch, (options.clock)())?;
+        let mut state = ControllerState::new(store, epoch, (options.clock)())?;
+        state.site = Site {
+            machine: options.machine.clone(),
+            networks: options.networks.clone(),
+            forwarded_agent: options.forwarded_agent,
+            ..Site::default()
+        };
         Ok(Self {
             usage,
             pool_backups: BackupSchedule::new(&state),
             serving_certificates: ServingCertificates::default(),
-            download_checks: DownloadChecks::default(),
-            backup_queries: BackupQueries::default(),
-            log_collections: LogCollections::default(),
             state,
             engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
             prober: Prober::new(
@@ -136,19 +125,18 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 Arc::clone(&options.clock),
             ),
             power: PowerControl::new(Arc::clone(&options.bmcs)),
-            vms: VmControl::default(),
+            vms: VmControl::new(Arc::clone(&options.proxmox), Arc::clone(&transport)),
             watches: ClusterWatches::new(),
             inspections: Inspections::default(),
             fences: JoinSet::new(),
             deferred_fences: BTreeSet::new(),
-            probe_waits: BTreeMap::new(),
+            commands: CommandQueue::default(),
             inventory: inventory_watch::InventoryLoader::default(),
             backup: StateBackup::default(),
             notifier: None,
             captains: None,
             manuals: ManualUploader::default(),
             scanner: Scanner::new((options.clock)()),
-            partition: None,
             gateway: None,
             cache: CacheWriter::default(),
             last_needed: (options.clock)(),
@@ -176,7 +164,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         while self.inventory.is_loading() {
             tokio::select! {
                 () = signals.recv() => return Ok(ExitReason::Terminated),
-                () = tokio::time::sleep(Duration::from_millis(250)) => self.renew_lease()?,
+                () = tokio::time::sleep(Duration::from_millis(250)) => self.state.renew_lease()?,
             }
             self.state.refresh()?;
             self.poll_inventory(self.now())?;
@@ -214,7 +202,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             let result = tokio::select! {
                 biased;
                 () = signals.recv() => Ok(Some(ExitReason::Terminated)),
-                _ = renew.tick() => self.renew_lease().map(|()| None),
+                _ = renew.tick() => self.state.renew_lease().map(|()| None),
                 _ = tick.tick() => (self.tick(), tick.reset()).0,
                 _ = housekeeping.tick() => (self.housekeeping(), housekeeping.reset()).0,
                 Some(input) = self.receiver.recv() => self.on_input(input).map(|()| None),
@@ -279,7 +267,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
             ControllerInput::Inspected { pool, inspection } => {
-                self.on_inspected(&pool, inspection, now);
+                self.inspections.finish(&pool);
+                self.state
+                    .record_inspection(&mut self.cache, &pool, inspection, now);
             }
             ControllerInput::ClusterLost { pool, reason } => {
                 self.on_cluster_lost(&pool, reason, now);
@@ -303,16 +293,19 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.state.refresh()?;
         // Prune first: a command may create a pool with the name of a deleted one.
         self.usage.prune(&self.state.snapshot, &mut self.cache, now);
-        // Drop commands that were withdrawn while waiting for probes.
-        let commands = &self.state.snapshot.commands;
-        self.probe_waits.retain(|key, _| commands.contains_key(key));
-        self.backup_queries.prune(&self.state);
-        self.download_checks.prune(&self.state);
-        self.log_collections.prune(&self.state);
         self.power.collect(&mut self.state, &mut self.cache, now)?;
-        for (key, command) in commands::pending_commands(&self.state) {
-            self.handle_command(&key, &command, now)?;
-        }
+        let handler = &mut Handler {
+            state: &mut self.state,
+            cache: &mut self.cache,
+            prober: &mut self.prober,
+            inspections: &mut self.inspections,
+            power: &mut self.power,
+            vms: &mut self.vms,
+            scanner: &mut self.scanner,
+            transport: &self.transport,
+            options: &self.options,
+        };
+        self.commands.tick(handler, now)?;
         self.prober
             .start_due(&self.state, self.options.probe_interval, now);
         self.watches
@@ -333,19 +326,18 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let listed = listed.filter(|name| fleet.maintenance(name, now).is_none());
         let statuses = listed.filter_map(|name| snapshot.observed.servers.get(name));
         self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
-        self.partition = detect_partition(statuses, self.gateway.as_ref(), now);
+        self.state.partition = detect_partition(statuses, self.gateway.as_ref(), now);
         self.poll_inventory(now)?;
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);
-        self.power.poll_due(&self.state.snapshot, now);
-        self.drive_vms(now)?;
-        self.automate(now)?;
-        if self.halt_reason().is_none() {
-            let site = self.site();
-            reconcile::start_next_run(&mut self.state, &site, now)?;
+        self.power.poll_due(&self.state, now);
+        self.vms.tick(&mut self.state, &mut self.cache, now)?;
+        automation::submit_due(&mut self.scanner, &mut self.state, now)?;
+        if self.state.conditions().hold(JobKind::NewRun).is_none() {
+            reconcile::start_next_run(&mut self.state, now)?;
         }
-        commands::prune_commands(&mut self.state, now)?;
-        metadata::prune_expired(&mut self.state, now)?;
+        expiry::prune_commands(&mut self.state, now)?;
+        expiry::prune_notes(&mut self.state, now)?;
         if self.engine.is_idle() {
             retention::prune_one_run(&mut self.state, self.options.retention)?;
         }
@@ -361,10 +353,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             self.pool_backups
                 .tick(&self.state, &self.transport, &self.options.holder, now);
         self.prober.expire(&backed_up);
-        if !self.is_suspended() {
-            self.serving_certificates
-                .tick(&self.state, &self.transport, &self.options.holder, now);
-        }
+        self.serving_certificates
+            .tick(&self.state, &self.transport, &self.options.holder, now);
         let uploaded = self
             .manuals
             .tick(&self.state, &self.transport, &self.options, now);
@@ -425,8 +415,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         (self.options.clock)()
     }
 
-    pub(super) fn start_ready_steps(&mut self) {
-        let suspended = self.is_suspended();
+    fn start_ready_steps(&mut self) {
+        let suspended = self.state.conditions().hold(JobKind::RunStep).is_some();
         self.engine
             .start_ready(&self.state, &self.options.holder, suspended);
     }
@@ -445,39 +435,23 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         });
         starting.is_none_or(|starting| {
             let ready = run.ready(now);
-            !self.is_suspended()
-                && self.state.snapshot.stop_of(run).is_none()
+            self.state
+                .conditions()
+                .hold(JobKind::of_step(run))
+                .is_none()
                 && ready.iter().any(|job| (job.step, job.verb) == starting)
         })
     }
 
-    /// Returns why the captain must not start a run by itself.
-    pub(super) fn halt_reason(&self) -> Option<&'static str> {
-        let snapshot = &self.state.snapshot;
-        [
-            (snapshot.stop.is_some(), "an emergency stop is set"),
-            (
-                !snapshot.inventory.errors.is_empty(),
-                "the inventory is invalid",
-            ),
-            (self.partition.is_some(), "a network partition is suspected"),
-            (self.is_low_on_disk(), "the store's disk is nearly full"),
-        ]
-        .into_iter()
-        .find_map(|(applies, reason)| applies.then_some(reason))
-    }
-
-    fn is_suspended(&self) -> bool {
-        let stop = self.state.snapshot.stop.as_ref();
-        stop.is_some_and(|stop| stop.all) || self.partition.is_some() || self.is_low_on_disk()
-    }
-
     /// The status that the controller publishes every second.
-    pub(super) fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
-        let partition = self
-            .partition
-            .as_ref()
-            .map(|partition| partition.reason.clone());
+    fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
+        let partition = self.state.partition.as_ref();
+        let low_disk = || {
+            self.state
+                .conditions()
+                .error(Hold::LowDisk)
+                .map(|it| it.message)
+        };
         ControllerStatus {
             holder: self.options.holder.clone(),
             host: self.options.host.clone(),
@@ -488,8 +462,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             forwarded_agent: self.options.forwarded_agent,
             networks: self.options.networks.clone(),
             machine: self.options.machine.clone(),
-            blocked_reason: partition.or_else(|| low_disk_warning(self.state.store.as_ref())),
-            partition: self.partition.clone(),
+            blocked_reason: partition.map(|it| it.reason.clone()).or_else(low_disk),
+            partition: partition.cloned(),
             decisions: self.scanner.decisions().to_vec(),
             gateway: self.gateway,
             state_backup_at: self.backup.latest().map(|it| it.at),
@@ -503,28 +477,6 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             notification_error: self.notifier.as_ref().and_then(Notifier::error),
             store_free: self.state.store.free_bytes().map(Bytes),
             store_files: self.state.store.files(),
-        }
-    }
-
-    fn is_low_on_disk(&self) -> bool {
-        low_disk_warning(self.state.store.as_ref()).is_some()
-    }
-
-    /// Properties of the controller's host that constrain planning.
-    pub(super) fn site(&self) -> Site {
-        Site {
-            machine: self.options.machine.clone(),
-            networks: self.options.networks.clone(),
-            forwarded_agent: self.options.forwarded_agent,
-            ..Site::default()
-        }
-    }
-
-    /// Renews the lease. A locked store is harmless: no other controller can take the lease either.
-    pub(super) fn renew_lease(&self) -> Result<(), StoreError> {
-        match self.state.store.renew(self.state.epoch) {
-            Err(StoreError::Busy) => Ok(()),
-            renewed => renewed,
         }
     }
 
@@ -636,15 +588,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                     .collect()
             })?;
         }
-        let mut stale_probe = false;
-        for waiting in self.probe_waits.values_mut() {
-            // A probe sent before the command arrived may predate the change that prompted it.
-            if waiting.since <= sent && !is_sample_only {
-                waiting.unprobed.remove(server);
-            } else {
-                stale_probe |= waiting.unprobed.contains(server);
-            }
-        }
+        let stale_probe = self.commands.on_probed(server, sent, is_sample_only);
         if let (true, Some(target)) = (stale_probe, self.state.snapshot.fleet.servers.get(server)) {
             self.prober.probe_now(&self.state, target, now);
         }
@@ -669,7 +613,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         };
         let pools = &mut self.state.snapshot.observed.pools;
         let before = pools.insert(pool.clone(), status.clone());
-        self.publish_cluster(pool, now);
+        self.state.publish_cluster(&mut self.cache, pool, now);
         let Some(before) = before else {
             return Ok(());
         };
@@ -691,28 +635,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let pools = &mut self.state.snapshot.observed.pools;
         let status = pools.entry(pool.clone()).or_default();
         (status.error, status.last_attempt) = (Some(reason), Some(now));
-        self.publish_cluster(pool, now);
-    }
-
-    pub(super) fn on_inspected(&mut self, pool: &PoolName, inspection: Inspection, now: Timestamp) {
-        self.inspections.finish(pool);
-        if let Some(status) = self.state.snapshot.observed.pools.get_mut(pool) {
-            status.inspection = Some(Arc::new(inspection));
-            self.publish_cluster(pool, now);
-        }
-    }
-
-    /// Records when the pool's new faults began, and buffers its status for the store.
-    fn publish_cluster(&mut self, name: &PoolName, now: Timestamp) {
-        let Snapshot {
-            fleet, observed, ..
-        } = &mut self.state.snapshot;
-        let pool = fleet.pools.get(name);
-        let onsets = pool.map(|pool| PoolHealth::new(fleet, observed, pool, now).onsets());
-        if let Some(status) = observed.pools.get_mut(name) {
-            status.onsets = onsets.unwrap_or_default();
-            self.cache.cluster(name, status);
-        }
+        self.state.publish_cluster(&mut self.cache, pool, now);
     }
 
     /// Handles a server whose epoch is higher than the store's: its claim was edited, or a second
@@ -862,16 +785,6 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
         Ok(())
     }
-}
-
-/// Returns a one-line warning if the store has too little free space to start new work.
-pub fn low_disk_warning(store: &dyn Store) -> Option<String> {
-    let free = store.free_bytes().filter(|free| *free < FREE_TO_START)?;
-    let full = StoreError::Full {
-        location: store.location(),
-        free_mb: free / 1_000_000,
-    };
-    Some(Diagnostic::from(full).message)
 }
 
 fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {

@@ -1,11 +1,7 @@
 //! Fencing: before acting on a server, a new controller writes its epoch there and waits for the
 //! units of earlier controllers to finish.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use tokio::{
@@ -34,10 +30,6 @@ const BACKOFF_PER_SERVER: Duration = Duration::from_millis(125);
 
 /// Must exceed the script's own waits: a minute for older units, then the host lock.
 const FENCE_TIMEOUT: Duration = Duration::from_mins(5);
-
-/// Servers on which no step may run yet. If a server is reachable but the fence script fails
-/// (unreadable claim, read-only disk), the value is the time and error of the first failure.
-pub type Unfenced = BTreeMap<ServerName, Option<(Timestamp, String)>>;
 
 /// Servers where an earlier controller may have left a unit running.
 pub fn servers_to_fence(state: &ControllerState) -> BTreeSet<ServerName> {

@@ -4,19 +4,16 @@
 //! Uploads run in the background and skip servers that are unclaimed or in maintenance. The file is
 //! removed when the run ends.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use secrecy::SecretString;
-use tokio::task::JoinSet;
 
-use super::{options::ControllerOptions, state::ControllerState};
+use super::{jobs::Job, options::ControllerOptions, state::ControllerState};
 use crate::{
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{RunsOn, script::RunEnv},
+    rules::hold::JobKind,
     run::{Run, manual, manual::ManualProcedure},
     ssh::{Transport, UnitName, UnitState, upload::run_upload},
 };
@@ -26,14 +23,12 @@ const ACTIVE_REFRESH: SignedDuration = SignedDuration::from_secs(60);
 /// Refresh interval for a paused or finished run, whose procedure may be needed soon.
 const IDLE_REFRESH: SignedDuration = SignedDuration::from_secs(5);
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
-/// Kept low so that uploads do not compete with steps for connections.
-const MAX_CONCURRENT_UPLOADS: usize = 8;
 
 /// Reconciles the manual procedure on each server with the state of its run.
 #[derive(Debug, Default)]
 pub struct ManualUploader {
-    tasks: JoinSet<(ServerName, Option<String>, bool)>,
-    in_flight: BTreeSet<ServerName>,
+    /// Each upload returns its version and whether it succeeded.
+    uploads: BTreeMap<ServerName, Job<(Option<String>, bool)>>,
     /// The version last uploaded to each server; `None` after a removal.
     uploaded: BTreeMap<ServerName, Option<String>>,
     last_attempt: BTreeMap<ServerName, Timestamp>,
@@ -58,13 +53,10 @@ impl ManualUploader {
         now: Timestamp,
     ) -> Vec<ServerName> {
         let mut changed = Vec::new();
-        while let Some(done) = self.tasks.try_join_next() {
-            if let Ok((server, version, succeeded)) = done {
-                self.in_flight.remove(&server);
-                if succeeded {
-                    changed.push(server.clone());
-                    self.uploaded.insert(server, version);
-                }
+        for (server, result) in Job::take_all(&mut self.uploads) {
+            if let Ok((version, true)) = result {
+                changed.push(server.clone());
+                self.uploaded.insert(server, version);
             }
         }
         let desired = desired_manuals(state);
@@ -101,7 +93,7 @@ impl ManualUploader {
             let snapshot = &state.snapshot;
             // A disabled server is changed only while a run is using it.
             let may_modify = snapshot.is_enabled(name) || snapshot.fleet.busy.contains_key(name);
-            let is_free = !self.in_flight.contains(name)
+            let is_free = !self.uploads.contains_key(name)
                 && may_modify
                 && snapshot.fleet.maintenance(name, now).is_none();
             if is_due && is_free {
@@ -111,7 +103,7 @@ impl ManualUploader {
         // Drop the entries of released servers.
         self.uploaded
             .retain(|name, current| current.is_some() || desired.contains_key(name));
-        due.truncate(MAX_CONCURRENT_UPLOADS.saturating_sub(self.in_flight.len()));
+        due.truncate(state.room_for(JobKind::ManualUpload));
         let fleet = &state.snapshot.fleet;
         // Build each run's procedure once and render it per server.
         let mut procedures: BTreeMap<RunId, ManualProcedure<'_>> = BTreeMap::new();
@@ -147,13 +139,13 @@ impl ManualUploader {
             fleet.id, state.epoch, self.sequence
         ));
         self.last_attempt.insert(name.clone(), now);
-        self.in_flight.insert(name.clone());
         let (transport, server) = (Arc::clone(transport), server.clone());
-        self.tasks.spawn(async move {
+        let job = state.start_job(JobKind::ManualUpload, async move {
             let result = run_upload(transport.as_ref(), &server, &unit, &script, &mut |_| ()).await;
             let succeeded = matches!(result, Ok(UnitState::Finished { code: exit::OK, .. }));
-            (name, version, succeeded)
+            Ok((version, succeeded))
         });
+        self.uploads.extend(job.map(|job| (name, job)));
     }
 }
 

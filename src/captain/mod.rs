@@ -5,24 +5,23 @@
 
 mod allocator;
 mod automation;
-mod backup_queries;
 mod backup_schedule;
 mod cache_writer;
 mod channel;
 mod cluster_watch;
 mod commands;
 mod controller;
-mod download_checks;
 mod engine;
+mod expiry;
 mod external_change;
 mod fence;
 pub mod gateway;
 mod inspections;
 mod inventory_watch;
+mod jobs;
 mod lifecycle;
 mod logs;
 mod manual_upload;
-mod metadata;
 pub mod options;
 mod partition;
 mod power;

@@ -9,18 +9,16 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use tokio::task::JoinSet;
 
-use super::{cache_writer::CacheWriter, commands::put_result, state::ControllerState};
+use super::{cache_writer::CacheWriter, jobs::Job, state::ControllerState};
 use crate::{
     model::{
         Diagnostic, ErrorKind, Role, ServerName,
-        etcd::Voters,
         hardware_id::Ownership,
-        health::PoolHealth,
-        power::{Bmc, BmcReading, BmcStatus, Fencing, PowerAction, PowerState, fencing},
+        power::{Bmc, BmcReading, BmcStatus, PowerAction, PowerState},
     },
     power::{BmcConnector, BmcSession},
+    rules::hold::JobKind,
     store::{
         Commit, StoreError,
         command::{Command, CommandKind, CommandResult},
@@ -36,28 +34,25 @@ const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
 const ROUTINE_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
 /// Routine polls stop at this many tasks, which leaves the rest for NotReady members.
 const MAX_ROUTINE_TASKS: usize = 16;
-const MAX_TASKS: usize = 64;
 
-/// The result of a task.
-struct Report {
-    server: ServerName,
+/// A job on one server's BMC. It returns the session and the result of the power change, if any.
+struct Task {
     bmc: Arc<Bmc>,
-    session: Result<BmcSession, Diagnostic>,
     stage: Stage,
+    job: Option<Job<(BmcSession, Result<(), Diagnostic>)>>,
 }
 
-/// What a task did. The strings are store keys of commands.
+/// What a task does. The strings are store keys of commands.
 enum Stage {
-    Polled,
-    Opened(String),
-    Changed(String, Result<(), Diagnostic>),
+    Poll,
+    Open(String),
+    Change(String),
 }
 
 /// The BMC tasks of one epoch.
 pub struct PowerControl {
     connector: Arc<dyn BmcConnector>,
-    tasks: JoinSet<Report>,
-    busy: BTreeSet<ServerName>,
+    tasks: BTreeMap<ServerName, Task>,
     /// When each BMC was last contacted, and with which settings.
     contacted: BTreeMap<ServerName, (Timestamp, Arc<Bmc>)>,
     /// Commands in progress, each with its result until that is committed.
@@ -68,16 +63,10 @@ impl PowerControl {
     pub fn new(connector: Arc<dyn BmcConnector>) -> Self {
         Self {
             connector,
-            tasks: JoinSet::new(),
-            busy: BTreeSet::new(),
+            tasks: BTreeMap::new(),
             contacted: BTreeMap::new(),
             commands: BTreeMap::new(),
         }
-    }
-
-    /// Whether this or an earlier captain has picked up the command.
-    pub fn has_taken(&self, snapshot: &Snapshot, command_key: &str) -> bool {
-        self.commands.contains_key(command_key) || is_started(snapshot, command_key)
     }
 
     /// Makes the server's BMC due for a poll.
@@ -86,7 +75,8 @@ impl PowerControl {
     }
 
     /// Polls the BMCs of enabled servers that are due, longest waiting first.
-    pub fn poll_due(&mut self, snapshot: &Snapshot, now: Timestamp) {
+    pub fn poll_due(&mut self, state: &ControllerState, now: Timestamp) {
+        let snapshot = &state.snapshot;
         let not_ready = not_ready_members(snapshot);
         let mut due = Vec::new();
         for (name, server) in &snapshot.fleet.servers {
@@ -112,21 +102,15 @@ impl PowerControl {
             // The first probe supplies the identity to compare with.
             if last.is_none_or(|at| interval <= now.duration_since(at).abs())
                 && snapshot.observed.servers.contains_key(name)
-                && !self.busy.contains(name)
+                && !self.tasks.contains_key(name)
             {
                 due.push(((is_routine, last), name, bmc));
             }
         }
         due.sort_by_key(|(priority, ..)| *priority);
         for ((is_routine, _), name, bmc) in due {
-            if self.busy.len()
-                < if is_routine {
-                    MAX_ROUTINE_TASKS
-                } else {
-                    MAX_TASKS
-                }
-            {
-                self.open(name, bmc, Stage::Polled, now);
+            if !is_routine || self.tasks.len() < MAX_ROUTINE_TASKS {
+                self.open(state, name, bmc, Stage::Poll, now);
             }
         }
     }
@@ -145,16 +129,17 @@ impl PowerControl {
         let result = match self.commands.get(command_key) {
             Some(None) => return Ok(()),
             Some(Some(result)) => result.clone(),
-            None if is_started(&state.snapshot, command_key) => Err(Diagnostic::new(
+            None if state.snapshot.has_started(command_key) => Err(Diagnostic::new(
                 ErrorKind::Unavailable,
                 "the captain restarted during the power command; its outcome is unknown",
             )
             .with_hint(status_hint(server))),
             None => match state.snapshot.bmc_for(server, *action) {
-                Ok(_) if self.busy.contains(server) => return Ok(()),
+                Ok(_) if self.tasks.contains_key(server) => return Ok(()),
                 Ok(bmc) => {
-                    self.commands.insert(command_key.to_owned(), None);
-                    self.open(server, bmc, Stage::Opened(command_key.to_owned()), now);
+                    if self.open(state, server, bmc, Stage::Open(command_key.to_owned()), now) {
+                        self.commands.insert(command_key.to_owned(), None);
+                    }
                     return Ok(());
                 }
                 Err(error) => Err(error),
@@ -163,8 +148,7 @@ impl PowerControl {
         let result = result.map_or_else(CommandResult::Rejected, CommandResult::Done);
         let mut commit = Commit::default();
         commit.writes.insert(key::started(command_key), None);
-        put_result(state, &mut commit, command_key, command, result)?;
-        state.commit(commit)
+        state.complete(command_key, result, commit)
     }
 
     /// Records the readings of finished tasks and advances their commands.
@@ -174,25 +158,30 @@ impl PowerControl {
         cache: &mut CacheWriter,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        while let Some(joined) = self.tasks.try_join_next() {
-            let report = joined
-                .map_err(|error| StoreError::Backend(format!("a BMC task failed: {error}")))?;
-            let server = &report.server;
-            self.busy.remove(server);
-            let status = report.status(&state.snapshot, now);
+        let servers: Vec<_> = self.tasks.keys().cloned().collect();
+        for server in &servers {
+            let result = self
+                .tasks
+                .get_mut(server)
+                .and_then(|it| Job::take(&mut it.job));
+            let Some((result, task)) = result.and_then(|it| Some((it, self.tasks.remove(server)?)))
+            else {
+                continue;
+            };
+            let session = result.as_ref().map(|it| &it.0);
+            let status = bmc_status(&state.snapshot, server, &task.bmc, session, now);
             publish(state, cache, server, status.clone());
-            match &report.stage {
-                Stage::Polled => continue,
-                Stage::Opened(command_key) => {
-                    self.proceed(state, cache, command_key.clone(), report, status)?;
+            match task.stage {
+                Stage::Poll => continue,
+                Stage::Open(command_key) => {
+                    let session = result.map(|it| it.0);
+                    self.proceed(state, cache, command_key, (task.bmc, session), status)?;
                 }
-                Stage::Changed(command_key, result) => {
-                    let result = result
-                        .clone()
-                        .and(status.reading)
-                        .map(|it| describe(server, &it));
+                Stage::Change(command_key) => {
+                    let reading = result.and_then(|it| it.1).and(status.reading);
+                    let result = reading.map(|it| describe(server, &it));
                     let result = result.map_err(|error| error.with_hint(status_hint(server)));
-                    self.commands.insert(command_key.clone(), Some(result));
+                    self.commands.insert(command_key, Some(result));
                 }
             }
             // The client reads the status as soon as it sees the result.
@@ -204,72 +193,55 @@ impl PowerControl {
         Ok(())
     }
 
-    /// Returns the servers whose power a command is cutting now.
-    fn losing_power<'a>(&self, snapshot: &'a Snapshot) -> Vec<&'a ServerName> {
-        let started = self.commands.keys().filter(|key| is_started(snapshot, key));
-        let servers = started.filter_map(|key| match &snapshot.commands.get(key)?.kind {
-            CommandKind::Power { server, action, .. } if action.cuts_power() => Some(server),
-            _ => None,
-        });
-        servers.collect()
-    }
-
-    fn open(&mut self, server: &ServerName, bmc: &Arc<Bmc>, stage: Stage, now: Timestamp) {
-        self.busy.insert(server.clone());
+    /// Starts reading a BMC. Returns `false` if too many are being read.
+    fn open(
+        &mut self,
+        state: &ControllerState,
+        server: &ServerName,
+        bmc: &Arc<Bmc>,
+        stage: Stage,
+        now: Timestamp,
+    ) -> bool {
+        let (connector, target, bmc) = (
+            Arc::clone(&self.connector),
+            Arc::clone(bmc),
+            Arc::clone(bmc),
+        );
+        let work = async move { Ok((BmcSession::open(&*connector, &target).await?, Ok(()))) };
+        let job @ Some(_) = state.start_job(JobKind::BmcQuery, work) else {
+            return false;
+        };
         self.contacted
-            .insert(server.clone(), (now, Arc::clone(bmc)));
-        let (connector, server, bmc) =
-            (Arc::clone(&self.connector), server.clone(), Arc::clone(bmc));
-        self.tasks.spawn(async move {
-            let session = BmcSession::open(&*connector, &bmc).await;
-            Report {
-                server,
-                bmc,
-                session,
-                stage,
-            }
-        });
+            .insert(server.clone(), (now, Arc::clone(&bmc)));
+        self.tasks.insert(server.clone(), Task { bmc, stage, job });
+        true
     }
 
-    /// Changes the power if the fresh reading allows it. After a conflict, the command starts over.
+    /// Changes the power if the command is admitted with the fresh reading. After a conflict, the
+    /// command starts over.
     fn proceed(
         &mut self,
         state: &mut ControllerState,
         cache: &mut CacheWriter,
         command_key: String,
-        report: Report,
+        (bmc, session): (Arc<Bmc>, Result<BmcSession, Diagnostic>),
         mut status: BmcStatus,
     ) -> Result<(), StoreError> {
         self.commands.remove(&command_key);
-        let Report {
-            server,
-            bmc,
-            session,
-            ..
-        } = report;
         let snapshot = &state.snapshot;
         // The command may have been withdrawn or rejected.
-        let Some(&CommandKind::Power {
-            action, ref typed, ..
-        }) = snapshot
+        let command = snapshot
             .commands
             .get(&command_key)
-            .filter(|it| it.result.is_none())
-            .map(|it| &it.kind)
+            .filter(|it| it.result.is_none());
+        let Some((command, CommandKind::Power { server, action })) =
+            command.map(|it| (it, it.kind.clone()))
         else {
             return Ok(());
         };
-        let mut session = match (
-            authorize(
-                snapshot,
-                &server,
-                action,
-                typed.as_deref(),
-                &status,
-                &self.losing_power(snapshot),
-            ),
-            session,
-        ) {
+        let reading = status.permit(&server, action);
+        let reading = reading.and_then(|it| state.admit(command, status.at).map(|_| it));
+        let mut session = match (reading, session) {
             (Ok(_), Ok(session)) if action != PowerAction::Status => session,
             (reading, _) => {
                 self.commands
@@ -296,92 +268,64 @@ impl PowerControl {
             reading.power = PowerState::Unknown;
             publish(state, cache, &server, status);
         }
-        self.commands.insert(command_key.clone(), None);
-        self.busy.insert(server.clone());
-        self.tasks.spawn(async move {
-            let stage = Stage::Changed(command_key, session.apply(action).await);
-            Report {
-                server,
-                bmc,
-                session: Ok(session),
-                stage,
-            }
+        let job = state.start_job(JobKind::PowerChange, async move {
+            let changed = session.apply(action).await;
+            Ok((session, changed))
         });
+        // A hold can have begun since the admission.
+        let held = || {
+            state
+                .conditions()
+                .gate(JobKind::PowerChange)
+                .map(|()| String::new())
+        };
+        self.commands
+            .insert(command_key.clone(), job.is_none().then(held));
+        if job.is_some() {
+            let stage = Stage::Change(command_key);
+            self.tasks.insert(server, Task { bmc, stage, job });
+        }
         Ok(())
     }
 }
 
-impl Report {
-    fn status(&self, snapshot: &Snapshot, now: Timestamp) -> BmcStatus {
-        let reading = self.session.as_ref().map_err(Clone::clone).map(|session| {
-            // Only servers that share a value with this one or its BMC affect the comparison.
-            let own = snapshot.records.get(&self.server).map(|it| &it.hardware);
-            let related: Vec<_> = (snapshot.records.iter())
-                .map(|(name, record)| (name, &record.hardware))
-                .filter(|(_, id)| {
-                    id.overlaps(&session.hardware) || own.is_some_and(|it| id.overlaps(it))
-                })
-                .filter(|(name, _)| snapshot.fleet.servers.contains_key(*name))
-                .collect();
-            BmcReading {
-                power: session.power,
-                ownership: session.hardware.ownership(&self.server, &related),
-            }
-        });
-        let previous = snapshot
-            .observed
-            .bmcs
-            .get(&self.server)
-            .map_or(0, |it| it.failures);
-        BmcStatus {
-            address: self.bmc.address.clone(),
-            at: now,
-            failures: if reading.is_ok() {
-                0
-            } else {
-                previous.saturating_add(1)
-            },
-            reading,
-        }
-    }
-}
-
-fn authorize<'a>(
+fn bmc_status(
     snapshot: &Snapshot,
     server: &ServerName,
-    action: PowerAction,
-    typed: Option<&str>,
-    status: &'a BmcStatus,
-    losing_power: &[&ServerName],
-) -> Result<&'a BmcReading, Diagnostic> {
-    snapshot.bmc_for(server, action)?;
-    let reading = status.permit(server, action)?;
-    let may_be_running =
-        fencing(&snapshot.fleet, &snapshot.observed, server, status.at) != Fencing::Off;
-    let pool = snapshot.fleet.pool_of(server);
-    // The pool's name confirms a loss of quorum, and so covers anything less.
-    if !action.cuts_power()
-        || !may_be_running
-        || pool.is_some_and(|it| typed == Some(it.name.as_str()))
-    {
-        return Ok(reading);
-    }
-    let loses_quorum = pool.filter(|pool| {
-        let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, status.at);
-        let remaining = health.voters_after_power_loss(server, losing_power);
-        !remaining.is_ok_and(|it| it.is_none_or(Voters::has_quorum))
+    bmc: &Bmc,
+    session: Result<&BmcSession, &Diagnostic>,
+    now: Timestamp,
+) -> BmcStatus {
+    let reading = session.map_err(Clone::clone).map(|session| {
+        // Only servers that share a value with this one or its BMC affect the comparison.
+        let own = snapshot.records.get(server).map(|it| &it.hardware);
+        let related: Vec<_> = (snapshot.records.iter())
+            .map(|(name, record)| (name, &record.hardware))
+            .filter(|(_, id)| {
+                id.overlaps(&session.hardware) || own.is_some_and(|it| id.overlaps(it))
+            })
+            .filter(|(name, _)| snapshot.fleet.servers.contains_key(*name))
+            .collect();
+        BmcReading {
+            power: session.power,
+            ownership: session.hardware.ownership(server, &related),
+        }
     });
-    let (name, reason) = match loses_quorum {
-        Some(pool) => (
-            pool.name.as_str(),
-            format!("pool {} may lose etcd quorum without {server}", pool.name),
-        ),
-        None if typed == Some(server.as_str()) => return Ok(reading),
-        None => (server.as_str(), format!("{server} may be running")),
-    };
-    let message = format!("typed confirmation required: {reason}");
-    Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
-        .with_hint(format!("pass `--confirm {name}`")))
+    let previous = snapshot
+        .observed
+        .bmcs
+        .get(server)
+        .map_or(0, |it| it.failures);
+    BmcStatus {
+        address: bmc.address.clone(),
+        at: now,
+        failures: if reading.is_ok() {
+            0
+        } else {
+            previous.saturating_add(1)
+        },
+        reading,
+    }
 }
 
 fn not_ready_members(snapshot: &Snapshot) -> BTreeSet<&ServerName> {
@@ -404,10 +348,6 @@ fn not_ready_members(snapshot: &Snapshot) -> BTreeSet<&ServerName> {
         }
     }
     names
-}
-
-pub(super) fn is_started(snapshot: &Snapshot, command_key: &str) -> bool {
-    snapshot.revisions.contains_key(&key::started(command_key))
 }
 
 fn publish(

@@ -1,22 +1,26 @@
 //! Starts the runs that finish pending cleanups and keep spares warm.
 //!
-//! These go through the normal planner. A server is cleaned automatically only if it is enabled,
+//! They are planned and admitted like an operator's. A server is cleaned automatically only if it is enabled,
 //! its claim matches the pending cleanup, and the plan needs no typed confirmation.
 
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{commands, state::ControllerState};
+use super::state::ControllerState;
 use crate::{
-    model::{PendingCleanup, Role, ServerName, ServerStatus, automation::WARM_SPARES},
+    commands::Work,
+    model::{Actor, Housekeeping, PendingCleanup, Role, ServerName, ServerStatus},
     ops::Prewarm,
     plan::{
-        Clean, Confirmation, Plan, PlanContext, Request, Site, candidates::Survey, placement, plan,
+        Clean, Confirmation, Plan, PlanContext, Request, candidates::Survey, placement, plan,
         select::CapacityWeights, warm,
     },
     run::{Outcome, Run},
-    store::{Commit, StoreError},
+    store::{
+        Commit, StoreError,
+        command::{Command, CommandKind},
+    },
 };
 
 /// After this many unsuccessful runs the problem is left to the operator.
@@ -29,12 +33,8 @@ const PREWARM_BACKOFF: SignedDuration = SignedDuration::from_mins(10);
 const PREWARM_SERVER_BACKOFF: SignedDuration = SignedDuration::from_hours(1);
 
 /// Starts at most one run: the first cleanup that is possible now, or else a prewarm.
-pub fn start_next_run(
-    state: &mut ControllerState,
-    site: &Site,
-    now: Timestamp,
-) -> Result<(), StoreError> {
-    let snapshot = &state.snapshot;
+pub fn start_next_run(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+    let (snapshot, site) = (&state.snapshot, &state.site);
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
     let cleanable = fleet.pending_cleanups.iter();
     // No step can run on a server until it is fenced.
@@ -54,19 +54,28 @@ pub fn start_next_run(
     };
     let cleanup = cleanups
         .find_map(planned)
-        .map(|plan| (plan, "captain (pending cleanup)"));
+        .map(|plan| (plan, Housekeeping::Cleanup));
     let context = PlanContext {
         fleet,
         observed,
         now,
         site,
     };
-    let Some((plan, by)) = cleanup.or_else(|| Some((next_prewarm(state, &context)?, WARM_SPARES)))
+    let Some((plan, by)) =
+        cleanup.or_else(|| Some((next_prewarm(state, &context)?, Housekeeping::WarmSpares)))
     else {
         return Ok(());
     };
+    let command = Command::new(
+        Actor::Housekeeping(by),
+        now,
+        CommandKind::Confirm(Box::new(plan)),
+    );
+    let Ok(Work::Run(plan)) = state.admit(&command, now) else {
+        return Ok(());
+    };
     let mut commit = Commit::default();
-    commands::create_run(state, &mut commit, plan, by, now)?;
+    state.create_run(&mut commit, *plan, &command.by, now)?;
     match state.commit(commit) {
         Err(StoreError::Conflict(_)) => Ok(()),
         other => other,
@@ -90,7 +99,7 @@ fn next_prewarm(state: &ControllerState, context: &PlanContext<'_>) -> Option<Pl
         .snapshot
         .runs
         .values()
-        .filter(|run| run.record.by == WARM_SPARES)
+        .filter(|run| run.record.by == Actor::Housekeeping(Housekeeping::WarmSpares))
     {
         let age = now.duration_since(run.last_event_at).abs();
         if run.is_open() || run.outcome != Some(Outcome::Succeeded) && age < PREWARM_BACKOFF {

@@ -5,12 +5,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
-use tokio_util::task::AbortOnDropHandle;
 
-use super::state::ControllerState;
+use super::{jobs::Job, state::ControllerState};
 use crate::{
-    model::{Pool, PoolName, Role, RunId, Script, ScriptVerb, Server},
+    model::{Diagnostic, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server},
     plan::RunsOn,
+    rules::hold::JobKind,
     ssh::Transport,
 };
 
@@ -21,7 +21,7 @@ const MAX_BATCH: usize = 25;
 
 /// The latest attempt for each pool, with its start time.
 #[derive(Default)]
-pub struct ServingCertificates(BTreeMap<PoolName, (Timestamp, AbortOnDropHandle<()>)>);
+pub struct ServingCertificates(BTreeMap<PoolName, (Timestamp, Option<Job<()>>)>);
 
 impl ServingCertificates {
     /// Starts an approval for each pool that has valid pending requests.
@@ -32,8 +32,14 @@ impl ServingCertificates {
         holder: &str,
         now: Timestamp,
     ) {
-        self.0.retain(|_, (started, task)| {
-            !task.is_finished() || now.duration_since(*started).abs() < RETRY_INTERVAL
+        self.0.retain(|_, (started, job)| {
+            if let Some(Err(error)) = Job::take(job) {
+                tracing::warn!(
+                    "failed to approve serving certificates: {}",
+                    error.summary()
+                );
+            }
+            job.is_some() || now.duration_since(*started).abs() < RETRY_INTERVAL
         });
         for pool in state.snapshot.fleet.pools.values() {
             // An adopted cluster may have an approver of its own.
@@ -47,22 +53,22 @@ impl ServingCertificates {
             }
             let attempts = attempts(state, pool, &requests, (holder, now));
             let transport = Arc::clone(transport);
-            let task = tokio::spawn(async move {
+            let job = state.start_job(JobKind::CertificateApproval, async move {
+                let mut result = Ok(());
                 for (server, script) in attempts {
-                    match transport.fetch(&server, &script).await {
-                        Ok(_) => {
-                            return tracing::info!("approved serving certificates: {requests}");
-                        }
-                        Err(error) => tracing::warn!(
-                            "failed to approve serving certificates on {}: {}",
-                            server.name,
-                            error.summary()
-                        ),
+                    let approved = transport.fetch(&server, &script).await;
+                    result = approved
+                        .map(drop)
+                        .map_err(|it| Diagnostic::from(it).context(&server.name));
+                    if result.is_ok() {
+                        tracing::info!("approved serving certificates: {requests}");
+                        break;
                     }
                 }
+                result
             });
             self.0
-                .insert(pool.name.clone(), (now, AbortOnDropHandle::new(task)));
+                .extend(job.map(|job| (pool.name.clone(), (now, Some(job)))));
         }
     }
 }

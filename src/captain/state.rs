@@ -8,22 +8,29 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{commands, fence::Unfenced};
+use super::{
+    cache_writer::CacheWriter,
+    jobs::{Job, Jobs},
+};
 use crate::{
+    commands::{Work, admit},
     model::{
-        Capacity, ConnectErrorKind, Diagnostic, Epoch, ErrorKind, MachineId, Maintenance, Note,
-        PendingCleanup, Pool, PoolName, RunId, Script, ServerName, hardware_id::HardwareId,
+        Actor, Capacity, Diagnostic, Epoch, MachineId, Maintenance, Note, PendingCleanup, Pool,
+        PoolName, RunId, Script, ServerName, control_plane::Inspection, hardware_id::HardwareId,
+        health::PoolHealth,
     },
-    plan::{IfBlocked, Plan, PlanContext, StateChange, script::RunEnv},
+    plan::{IfBlocked, Plan, PlanContext, Site, StateChange, script::RunEnv},
+    rules::hold::{Conditions, JobKind},
     run::{
-        Departure, Event, EventKind, Outcome, Reply, Run,
+        Departure, Event, EventKind, Outcome, Reply, Run, RunRecord,
         StepState::{Undone, Verified},
     },
     steps::NodeEffect,
     store::{
         Commit, Store, StoreError,
-        command::CommandResult,
-        heartbeat::ControllerStatus,
+        audit::AuditEntry,
+        command::{Command, CommandResult},
+        heartbeat::{ControllerStatus, SuspectedPartition},
         json, metadata,
         record::{ServerRecord, key},
         snapshot::Snapshot,
@@ -36,6 +43,10 @@ const MAX_CONFLICT_RETRIES: u32 = 5;
 /// How old the previous captain's `/proc/stat` readings may be to serve as a baseline.
 const MAX_CPU_READING_AGE: SignedDuration = SignedDuration::from_mins(1);
 
+/// Servers on which no step may run yet. If a server is reachable but the fence script fails
+/// (unreadable claim, read-only disk), the value is the time and error of the first failure.
+pub type Unfenced = BTreeMap<ServerName, Option<(Timestamp, String)>>;
+
 /// The store, its cached contents and the current epoch.
 pub struct ControllerState {
     pub store: Arc<dyn Store>,
@@ -44,6 +55,10 @@ pub struct ControllerState {
     /// When this epoch started.
     pub started_at: Timestamp,
     pub unfenced: Unfenced,
+    pub partition: Option<SuspectedPartition>,
+    /// Properties of the controller's host that constrain planning.
+    pub site: Site,
+    jobs: Jobs,
     /// The store version that `snapshot` was read at.
     version: u64,
 }
@@ -77,6 +92,9 @@ impl ControllerState {
             epoch,
             started_at,
             unfenced: Unfenced::new(),
+            partition: None,
+            site: Site::default(),
+            jobs: Jobs::default(),
             version,
         })
     }
@@ -110,6 +128,159 @@ impl ControllerState {
         }
         self.snapshot.refresh(self.store.as_ref())?;
         result
+    }
+
+    /// Renews the lease. A locked store is harmless: no other controller can take the lease either.
+    pub fn renew_lease(&self) -> Result<(), StoreError> {
+        match self.store.renew(self.epoch) {
+            Err(StoreError::Busy) => Ok(()),
+            renewed => renewed,
+        }
+    }
+
+    pub fn conditions(&self) -> Conditions<'_> {
+        Conditions {
+            snapshot: &self.snapshot,
+            partition: self.partition.as_ref(),
+            free_bytes: self.store.free_bytes(),
+        }
+    }
+
+    /// Calls [`admit`] with the current state.
+    pub fn admit(&self, command: &Command, now: Timestamp) -> Result<Work, Diagnostic> {
+        admit(&self.conditions(), &self.site, command, now)
+    }
+
+    /// Starts a background job. See [`Jobs::start`].
+    pub fn start_job<T: Send + 'static>(
+        &self,
+        kind: JobKind,
+        work: impl Future<Output = Result<T, Diagnostic>> + Send + 'static,
+    ) -> Option<Job<T>> {
+        self.jobs.start(&self.conditions(), kind, work)
+    }
+
+    /// Returns how many more jobs of this kind can start now.
+    pub fn room_for(&self, kind: JobKind) -> usize {
+        self.jobs.room(&self.conditions(), kind)
+    }
+
+    /// Commits a command's result together with its effect in `commit`.
+    pub fn complete(
+        &mut self,
+        key: &str,
+        result: CommandResult,
+        mut commit: Commit,
+    ) -> Result<(), StoreError> {
+        self.put_result(&mut commit, key, result)?;
+        self.commit(commit)
+    }
+
+    pub fn reject(&mut self, key: &str, reason: Diagnostic) -> Result<(), StoreError> {
+        self.complete(key, CommandResult::Rejected(reason), Commit::default())
+    }
+
+    /// Adds a command's result and its audit entry to `commit`.
+    pub fn put_result(
+        &self,
+        commit: &mut Commit,
+        name: &str,
+        result: CommandResult,
+    ) -> Result<(), StoreError> {
+        // The client may have withdrawn the command. Writing the missing key would recreate it.
+        let command = self.snapshot.commands.get(name).cloned();
+        let mut command = command.ok_or_else(|| StoreError::Conflict(name.to_owned()))?;
+        let rejection = match &result {
+            CommandResult::Rejected(reason) => Some(reason.summary()),
+            _ => None,
+        };
+        // A run's journal records the commands that concern it.
+        let action = command.kind.describe();
+        if let Some(action) = action.filter(|_| !matches!(result, CommandResult::Run(_))) {
+            AuditEntry::new(&command.by, command.at, action, rejection.as_deref())
+                .add_to(commit, name.trim_start_matches(key::COMMANDS))?;
+        }
+        command.result = Some(result);
+        commit.put(&self.snapshot, name.to_owned(), Some(json(&command)?));
+        Ok(())
+    }
+
+    /// Adds a new run to `commit`, marks its servers busy and increments their generations and the
+    /// pool's.
+    pub fn create_run(
+        &self,
+        commit: &mut Commit,
+        plan: Plan,
+        by: &Actor,
+        now: Timestamp,
+    ) -> Result<RunId, StoreError> {
+        let snapshot = &self.snapshot;
+        // Remote unit names contain the run ID, so IDs used before a recovery are never reused.
+        let last = snapshot.runs.keys().last().map_or(0, |last| last.0);
+        let recovered = snapshot.recovered.as_ref().map_or(0, |it| it.run.0);
+        let id = RunId(last.max(recovered) + 1);
+        if let Some(pool) = &plan.pool {
+            let pool = Pool {
+                generation: snapshot
+                    .fleet
+                    .pools
+                    .get(&pool.name)
+                    .map_or(0, |it| it.generation)
+                    + 1,
+                ..pool.clone()
+            };
+            commit.put(snapshot, key::pool(&pool.name), Some(json(&pool)?));
+        }
+        for server in plan.reserved() {
+            let mut record = snapshot.records.get(server).cloned().unwrap_or_default();
+            record.generation += 1;
+            record.busy = Some(id);
+            record.last_inventory_entry = snapshot
+                .fleet
+                .servers
+                .get(server)
+                .cloned()
+                .or(record.last_inventory_entry);
+            commit.put(snapshot, key::server(server), Some(json(&record)?));
+        }
+        let record = RunRecord {
+            id,
+            plan: Arc::new(plan),
+            by: by.clone(),
+            accepted: now,
+        };
+        commit.put(snapshot, key::run(id), Some(json(&record)?));
+        // Conflict with a concurrent `pooldeck stop`.
+        let stop = snapshot.revisions.get(key::STOP).copied();
+        commit.reads.insert(key::STOP.to_owned(), stop.unwrap_or(0));
+        Ok(id)
+    }
+
+    /// Records when the pool's new faults began, and buffers its status for the store.
+    pub fn publish_cluster(&mut self, cache: &mut CacheWriter, name: &PoolName, now: Timestamp) {
+        let Snapshot {
+            fleet, observed, ..
+        } = &mut self.snapshot;
+        let pool = fleet.pools.get(name);
+        let onsets = pool.map(|pool| PoolHealth::new(fleet, observed, pool, now).onsets());
+        if let Some(status) = observed.pools.get_mut(name) {
+            status.onsets = onsets.unwrap_or_default();
+            cache.cluster(name, status);
+        }
+    }
+
+    /// Stores the result of an inspection, and publishes the pool's status.
+    pub fn record_inspection(
+        &mut self,
+        cache: &mut CacheWriter,
+        pool: &PoolName,
+        inspection: Inspection,
+        now: Timestamp,
+    ) {
+        if let Some(status) = self.snapshot.observed.pools.get_mut(pool) {
+            status.inspection = Some(Arc::new(inspection));
+            self.publish_cluster(cache, pool, now);
+        }
     }
 
     /// The environment shared by all scripts of a run.
@@ -179,96 +350,6 @@ impl ControllerState {
     fn probed_hardware(&self, server: &ServerName) -> Option<&HardwareId> {
         let status = self.snapshot.observed.servers.get(server)?;
         Some(&status.facts.as_ref()?.hardware)
-    }
-
-    /// Prepares to unpin a name so that another machine can use it. The caller commits the changes
-    /// together with the result, so withdrawing the command cancels both.
-    pub fn forget(&self, server: &ServerName) -> Result<(CommandResult, Commit), StoreError> {
-        let reject = |reason: Diagnostic| Ok((CommandResult::Rejected(reason), Commit::default()));
-        let pool = self.snapshot.fleet.pool_of(server);
-        if let Some(pool) = pool.filter(|pool| !self.is_erased_control_plane(pool, server)) {
-            let error = Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("`{server}` is in pool `{}`", pool.name),
-            )
-            .with_hint(format!(
-                "remove it first: `pooldeck pool resize {} --remove {server}`",
-                pool.name
-            ));
-            return reject(error);
-        }
-        let Some(record) = self.snapshot.records.get(server) else {
-            return reject(
-                Diagnostic::new(
-                    ErrorKind::NotFound,
-                    format!("no machine ID is pinned for `{server}`"),
-                )
-                .with_hint("list servers with `pooldeck server list`"),
-            );
-        };
-        if record.busy.is_some() {
-            return reject(
-                Diagnostic::new(
-                    ErrorKind::Conflict,
-                    format!("`{server}` is in use by a run"),
-                )
-                .with_hint("wait for the run to finish"),
-            );
-        }
-        if let Some(cleanup) = self.blocking_cleanup(server) {
-            return reject(
-                Diagnostic::new(
-                    ErrorKind::FailedPrecondition,
-                    format!(
-                        "`{server}` needs cleanup and may still be a node of pool `{}`",
-                        cleanup.pool
-                    ),
-                )
-                .with_hint("make it reachable for cleanup, or remove it from the inventory first"),
-            );
-        }
-        let fresh = ServerRecord {
-            generation: record.generation + 1,
-            ..ServerRecord::default()
-        };
-        let mut commit = Commit::default();
-        commit.put(&self.snapshot, key::server(server), Some(json(&fresh)?));
-        if let Some(mut pool) = pool.cloned() {
-            pool.members.remove(server);
-            pool.generation += 1;
-            let record = (!pool.members.is_empty())
-                .then(|| json(&pool))
-                .transpose()?;
-            commit.put(&self.snapshot, key::pool(&pool.name), record);
-        }
-        let text = format!("forgot the machine ID of {server}; the next probe pins a new one");
-        Ok((CommandResult::Done(text), commit))
-    }
-
-    /// Whether a control plane was reinstalled while its cluster is down. No run can remove it then,
-    /// and a restore may need it as a spare.
-    fn is_erased_control_plane(&self, pool: &Pool, server: &ServerName) -> bool {
-        let observed = &self.snapshot.observed;
-        let error = observed
-            .servers
-            .get(server)
-            .and_then(|it| it.error.as_ref());
-        pool.is_control_plane(server)
-            && error.is_some_and(|it| it.kind == ConnectErrorKind::MachineIdMismatch)
-            && observed
-                .pools
-                .get(&pool.name)
-                .is_some_and(|it| it.error.is_some())
-    }
-
-    /// The server's pending cleanup, unless the machine was replaced or removed from the inventory.
-    fn blocking_cleanup(&self, server: &ServerName) -> Option<&PendingCleanup> {
-        let fleet = &self.snapshot.fleet;
-        let cleanup = fleet.pending_cleanups.get(server)?;
-        let status = self.snapshot.observed.servers.get(server);
-        let machine = status.and_then(|status| status.facts.as_ref()?.machine.as_ref());
-        let replaced = machine.is_some_and(|machine| *machine != cleanup.machine);
-        (self.snapshot.is_listed(server) && !replaced).then_some(cleanup)
     }
 
     pub(super) fn write_pool(&mut self, pool: &Pool) -> Result<(), StoreError> {
@@ -382,8 +463,7 @@ impl ControllerState {
             if run.is_open() {
                 if let (Outcome::Succeeded, Some(next)) = (&outcome, &before.plan().policy.next) {
                     if let Some(plan) = self.refresh_next_plan(next) {
-                        let next =
-                            commands::create_run(self, &mut next_run, plan, &run.record.by, now)?;
+                        let next = self.create_run(&mut next_run, plan, &run.record.by, now)?;
                         append_event(
                             &mut run,
                             EventKind::Continued { run: next },
@@ -627,7 +707,7 @@ fn finalize_maintenance(run: &Run, commit: &mut Commit) -> Result<(), StoreError
                 if run.outcome == Some(Outcome::Succeeded) =>
             {
                 let note = Note {
-                    by: run.record.by.clone(),
+                    by: run.record.by.to_string(),
                     at: run.record.accepted,
                     until: *until,
                     reason: reason.clone(),

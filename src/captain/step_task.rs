@@ -28,7 +28,6 @@ use crate::{
     download::Downloader,
     model::{
         ConnectErrorKind, Diagnostic, ErrorKind, Pool, Script, ScriptVerb, Server, ServerName,
-        drill::DrillReport,
         script::exit,
         script_output,
         script_output::{RecordTag, diagnose},
@@ -393,9 +392,9 @@ impl<T: Transport> StepTask<T> {
                 }) => {
                     // For a step that was already satisfied, this is its only log output.
                     output.lines().for_each(|line| self.reporter.line(line));
-                    if let Some(report) = DrillReport::parse(&output) {
+                    if let Some(result) = crate::run::StepResult::parse(self.step.action, &output) {
                         self.reporter
-                            .record(vec![EventKind::Measured { report }])
+                            .record(vec![EventKind::Reported(result)])
                             .await?;
                     }
                     return Ok(Ok(CheckOutcome::Satisfied));

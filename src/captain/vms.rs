@@ -3,28 +3,23 @@
 //! A command only reads from Proxmox and writes the record. All changes in Proxmox follow from the
 //! records, so a new captain continues where the previous one stopped.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
-use futures::FutureExt;
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    commands::{complete, put_result},
-    controller::Controller,
-};
+use super::{cache_writer::CacheWriter, jobs::Job, state::ControllerState};
 use crate::{
-    k8s::ClusterApi,
     model::{
         Diagnostic, ErrorKind, ServerName,
         proxmox::{Catalog, ProxmoxLogin, ProxmoxSettings, ProxmoxStatus},
         vm::{Vm, VmCommand, VmConnection, VmPhase, VmRequest},
     },
     proxmox::{
-        ProxmoxApi,
+        ProxmoxApi, ProxmoxConnector,
         steps::{self, Progress},
     },
+    rules::hold::JobKind,
     ssh::Transport,
     store::{
         Commit, StoreError,
@@ -37,9 +32,6 @@ use crate::{
 
 /// How often the nodes and templates are read from Proxmox.
 const CATALOG_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
-/// Time limit for a catalog poll or a command's query. It expires before the command's client stops
-/// waiting.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 /// Time limit for the cloning phase. A full clone copies the template's disks.
 const CLONE_TIMEOUT: SignedDuration = SignedDuration::from_hours(1);
 /// Time limit from the end of the clone until SSH works, and for each step of a deletion.
@@ -49,8 +41,6 @@ const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(3);
 /// Delay before a failed step of a deletion is retried. Retries never end, because success may need
 /// an operator.
 const DELETE_RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
-
-type Task<T> = AbortOnDropHandle<Result<T, Diagnostic>>;
 
 /// What a command has read from Proxmox.
 enum Answer {
@@ -66,29 +56,36 @@ enum Answer {
 struct Driver {
     marker: String,
     phase: VmPhase,
-    /// Start of the phase's time limit. It restarts with a new captain and after an emergency stop.
+    /// Start of the phase's time limit. It restarts with a new captain and after a hold.
     since: Timestamp,
     retry_at: Timestamp,
-    step: Option<Task<Progress>>,
+    step: Option<Job<Progress>>,
 }
 
 /// The Proxmox tasks of one epoch.
-#[derive(Default)]
-pub struct VmControl {
+pub struct VmControl<T> {
+    connector: Arc<dyn ProxmoxConnector>,
+    transport: Arc<T>,
     pub status: Option<ProxmoxStatus>,
-    poll: Option<Task<Catalog>>,
+    poll: Option<Job<Catalog>>,
     /// When the last poll started, and with which settings.
     polled: Option<(Timestamp, ProxmoxLogin)>,
     /// The running queries, by the store key of their command.
-    queries: BTreeMap<String, Task<Answer>>,
+    queries: BTreeMap<String, Option<Job<Answer>>>,
     drivers: BTreeMap<ServerName, Driver>,
 }
 
-impl VmControl {
-    /// Returns whether a Proxmox request for the command stored under `command_key` is in progress,
-    /// or has finished but its result has not been processed.
-    pub fn has_taken(&self, command_key: &str) -> bool {
-        self.queries.contains_key(command_key)
+impl<T: Transport> VmControl<T> {
+    pub fn new(connector: Arc<dyn ProxmoxConnector>, transport: Arc<T>) -> Self {
+        Self {
+            connector,
+            transport,
+            status: None,
+            poll: None,
+            polled: None,
+            queries: BTreeMap::new(),
+            drivers: BTreeMap::new(),
+        }
     }
 
     fn record_catalog(&mut self, catalog: Result<Catalog, Diagnostic>, at: Timestamp) {
@@ -100,97 +97,79 @@ impl VmControl {
             failures,
         });
     }
-}
 
-/// Returns the task's result, or `None` while it runs. After a result, the task must not be polled
-/// again.
-fn result_of<T>(task: &mut Task<T>) -> Option<Result<T, Diagnostic>> {
-    Some(task.now_or_never()?.unwrap_or_else(|error| {
-        Err(Diagnostic::new(ErrorKind::Internal, "a Proxmox task failed").with_cause(error))
-    }))
-}
-
-impl<T: Transport, C: ClusterApi> Controller<T, C> {
-    /// Spawns `work`, which fails with `Timeout` after `limit`. Each task gets a new API client, so
-    /// that a replaced token takes effect.
-    fn spawn_proxmox_task<R: Send + 'static, F>(
+    /// Starts `work` with a new API client, so that a replaced token takes effect.
+    fn start<R: Send + 'static, F: Future<Output = Result<R, Diagnostic>> + Send>(
         &self,
-        settings: &Arc<ProxmoxSettings>,
-        limit: Duration,
+        state: &ControllerState,
+        kind: JobKind,
         work: impl FnOnce(Box<dyn ProxmoxApi>, Arc<ProxmoxSettings>) -> F + Send + 'static,
-    ) -> Task<R>
-    where
-        F: Future<Output = Result<R, Diagnostic>> + Send,
-    {
-        let (connector, settings) = (Arc::clone(&self.options.proxmox), Arc::clone(settings));
-        AbortOnDropHandle::new(tokio::spawn(async move {
-            let api = connector.connect(&settings.login)?;
-            timeout(limit, work(api, settings)).await.map_err(|_| {
-                let message = format!("Proxmox did not finish within {}s", limit.as_secs());
-                Diagnostic::new(ErrorKind::Timeout, message)
-            })?
-        }))
+    ) -> Option<Job<R>> {
+        let (connector, settings) = (
+            Arc::clone(&self.connector),
+            state.snapshot.proxmox().cloned(),
+        );
+        state.start_job(kind, async move {
+            let settings = settings?;
+            work(connector.connect(&settings.login)?, settings).await
+        })
     }
 
     /// Executes a command, or starts the query that it needs. Called on every tick until it has a
     /// result.
-    pub(super) fn handle_vm_command(
+    pub fn handle_command(
         &mut self,
+        state: &mut ControllerState,
+        cache: &mut CacheWriter,
         (key, command): (&str, &Command),
         request: &VmCommand,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let mut commit = Commit::default();
-        let result = if let VmCommand::Delete {
-            name,
-            forget,
-            typed,
-        } = request
-        {
-            self.delete_vm(name, *forget, typed.as_deref(), &mut commit, now)
+        let answer = if matches!(request, VmCommand::Delete { .. }) {
+            Ok(None)
         } else {
-            let Some(answer) = self.query(key, request, now).transpose() else {
+            let Some(answer) = self.query(state, cache, key, request, now) else {
                 return Ok(());
             };
-            let recorded = |vmid| self.state.snapshot.vms.values().any(|it| it.vmid == vmid);
-            match (answer, request) {
-                (Err(error), _) => Err(error),
-                // Another command took the VMID meanwhile. The next tick asks again.
-                (Ok(Answer::Vacancy(_, vmid)), _) if recorded(vmid) => return Ok(()),
-                (Ok(Answer::Vacancy(_, vmid)), VmCommand::Create(request)) => {
-                    self.create_vm(command, request, vmid, &mut commit, now)
-                }
-                (Ok(Answer::Connection(marker, connection)), VmCommand::Reconnect(name)) => {
-                    self.reconnect_vm(name, &marker, connection, &mut commit)
-                }
-                _ => Ok("read the nodes and templates".to_owned()),
+            answer.map(Some)
+        };
+        let mut commit = Commit::default();
+        let recorded = |vmid| state.snapshot.vms.values().any(|it| it.vmid == vmid);
+        let result = match (
+            answer.and_then(|it| state.admit(command, now).map(|_| it)),
+            request,
+        ) {
+            (Err(error), _) => Err(error),
+            // Another command took the VMID meanwhile. The next tick asks again.
+            (Ok(Some(Answer::Vacancy(_, vmid))), _) if recorded(vmid) => return Ok(()),
+            (Ok(Some(Answer::Vacancy(_, vmid))), VmCommand::Create(request)) => {
+                create_vm(state, command, request, vmid, &mut commit, now)
             }
+            (Ok(Some(Answer::Connection(marker, connection))), VmCommand::Reconnect(name)) => {
+                reconnect_vm(state, name, &marker, connection, &mut commit)
+            }
+            (_, VmCommand::Delete { name, forget }) => {
+                self.delete_vm(state, name, *forget, &mut commit, now)
+            }
+            _ => Ok("read the nodes and templates".to_owned()),
         };
         // The client reads the catalog as soon as it sees the result.
-        self.cache.flush(self.state.store.as_ref())?;
+        cache.flush(state.store.as_ref())?;
         match result {
             Ok(message) => {
-                let snapshot = &self.state.snapshot;
                 // Conflict with a concurrent `pooldeck stop`.
-                let stop = snapshot.revisions.get(key::STOP).copied().unwrap_or(0);
-                commit.reads.insert(key::STOP.to_owned(), stop);
-                let result = CommandResult::Done(message);
-                put_result(&self.state, &mut commit, key, command, result)?;
-                self.state.commit(commit)
+                let stop = state.snapshot.revisions.get(key::STOP).copied();
+                commit.reads.insert(key::STOP.to_owned(), stop.unwrap_or(0));
+                state.complete(key, CommandResult::Done(message), commit)
             }
             Err(error) => {
                 // The attempt has pointed the transport at the address that the guest reported.
                 if let VmCommand::Reconnect(name) = request
-                    && let Some(stored) = self.state.snapshot.fleet.servers.get(name)
+                    && let Some(stored) = state.snapshot.fleet.servers.get(name)
                 {
                     self.transport.update_access(stored);
                 }
-                complete(
-                    &mut self.state,
-                    key,
-                    command,
-                    CommandResult::Rejected(error),
-                )
+                state.reject(key, error)
             }
         }
     }
@@ -198,197 +177,136 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
     /// Starts the command's query if necessary. Returns `None` while it runs.
     fn query(
         &mut self,
+        state: &mut ControllerState,
+        cache: &mut CacheWriter,
         key: &str,
         request: &VmCommand,
         now: Timestamp,
-    ) -> Result<Option<Answer>, Diagnostic> {
-        let Some(task) = self.vms.queries.get_mut(key) else {
-            let task = self.start_query(request)?;
-            self.vms.queries.insert(key.to_owned(), task);
-            return Ok(None);
+    ) -> Option<Result<Answer, Diagnostic>> {
+        let Some(job @ Some(_)) = self.queries.get_mut(key) else {
+            let job = self.start_query(state, request);
+            self.queries.insert(key.to_owned(), job);
+            return None;
         };
-        let Some(answer) = result_of(task) else {
-            return Ok(None);
-        };
-        self.vms.queries.remove(key);
+        let answer = Job::take(job)?;
         let catalog = match &answer {
             Ok(Answer::Catalog(catalog) | Answer::Vacancy(catalog, _)) => Ok(catalog.clone()),
             Err(error) if !matches!(request, VmCommand::Reconnect(_)) => Err(error.clone()),
-            _ => return answer.map(Some),
+            _ => return Some(answer),
         };
-        self.vms.record_catalog(catalog, now);
-        let heartbeat = self.heartbeat(now);
-        self.cache.heartbeat(&heartbeat);
-        self.state.snapshot.captain = Some(heartbeat);
-        answer.map(Some)
+        self.record_catalog(catalog, now);
+        if let Some(heartbeat) = &mut state.snapshot.captain {
+            heartbeat.proxmox.clone_from(&self.status);
+            cache.heartbeat(heartbeat);
+        }
+        Some(answer)
     }
 
-    fn start_query(&self, request: &VmCommand) -> Result<Task<Answer>, Diagnostic> {
-        let snapshot = &self.state.snapshot;
-        let settings = snapshot.proxmox()?;
+    fn start_query(&self, state: &ControllerState, request: &VmCommand) -> Option<Job<Answer>> {
+        let snapshot = &state.snapshot;
         if let VmCommand::Reconnect(name) = request {
-            let (vm, transport) = (snapshot.vm(name)?.clone(), Arc::clone(&self.transport));
-            let work = |api: Box<dyn ProxmoxApi>, settings: Arc<ProxmoxSettings>| async move {
+            let (vm, transport) = (snapshot.vm(name).cloned(), Arc::clone(&self.transport));
+            return self.start(state, JobKind::ProxmoxQuery, |api, settings| async move {
+                let vm = vm?;
                 let connection = steps::reconnect(&*api, &*transport, &settings, &vm).await?;
                 Ok(Answer::Connection(vm.marker, connection))
-            };
-            return Ok(self.spawn_proxmox_task(settings, QUERY_TIMEOUT, work));
+            });
         }
         let recorded = matches!(request, VmCommand::Create(_))
             .then(|| snapshot.vms.values().map(|it| it.vmid).collect());
-        let work = |api: Box<dyn ProxmoxApi>, _| async move {
+        self.start(state, JobKind::ProxmoxQuery, |api, _| async move {
             let catalog = api.catalog().await?;
             Ok(match recorded {
                 Some(it) => Answer::Vacancy(catalog, steps::free_vmid(&*api, &it).await?),
                 None => Answer::Catalog(catalog),
             })
-        };
-        Ok(self.spawn_proxmox_task(settings, QUERY_TIMEOUT, work))
-    }
-
-    /// Adds the record of a new VM in the `Cloning` phase to `commit`, and returns a message for
-    /// the client.
-    fn create_vm(
-        &mut self,
-        command: &Command,
-        request: &VmRequest,
-        vmid: u32,
-        commit: &mut Commit,
-        now: Timestamp,
-    ) -> Result<String, Diagnostic> {
-        if let Some(reason) = self.obsolete_action(command, now) {
-            return Err(reason);
-        }
-        let snapshot = &self.state.snapshot;
-        snapshot.require_vm_changes()?;
-        let spec = snapshot.plan_vm(request)?;
-        let message = format!("creating {} as VM {vmid} on {}", spec.name, spec.node);
-        let (fleet, millis) = (&snapshot.fleet.id, now.as_millisecond());
-        let vm = Vm {
-            spec,
-            vmid,
-            marker: format!("pooldeck-{fleet}-{vmid}-{millis}"),
-            by: command.by.clone(),
-            pool: request.pool.clone(),
-            created_at: now,
-            phase: VmPhase::Cloning,
-            since: now,
-            error: None,
-            connection: None,
-        };
-        self.put_vm(&vm, commit)?;
-        Ok(message)
-    }
-
-    /// Adds the VM's new address and host key to `commit`. Fails if the VM is no longer the ready
-    /// one with `marker`, or if another server has its name or address.
-    fn reconnect_vm(
-        &self,
-        name: &ServerName,
-        marker: &str,
-        connection: VmConnection,
-        commit: &mut Commit,
-    ) -> Result<String, Diagnostic> {
-        let (snapshot, address) = (&self.state.snapshot, connection.address);
-        let vm = snapshot.vm(name)?;
-        let is_ready = vm.marker == marker && vm.phase == VmPhase::Ready;
-        let obstacle = snapshot.vm_collision(name, Some(address));
-        if let Some(obstacle) = obstacle.or((!is_ready).then(|| "it is not ready".to_owned())) {
-            let message = format!("cannot reconnect to {name}: {obstacle}");
-            return Err(Diagnostic::new(ErrorKind::Conflict, message));
-        }
-        let vm = Vm {
-            connection: Some(connection),
-            ..vm.clone()
-        };
-        self.put_vm(&vm, commit)?;
-        Ok(format!("{name} is at {address}, and SSH works"))
+        })
     }
 
     /// Adds to `commit` the VM's change to `Deleting` or, with `forget`, the removal of its record.
-    /// Either takes the VM out of the fleet, so no later plan can select it. `typed` must be the
-    /// VM's name.
+    /// Either takes the VM out of the fleet, so no later plan can select it.
     fn delete_vm(
         &mut self,
+        state: &ControllerState,
         name: &ServerName,
         forget: bool,
-        typed: Option<&str>,
         commit: &mut Commit,
         now: Timestamp,
     ) -> Result<String, Diagnostic> {
-        let vm = self.state.snapshot.deletable_vm(name, forget)?.clone();
-        if typed != Some(name.as_str()) {
-            let message = format!("typed confirmation required to delete {name}");
-            return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
-                .with_hint(format!("pass `--confirm {name}`")));
-        }
+        let vm = state.snapshot.vm(name)?.clone();
         if forget {
-            commit.put(&self.state.snapshot, key::vm(name), None);
+            commit.put(&state.snapshot, key::vm(name), None);
             return Ok(format!("forgot {name}; VM {} was not changed", vm.vmid));
         }
-        self.put_vm(&vm.enter(VmPhase::Deleting, now), commit)?;
-        if let Some(driver) = self.vms.drivers.get_mut(name) {
+        put_vm(state, &vm.enter(VmPhase::Deleting, now), commit)?;
+        if let Some(driver) = self.drivers.get_mut(name) {
             driver.retry_at = now;
         }
         Ok(format!("deleting {name}"))
     }
 
-    fn put_vm(&self, vm: &Vm, commit: &mut Commit) -> Result<(), StoreError> {
-        let key = key::vm(&vm.spec.name);
-        commit.put(&self.state.snapshot, key, Some(json(vm)?));
-        Ok(())
-    }
-
     /// Polls the catalog, records the results of finished steps and starts the next ones.
-    pub(super) fn drive_vms(&mut self, now: Timestamp) -> Result<(), StoreError> {
-        let snapshot = &self.state.snapshot;
+    pub fn tick(
+        &mut self,
+        state: &mut ControllerState,
+        cache: &mut CacheWriter,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let snapshot = &state.snapshot;
         let is_pending =
             |key: &String| (snapshot.commands.get(key)).is_some_and(|it| it.result.is_none());
-        self.vms.queries.retain(|key, _| is_pending(key));
-        self.vms.drivers.retain(|name, driver| {
+        self.queries.retain(|key, _| is_pending(key));
+        self.drivers.retain(|name, driver| {
             let vm = snapshot.vms.get(name);
             vm.is_some_and(|it| it.marker == driver.marker && it.is_changing())
         });
         let Ok(settings) = snapshot.proxmox().cloned() else {
-            (self.vms.status, self.vms.polled) = (None, None);
-            self.vms.drivers.clear();
+            (self.status, self.polled) = (None, None);
+            self.drivers.clear();
             return Ok(());
         };
         let changing = snapshot.vms.values().filter(|it| it.is_changing());
         let changing: Vec<Vm> = changing.cloned().collect();
-        self.poll_catalog(&settings, now);
+        self.poll_catalog(state, &settings, now);
         changing
             .iter()
-            .try_for_each(|vm| self.drive_vm(&settings, vm, now))
+            .try_for_each(|vm| self.drive_vm(state, cache, vm, now))
     }
 
-    fn poll_catalog(&mut self, settings: &Arc<ProxmoxSettings>, now: Timestamp) {
-        if let Some(catalog) = self.vms.poll.as_mut().and_then(result_of) {
-            self.vms.poll = None;
-            self.vms.record_catalog(catalog, now);
+    fn poll_catalog(
+        &mut self,
+        state: &ControllerState,
+        settings: &Arc<ProxmoxSettings>,
+        now: Timestamp,
+    ) {
+        if let Some(catalog) = Job::take(&mut self.poll) {
+            self.record_catalog(catalog, now);
         }
-        let is_recent = self.vms.polled.as_ref().is_some_and(|(at, login)| {
+        let is_recent = self.polled.as_ref().is_some_and(|(at, login)| {
             *login == settings.login && now.duration_since(*at).abs() < CATALOG_INTERVAL
         });
         if !is_recent {
             let work = |api: Box<dyn ProxmoxApi>, _| async move { api.catalog().await };
-            self.vms.poll = Some(self.spawn_proxmox_task(settings, QUERY_TIMEOUT, work));
-            self.vms.polled = Some((now, settings.login.clone()));
+            self.poll = self.start(state, JobKind::ProxmoxQuery, work);
+            self.polled = Some((now, settings.login.clone()));
         }
     }
 
     /// Records the result of the VM's step if it has finished, or starts the next step when due.
     fn drive_vm(
         &mut self,
-        settings: &Arc<ProxmoxSettings>,
+        state: &mut ControllerState,
+        cache: &mut CacheWriter,
         vm: &Vm,
         now: Timestamp,
     ) -> Result<(), StoreError> {
         let name = &vm.spec.name;
-        // As for runs, a plain stop halts only what automation has started.
-        let stop = self.state.snapshot.stop.as_ref();
-        let is_stopped =
-            stop.is_some_and(|it| it.all || vm.is_automatic() && vm.is_being_created());
+        let kind = if vm.is_automatic() && vm.is_being_created() {
+            JobKind::AutomaticVmStep
+        } else {
+            JobKind::VmStep
+        };
+        let is_held = state.conditions().hold(kind).is_some();
         let fresh = || Driver {
             marker: vm.marker.clone(),
             phase: vm.phase,
@@ -396,12 +314,14 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             retry_at: now,
             step: None,
         };
-        let driver = self.vms.drivers.entry(name.clone()).or_insert_with(fresh);
-        if let Some(step) = &mut driver.step {
-            let Some(result) = result_of(step) else {
+        let driver = self.drivers.entry(name.clone()).or_insert_with(fresh);
+        if is_held {
+            driver.since = now;
+        }
+        if driver.step.is_some() {
+            let Some(result) = Job::take(&mut driver.step) else {
                 return Ok(());
             };
-            driver.step = None;
             // If the phase differs, a deletion was requested during the step; discard its result.
             if driver.phase == vm.phase {
                 driver.retry_at = match (&result, vm.phase) {
@@ -410,101 +330,180 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                     (Err(_), _) => now + RETRY_INTERVAL,
                 };
                 let elapsed = now.duration_since(driver.since);
-                return self.record_step(vm, with_deadline(vm.phase, result, elapsed), now);
+                return record_step(
+                    state,
+                    cache,
+                    vm,
+                    with_deadline(vm.phase, result, elapsed),
+                    now,
+                );
             }
         }
-        if driver.phase != vm.phase || is_stopped || now < driver.since {
+        if driver.phase != vm.phase || now < driver.since {
             *driver = fresh();
         }
-        if is_stopped || now < driver.retry_at {
+        if is_held || now < driver.retry_at {
             return Ok(());
         }
         // Proxmox does not check epochs, so a deposed captain must find out by itself.
-        self.renew_lease()?;
+        state.renew_lease()?;
         let (record, transport) = (vm.clone(), Arc::clone(&self.transport));
-        let work = |api: Box<dyn ProxmoxApi>, settings: Arc<ProxmoxSettings>| async move {
-            steps::advance(&*api, &*transport, &settings, &record).await
-        };
-        let step = self.spawn_proxmox_task(settings, time_limit(vm.phase).unsigned_abs(), work);
-        if let Some(driver) = self.vms.drivers.get_mut(name) {
-            driver.step = Some(step);
+        let step = self.start(state, kind, |api, settings| async move {
+            let limit = time_limit(record.phase);
+            let step = steps::advance(&*api, &*transport, &settings, &record);
+            timeout(limit.unsigned_abs(), step).await.map_err(|_| {
+                Diagnostic::new(
+                    ErrorKind::Timeout,
+                    format!("Proxmox did not finish within {limit:#}"),
+                )
+            })?
+        });
+        if let Some(driver) = self.drivers.get_mut(name) {
+            driver.step = step;
         }
         Ok(())
     }
+}
 
-    /// Commits the result of a step to the VM's record. If the commit conflicts, the result is lost
-    /// and the step is repeated.
-    fn record_step(
-        &mut self,
-        vm: &Vm,
-        result: Result<Progress, Diagnostic>,
-        now: Timestamp,
-    ) -> Result<(), StoreError> {
-        let name = &vm.spec.name;
-        let failed = |error| Vm {
-            error: Some(error),
-            ..vm.enter(VmPhase::Failed, now)
-        };
-        let mut commit = Commit::default();
-        let next = match result {
-            Ok(Progress::Cloned) => vm.enter(VmPhase::Starting, now),
-            Ok(Progress::Failed(error)) => failed(error),
-            Ok(Progress::Ready(connection)) => {
-                let snapshot = &self.state.snapshot;
-                if let Some(collision) = snapshot.vm_collision(name, Some(connection.address)) {
-                    failed(Diagnostic::new(ErrorKind::Conflict, collision))
-                } else {
-                    self.clear_server(name, &mut commit);
-                    Vm {
-                        connection: Some(connection),
-                        ..vm.enter(VmPhase::Ready, now)
-                    }
+/// Adds the record of a new VM in the `Cloning` phase to `commit`, and returns a message for
+/// the client.
+fn create_vm(
+    state: &ControllerState,
+    command: &Command,
+    request: &VmRequest,
+    vmid: u32,
+    commit: &mut Commit,
+    now: Timestamp,
+) -> Result<String, Diagnostic> {
+    let snapshot = &state.snapshot;
+    let spec = snapshot.plan_vm(request)?;
+    let message = format!("creating {} as VM {vmid} on {}", spec.name, spec.node);
+    let (fleet, millis) = (&snapshot.fleet.id, now.as_millisecond());
+    let vm = Vm {
+        spec,
+        vmid,
+        marker: format!("pooldeck-{fleet}-{vmid}-{millis}"),
+        by: command.by.clone(),
+        pool: request.pool.clone(),
+        created_at: now,
+        phase: VmPhase::Cloning,
+        since: now,
+        error: None,
+        connection: None,
+    };
+    put_vm(state, &vm, commit)?;
+    Ok(message)
+}
+
+/// Adds the VM's new address and host key to `commit`. Fails if the VM is no longer the ready
+/// one with `marker`, or if another server has its name or address.
+fn reconnect_vm(
+    state: &ControllerState,
+    name: &ServerName,
+    marker: &str,
+    connection: VmConnection,
+    commit: &mut Commit,
+) -> Result<String, Diagnostic> {
+    let (snapshot, address) = (&state.snapshot, connection.address);
+    let vm = snapshot.vm(name)?;
+    let is_ready = vm.marker == marker && vm.phase == VmPhase::Ready;
+    let obstacle = snapshot.vm_collision(name, Some(address));
+    if let Some(obstacle) = obstacle.or((!is_ready).then(|| "it is not ready".to_owned())) {
+        let message = format!("cannot reconnect to {name}: {obstacle}");
+        return Err(Diagnostic::new(ErrorKind::Conflict, message));
+    }
+    let vm = Vm {
+        connection: Some(connection),
+        ..vm.clone()
+    };
+    put_vm(state, &vm, commit)?;
+    Ok(format!("{name} is at {address}, and SSH works"))
+}
+
+fn put_vm(state: &ControllerState, vm: &Vm, commit: &mut Commit) -> Result<(), StoreError> {
+    let key = key::vm(&vm.spec.name);
+    commit.put(&state.snapshot, key, Some(json(vm)?));
+    Ok(())
+}
+
+/// Commits the result of a step to the VM's record. If the commit conflicts, the result is lost
+/// and the step is repeated.
+fn record_step(
+    state: &mut ControllerState,
+    cache: &mut CacheWriter,
+    vm: &Vm,
+    result: Result<Progress, Diagnostic>,
+    now: Timestamp,
+) -> Result<(), StoreError> {
+    let name = &vm.spec.name;
+    let failed = |error| Vm {
+        error: Some(error),
+        ..vm.enter(VmPhase::Failed, now)
+    };
+    let mut commit = Commit::default();
+    let next = match result {
+        Ok(Progress::Cloned) => vm.enter(VmPhase::Starting, now),
+        Ok(Progress::Failed(error)) => failed(error),
+        Ok(Progress::Ready(connection)) => {
+            let snapshot = &state.snapshot;
+            if let Some(collision) = snapshot.vm_collision(name, Some(connection.address)) {
+                failed(Diagnostic::new(ErrorKind::Conflict, collision))
+            } else {
+                clear_server(state, cache, name, &mut commit);
+                Vm {
+                    connection: Some(connection),
+                    ..vm.enter(VmPhase::Ready, now)
                 }
             }
-            Ok(Progress::Gone) => {
-                self.clear_server(name, &mut commit);
-                commit.put(&self.state.snapshot, key::vm(name), None);
-                return self.state.commit(commit);
-            }
-            Ok(Progress::Continue) | Err(_) => Vm {
-                error: result.err(),
-                ..vm.clone()
-            },
-        };
-        if next == *vm {
-            return Ok(());
         }
-        if !next.is_changing() {
-            let error = next.error.as_ref().map(Diagnostic::summary);
-            let action = format!("add VM {} to the fleet as {name}", vm.vmid);
-            AuditEntry::new(&vm.by, now, action, error.as_deref())
-                .add_to(&mut commit, &format!("{:015}-{name}", now.as_millisecond()))?;
+        Ok(Progress::Gone) => {
+            clear_server(state, cache, name, &mut commit);
+            commit.put(&state.snapshot, key::vm(name), None);
+            return state.commit(commit);
         }
-        self.put_vm(&next, &mut commit)?;
-        self.state.commit(commit)
+        Ok(Progress::Continue) | Err(_) => Vm {
+            error: result.err(),
+            ..vm.clone()
+        },
+    };
+    if next == *vm {
+        return Ok(());
     }
+    if !next.is_changing() {
+        let error = next.error.as_ref().map(Diagnostic::summary);
+        let action = format!("add VM {} to the fleet as {name}", vm.vmid);
+        AuditEntry::new(&vm.by, now, action, error.as_deref())
+            .add_to(&mut commit, &format!("{:015}-{name}", now.as_millisecond()))?;
+    }
+    put_vm(state, &next, &mut commit)?;
+    state.commit(commit)
+}
 
-    /// Removes what is known about the last machine with this name, such as its machine ID.
-    fn clear_server(&mut self, name: &ServerName, commit: &mut Commit) {
-        let snapshot = &mut self.state.snapshot;
-        let fleet = &snapshot.fleet;
-        // The inventory may have listed a server of this name in the meantime.
-        if snapshot.inventory.servers.contains_key(name)
-            || fleet.busy.contains_key(name)
-            || fleet.pool_of(name).is_some()
-        {
-            return;
-        }
-        for key in [
-            key::server(name),
-            metadata::quarantine_key(name),
-            metadata::maintenance_key(name),
-        ] {
-            commit.put(snapshot, key, None);
-        }
-        snapshot.observed.servers.remove(name);
-        self.cache.extend([(cache_key::server(name), None)]);
+/// Removes what is known about the last machine with this name, such as its machine ID.
+fn clear_server(
+    state: &mut ControllerState,
+    cache: &mut CacheWriter,
+    name: &ServerName,
+    commit: &mut Commit,
+) {
+    let snapshot = &mut state.snapshot;
+    let fleet = &snapshot.fleet;
+    // The inventory may have listed a server of this name in the meantime.
+    if snapshot.inventory.servers.contains_key(name)
+        || fleet.busy.contains_key(name)
+        || fleet.pool_of(name).is_some()
+    {
+        return;
     }
+    for key in [
+        key::server(name),
+        metadata::quarantine_key(name),
+        metadata::maintenance_key(name),
+    ] {
+        commit.put(snapshot, key, None);
+    }
+    snapshot.observed.servers.remove(name);
+    cache.extend([(cache_key::server(name), None)]);
 }
 
 const fn time_limit(phase: VmPhase) -> SignedDuration {

@@ -1,4 +1,4 @@
-//! `pooldeck addon`: lists, defines, enables, upgrades and disables add-ons.
+//! `pooldeck addon`: lists and defines add-ons.
 
 use std::{
     fs, io,
@@ -11,21 +11,20 @@ use clap::Subcommand;
 use super::{
     CliContext, CliError, CliResult,
     args::example,
-    flags,
+    command, flags,
     json::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
-    operation, pool, session,
+    pool, session,
     table::{Align::Left, field, or_dash, table},
 };
 use crate::{
     model::{
-        Diagnostic, ErrorKind, Fleet, Pool, PoolName,
-        addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
+        Diagnostic, ErrorKind, Pool, PoolName,
+        addon::{AddonCatalog, AddonDefinition, AddonName},
         release::DEFAULT_VERSION,
     },
-    ops::{DisableAddons, EnableAddons, UpgradeAddons},
-    plan::addons::{self as planning, sources},
-    status::{addons, format},
-    store::{change::Change, record::key},
+    plan::addons::sources,
+    status::addons,
+    store::command::CommandKind,
 };
 
 #[derive(Debug, Subcommand)]
@@ -46,41 +45,11 @@ pub enum AddonCommand {
         #[arg(long, conflicts_with = "output")]
         definition: bool,
     },
-    /// Install add-ons in a pool, or change their settings
-    #[command(args = flags::operation())]
-    #[command(after_help = example("addon enable web metallb traefik --set metallb.addresses=10.0.0.200-10.0.0.220"))]
-    Enable(EnableAddons),
-    /// Upgrade a pool's add-ons to their current definitions
-    #[command(args = flags::operation(), after_help = example("addon upgrade web --plan-only"))]
-    Upgrade(UpgradeAddons),
-    /// Remove add-ons from a pool, keeping volume data
-    #[command(args = flags::operation(), after_help = example("addon disable web traefik"))]
-    Disable(DisableAddons),
-    /// Replace the set of add-ons that new pools get
-    #[command(arg = flags::output(), after_help = example("addon set-defaults metrics-server network-policy"))]
-    SetDefaults {
-        /// Add-on names
-        #[arg(value_name = "ADDON", required_unless_present = "none")]
-        addons: Vec<AddonName>,
-        /// Setting for new pools (repeatable)
-        #[arg(long, value_name = "[ADDON.]KEY=VALUE")]
-        set: Vec<Assignment>,
-        /// Give new pools no add-ons
-        #[arg(long, conflicts_with_all = ["addons", "set"])]
-        none: bool,
-    },
     /// Define your own add-on, or replace its definition
     #[command(arg = flags::output(), after_help = example("addon add cert-manager.yaml"))]
     Add {
         /// YAML definition; see docs/reference/addons.md
         file: PathBuf,
-    },
-    /// Delete the definition of your own add-on
-    #[command(arg = flags::output(), after_help = example("addon remove cert-manager"))]
-    Remove {
-        /// Add-on name
-        #[arg(value_name = "ADDON")]
-        name: AddonName,
     },
     /// List the repositories, images and files that an air-gapped site must mirror
     #[command(arg = flags::output(), after_help = example("addon sources metallb traefik"))]
@@ -98,12 +67,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &AddonCommand) -> CliResult {
     match command {
         AddonCommand::List { pool } => list(ctx, pool.as_ref()),
         AddonCommand::Show { name, definition } => show(ctx, name, *definition),
-        AddonCommand::Enable(args) => operation::run(ctx, &args.clone().into()),
-        AddonCommand::Upgrade(args) => operation::run(ctx, &args.clone().into()),
-        AddonCommand::Disable(args) => operation::run(ctx, &args.clone().into()),
-        AddonCommand::SetDefaults { addons, set, .. } => set_defaults(ctx, addons, set),
         AddonCommand::Add { file } => add(ctx, file),
-        AddonCommand::Remove { name } => remove(ctx, name),
         AddonCommand::Sources { addons, version } => list_sources(ctx, addons, version),
     }
 }
@@ -242,57 +206,6 @@ fn list_sources(ctx: &mut CliContext<'_>, names: &[AddonName], version: &str) ->
     ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
 }
 
-/// Changes the stored catalog. `change` returns the message for the operator and the audit log.
-fn update(
-    ctx: &mut CliContext<'_>,
-    change: impl FnOnce(&mut AddonCatalog, &Fleet) -> Result<String, Diagnostic>,
-) -> CliResult {
-    let opened = session::open_writable(ctx)?;
-    let snapshot = opened.snapshot()?;
-    let mut catalog = (*snapshot.fleet.addons).clone();
-    let message = change(&mut catalog, &snapshot.fleet).map_err(CliError::Usage)?;
-    let change = Change::SetAddons {
-        revision: snapshot.revisions.get(key::ADDONS).copied().unwrap_or(0),
-        catalog,
-        description: message,
-    };
-    let message = session::apply(ctx, &opened, &change)?;
-    ctx.done(message)
-}
-
-fn set_defaults(ctx: &mut CliContext<'_>, names: &[AddonName], set: &[Assignment]) -> CliResult {
-    update(ctx, |catalog, _| {
-        for name in names {
-            if catalog.find(name)?.provides.contains(&Capability::Cni) {
-                return Err(Diagnostic::invalid_input(
-                    format!("{name} is a CNI, and cannot be a default add-on"),
-                    "choose it with `pooldeck pool create --cni`",
-                ));
-            }
-        }
-        let set = planning::qualify(set, names)?;
-        for Assignment { addon, key, value } in &set {
-            let addon = addon.as_ref().filter(|it| names.contains(it));
-            let spec = addon.and_then(|it| catalog.get(it)?.settings.get(key));
-            let spec = spec.ok_or_else(|| {
-                Diagnostic::invalid_input(
-                    format!("`{key}` is not a setting of the named add-ons"),
-                    "list the settings with `pooldeck addon show ADDON`",
-                )
-            })?;
-            spec.parse(value).map_err(|error| error.context(key))?;
-        }
-        (catalog.defaults, catalog.default_settings) = (names.to_vec(), set);
-        Ok(match names {
-            [] => "new pools get no add-ons".to_owned(),
-            _ => format!(
-                "new pools get {}",
-                crate::plan::format::list(names, usize::MAX)
-            ),
-        })
-    })
-}
-
 fn read_definition(file: &Path) -> Result<AddonDefinition, Diagnostic> {
     let unreadable = |path: &Path, error| {
         Diagnostic::new(
@@ -319,50 +232,11 @@ fn add(ctx: &mut CliContext<'_>, file: &Path) -> CliResult {
     let definition = read_definition(file).map_err(CliError::Usage)?;
     let checked = definition.check_templates();
     checked.map_err(|error| CliError::Usage(error.context(file.display())))?;
-    update(ctx, |catalog, fleet| {
-        let (name, version) = (definition.name.clone(), definition.version.clone());
-        if catalog.get(&name).is_some() && !catalog.custom.contains_key(&name) {
-            return Err(Diagnostic::invalid_input(
-                format!("{name} is a built-in add-on"),
-                "give yours another `name`",
-            ));
-        }
-        let digest = definition.digest();
-        let installed = fleet.pools.values().filter_map(|it| it.addons.get(&name));
-        let upgrades = match installed.filter(|it| it.definition != digest).count() {
-            0 => String::new(),
-            count => format!(
-                "; `addon upgrade` applies it to {}",
-                format::count(count, "pool")
-            ),
-        };
-        catalog.custom.insert(name.clone(), definition);
-        Ok(format!("defined add-on {name} {version}{upgrades}"))
-    })
-}
-
-fn remove(ctx: &mut CliContext<'_>, name: &AddonName) -> CliResult {
-    update(ctx, |catalog, fleet| {
-        catalog.find(name)?;
-        let refuse = |reason: String, hint: String| {
-            Err(Diagnostic::invalid_input(
-                format!("cannot remove {name}: {reason}"),
-                hint,
-            ))
-        };
-        if catalog.custom.remove(name).is_none() {
-            let hint =
-                format!("to remove it from a pool, run `pooldeck addon disable POOL {name}`");
-            return refuse("it is built in".to_owned(), hint);
-        }
-        if let Some(pool) = fleet.pools.values().find(|it| it.addons.contains_key(name)) {
-            let hint = format!("run `pooldeck addon disable {} {name}` first", pool.name);
-            return refuse(format!("it is enabled in pool \"{}\"", pool.name), hint);
-        }
-        if catalog.defaults.contains(name) {
-            let hint = "change the defaults with `pooldeck addon set-defaults` first".to_owned();
-            return refuse("new pools get it".to_owned(), hint);
-        }
-        Ok(format!("removed the definition of add-on {name}"))
-    })
+    let opened = session::open_writable(ctx)?;
+    let accepted = command::submit(
+        ctx,
+        &opened,
+        &CommandKind::DefineAddon(Box::new(definition)),
+    )?;
+    ctx.done(accepted.to_string())
 }

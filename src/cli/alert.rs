@@ -1,4 +1,4 @@
-//! `pooldeck alert`: lists and acknowledges alerts.
+//! `pooldeck alert list`.
 //!
 //! The list is a monitoring check with Nagios exit codes. It reports a missing captain instead of
 //! starting one.
@@ -7,7 +7,6 @@ use jiff::Timestamp;
 
 use super::{
     CliContext, CliError, CliExit, CliResult,
-    args::{AlertCommand, NoteArgs},
     json::AlertListJson,
     run, session,
     table::{
@@ -23,24 +22,13 @@ use crate::{
         Alert, AlertKind, AlertTarget,
         format::{exact_age, first_line, local_time},
     },
-    store::{
-        command::CommandKind,
-        metadata::{AlertId, MetadataUpdate, Severity},
-    },
+    store::metadata::Severity,
 };
 
-pub fn dispatch(ctx: &mut CliContext<'_>, command: &AlertCommand) -> CliResult {
-    match command {
-        AlertCommand::List => match list(ctx) {
-            Err(CliError::Failed(error) | CliError::Usage(error)) => report_unknown(ctx, error),
-            result => result,
-        },
-        AlertCommand::Ack { id, note } => acknowledge(ctx, id, note),
-        AlertCommand::Unack { id } => {
-            let opened = session::open_writable(ctx)?;
-            let update = MetadataUpdate::Unacknowledge(id.clone());
-            session::submit_and_print(ctx, &opened, CommandKind::UpdateMetadata(update))
-        }
+pub fn check(ctx: &mut CliContext<'_>) -> CliResult {
+    match list(ctx) {
+        Err(CliError::Failed(error) | CliError::Usage(error)) => report_unknown(ctx, error),
+        result => result,
     }
 }
 
@@ -127,21 +115,4 @@ fn cells(alert: &Alert, now: Timestamp) -> [String; 4] {
             alert.hint_suffix()
         ),
     ]
-}
-
-fn acknowledge(ctx: &mut CliContext<'_>, id: &AlertId, note: &NoteArgs) -> CliResult {
-    let (until, reason) = note.resolve(ctx.now()).map_err(CliError::Usage)?;
-    let opened = session::open_writable(ctx)?;
-    session::ensure_captain(ctx, &opened)?;
-    let status = opened.status()?;
-    let alert = status
-        .alert(id)
-        .ok_or_else(|| CliError::not_found("alert", id))?;
-    let update = MetadataUpdate::Acknowledge {
-        alert: id.clone(),
-        severity: alert.severity(),
-        until,
-        reason,
-    };
-    session::submit_and_print(ctx, &opened, CommandKind::UpdateMetadata(update))
 }

@@ -23,17 +23,16 @@ use super::{
     style::{OutputStyle, StyledLine},
 };
 use crate::{
-    authorization::Authorizer,
     client::{MAX_FACTS_AGE, OpenStore, POLL_INTERVAL, stale_for_preview},
+    commands::Authorizer,
     declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
     model::{Diagnostic, ErrorKind, PoolName, RunId, plural::count},
     plan::{Confirmation, Plan, Request, compare},
     run::StepTimings,
     status::review::PlanReview,
     store::{
-        command::CommandKind,
+        command::{CommandKind, Submission},
         heartbeat::ControllerStatus,
-        metadata::MetadataUpdate,
         snapshot::{Snapshot, SnapshotReader},
     },
 };
@@ -66,12 +65,9 @@ impl PlannedChange {
     fn typed_reason(&self) -> Option<&str> {
         match self.plan.as_ref().map(|it| &it.summary.confirm) {
             Some(Confirmation::TypeName { reason, .. }) => Some(reason),
-            _ => match self.change.effect {
-                Effect::Protect(false) => Some("the pool is no longer protected"),
-                Effect::Update(MetadataUpdate::Backups { settings: None, .. }) => {
-                    Some("scheduled backups stop")
-                }
-                _ => None,
+            _ => match &self.change.effect {
+                Effect::Update(update) => update.risk(),
+                Effect::Run(_) => None,
             },
         }
     }
@@ -248,7 +244,7 @@ impl Apply<'_> {
                         });
                         Some(self.require_steps(&diff.pool, change, plan)?)
                     }
-                    Effect::Update(_) | Effect::Protect(_) => None,
+                    Effect::Update(_) => None,
                 };
                 changes.push(PlannedChange {
                     pool: diff.pool.clone(),
@@ -271,8 +267,7 @@ impl Apply<'_> {
         let authorizer = Authorizer { token, snapshot };
         let verdict = match &change.effect {
             Effect::Run(request) => authorizer.request(request),
-            Effect::Update(it) => authorizer.command(&CommandKind::UpdateMetadata(it.clone())),
-            Effect::Protect(_) => token.require_pool(pool),
+            Effect::Update(it) => authorizer.command(&CommandKind::SetPool(it.clone())),
         };
         Ok(verdict.map_err(|error| self.locate(pool, change, error))?)
     }
@@ -341,7 +336,6 @@ impl Apply<'_> {
         interrupted: &AtomicBool,
     ) -> CliResult {
         let mut reader = session::current_state(ctx, &self.opened)?;
-        // Settings are replaced as a whole, so the unmanaged ones must be read again.
         let Some(change) = self.pending(reader.snapshot(), planned)? else {
             return Ok(CliExit::Success);
         };
@@ -349,12 +343,10 @@ impl Apply<'_> {
         let pool = planned.pool.clone();
         let command = match planned.change.effect.clone() {
             Effect::Run(request) => self.replan(ctx, &mut reader, planned, &request)?,
-            Effect::Update(update) => CommandKind::UpdateMetadata(update),
-            Effect::Protect(on) => CommandKind::Protect {
-                typed: (!on).then(|| pool.to_string()),
-                pool,
-                on,
-            },
+            Effect::Update(update) => {
+                let typed = update.risk().map(|_| pool.to_string());
+                CommandKind::SetPool(update).typed(typed)
+            }
         };
         if interrupted.load(Ordering::Relaxed) {
             return Ok(CliExit::Cancelled);
@@ -405,7 +397,7 @@ impl Apply<'_> {
         reader: &mut SnapshotReader,
         planned: &mut PlannedChange,
         request: &Request,
-    ) -> CliResult<CommandKind> {
+    ) -> CliResult<Submission> {
         let plan = operation::current_plan(ctx, &self.opened, reader, request)?;
         let plan = self.require_steps(&planned.pool, &planned.change, plan)?;
         let previewed = planned.plan.replace(plan.clone());
@@ -424,10 +416,8 @@ impl Apply<'_> {
             ctx.note_styled(&plan_lines(ctx, reader.snapshot(), &plan, style))?;
             self.confirm(ctx, std::slice::from_ref(planned))?;
         }
-        Ok(CommandKind::Confirm {
-            typed: planned.typed_reason().map(|_| planned.pool.to_string()),
-            plan: Box::new(plan),
-        })
+        let typed = planned.typed_reason().map(|_| planned.pool.to_string());
+        Ok(CommandKind::Confirm(Box::new(plan)).typed(typed))
     }
 
     /// Waits until the captain has observed the result of a run. After a timeout, the next plan or

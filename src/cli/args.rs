@@ -3,21 +3,14 @@
 use std::{ffi::OsString, net::SocketAddr, num::ParseIntError, path::PathBuf};
 
 use clap::{
-    ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+    ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
     parser::ValueSource, value_parser,
 };
-use ipnet::Ipv4Net;
-use jiff::Timestamp;
 
 use super::flags::{self, CommandFlags, DisplayFlags, GlobalFlags};
 use crate::{
-    model::{
-        BackupLocation, Bytes, Cni, Diagnostic, Note, PoolName, ReadyTimeout, RunId, ServerName,
-        SizeChange, note::parse_expiry, power::PowerAction, usage::HistoryRange,
-    },
-    plan::IfBlocked,
-    status::time_zone,
-    store::metadata::AlertId,
+    commands::{self, Arguments, Spec, registry},
+    model::{BackupLocation, PoolName, RunId, ServerName, usage::HistoryRange},
 };
 
 const ABOUT: &str = "Manage on-premises servers as pools, each a kubeadm Kubernetes cluster
@@ -34,8 +27,10 @@ const EXIT_CODES: &str = "Exit codes:
 /// A parsed command line.
 #[derive(Debug)]
 pub struct Cli {
-    /// `None` opens the dashboard.
+    /// `None` opens the dashboard, unless `change` is set.
     pub command: Option<CliCommand>,
+    /// A command of the registry, with its arguments.
+    pub change: Option<(&'static Spec, Box<dyn Arguments>)>,
     pub global: GlobalFlags,
     pub display: DisplayFlags,
     pub flags: CommandFlags,
@@ -44,7 +39,16 @@ pub struct Cli {
 impl Cli {
     /// Returns the definition of all commands.
     pub fn command() -> clap::Command {
-        RootArgs::command()
+        let commands = registry().iter().zip(100..);
+        commands.fold(RootArgs::command(), |root, (spec, order)| {
+            let command = (spec.command().args(flags::named(spec.flags)))
+                .after_help(example(&format!("{} {}", spec.path, spec.example)))
+                .display_order(order);
+            match spec.path.split_once(' ') {
+                Some((group, _)) => root.mut_subcommand(group, |it| it.subcommand(command)),
+                None => root.subcommand(command),
+            }
+        })
     }
 
     /// Parses `args`, the first of which is the program name.
@@ -63,11 +67,15 @@ impl Cli {
             ));
         }
         let matches = Self::command().try_get_matches_from(args)?;
-        let RootArgs {
-            command,
-            display,
-            mut global,
-        } = RootArgs::from_arg_matches(&matches)?;
+        let change = find_change(&matches)
+            .map(|(spec, it)| Ok::<_, clap::Error>((spec, spec.arguments(it)?)));
+        let change = change.transpose()?;
+        let command = match (&change, matches.subcommand()) {
+            (None, Some(_)) => Some(CliCommand::from_arg_matches(&matches)?),
+            _ => None,
+        };
+        let display = DisplayFlags::from_arg_matches(&matches)?;
+        let mut global = GlobalFlags::from_arg_matches(&matches)?;
         let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
         // The environment names the real fleet, which a demo must not fill and a flag overrides.
         let is_demo = matches!(command, Some(CliCommand::Demo(_)));
@@ -77,7 +85,7 @@ impl Cli {
         if is_demo || !is_flag("api") && (is_flag("store") || is_flag("inventory")) {
             global.api = None;
         }
-        if command.is_some() && display != DisplayFlags::default() {
+        if matches.subcommand().is_some() && display != DisplayFlags::default() {
             return Err(Self::command().error(
                 clap::error::ErrorKind::ArgumentConflict,
                 "dashboard options cannot precede a command",
@@ -97,10 +105,20 @@ impl Cli {
         }
         Ok(Self {
             command,
+            change,
             global,
             display,
             flags: CommandFlags::from_matches(&matches),
         })
+    }
+}
+
+/// Returns the registry's command that the matches select, with its own matches.
+fn find_change(root: &ArgMatches) -> Option<(&'static Spec, &ArgMatches)> {
+    let (first, matches) = root.subcommand()?;
+    match matches.subcommand() {
+        Some((second, matches)) => Some((commands::find(&format!("{first} {second}"))?, matches)),
+        None => Some((commands::find(first)?, matches)),
     }
 }
 
@@ -236,16 +254,6 @@ pub enum FleetCommand {
     /// Changes nothing. Exits with 1 if a check fails.
     #[command(arg = flags::output(), after_help = example("doctor"))]
     Doctor,
-    /// Emergency stop: block new runs until cleared, even across restarts
-    #[command(arg = flags::output(), after_help = example("stop --all"))]
-    Stop {
-        /// Also pause the runs in progress
-        #[arg(long)]
-        all: bool,
-        /// Clear the emergency stop
-        #[arg(long, conflicts_with = "all")]
-        clear: bool,
-    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -277,67 +285,10 @@ pub enum PoolCommand {
     /// 1 if none can be read.
     #[command(arg = flags::output(), after_help = example("pool logs web --since 30m"))]
     Logs(super::pool_logs::PoolLogsArgs),
-    /// Create a pool from spare servers
-    #[command(args = flags::operation())]
-    #[command(after_help = example("pool create web --cores 48 --memory 192GiB"))]
-    Create(Box<CreateArgs>),
-    /// Take over an existing kubeadm cluster without restarting anything
-    #[command(args = flags::operation(), after_help = example("pool adopt legacy --from s01 --plan-only"))]
-    Adopt(crate::ops::Adopt),
-    /// Resize a pool by cores, memory, control planes or specific servers
-    #[command(args = flags::operation())]
-    #[command(after_help = example("pool resize web --cores +16 --plan-only"))]
-    Resize(ResizeArgs),
-    /// Drain, reboot and uncordon a pool's servers in turn
-    #[command(args = flags::operation(), after_help = example("pool reboot web --update-os"))]
-    Reboot(crate::ops::Reboot),
-    /// Reboot a server under sample load, and report errors, latency and recovery time
-    #[command(args = flags::operation(), after_help = example("pool drill web --server s03 --wait"))]
-    Drill(crate::ops::Drill),
-    /// Repair etcd (compact, defragment, clear alarms, remove stale members), the virtual IP or Flannel
-    #[command(args = flags::operation(), after_help = example("pool repair web --plan-only"))]
-    Repair(crate::ops::RepairPool),
-    /// Renew the control planes' certificates, even if they have expired
-    #[command(args = flags::operation(), after_help = example("pool renew-certs web"))]
-    RenewCerts(crate::ops::RenewCerts),
-    /// Upgrade Kubernetes on the control planes, a canary worker and then the other workers
-    #[command(args = flags::operation(), after_help = example("pool upgrade web --version 1.37.4 --plan-only"))]
-    Upgrade(crate::ops::Upgrade),
-    /// Roll the inventory's kubeadm, kubelet, kube-proxy and containerd settings through a pool
-    #[command(args = flags::operation(), after_help = example("pool reconfigure web --plan-only"))]
-    Reconfigure(crate::ops::Reconfigure),
-    /// Delete a pool's cluster and return its servers to the spares
-    #[command(args = flags::operation(), after_help = example("pool destroy web --confirm web"))]
-    Destroy {
-        /// Pool name
-        name: PoolName,
-        /// Do not evict pods first (required if the API server is unreachable)
-        #[arg(long)]
-        without_drain: bool,
-    },
-    /// Configure a pool's auto-heal, autoscaling, backups, protection, environment tag and usage label
-    #[command(args = [flags::confirm(), flags::output()])]
-    #[command(after_help = example("pool set web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128"))]
-    Set(Box<SetArgs>),
-    /// Apply the inventory's repositories, proxy, CAs and registry settings to a pool
-    #[command(args = flags::operation(), after_help = example("pool set-sources web --plan-only"))]
-    SetSources(crate::ops::SetSources),
-    /// Serve a pool's API on a virtual IP or through a load balancer
-    ///
-    /// Without --vip or --endpoint, applies the current endpoint to every node again.
-    #[command(args = flags::operation(), after_help = example("pool set-endpoint web --vip 10.0.0.100"))]
-    SetEndpoint(crate::ops::SetEndpoint),
     /// Print the admin kubeconfig, or issue and revoke limited, expiring access
     #[command(args = [flags::plan_only(), flags::output()])]
     #[command(after_help = example("pool kubeconfig web --user alice --role edit --namespace shop --ttl 8h"))]
     Kubeconfig(super::access::KubeconfigArgs),
-    /// Back up etcd, the cluster certificates and the configuration now
-    #[command(args = flags::operation(), after_help = example("pool backup web --yes --wait"))]
-    Backup(crate::ops::Backup),
-    /// Restore etcd from a backup, on the same control planes or on spares
-    #[command(args = flags::operation())]
-    #[command(after_help = example("pool restore web --from s3://backups/web --identity backup.key --plan-only"))]
-    Restore(crate::ops::Restore),
     /// List a pool's backups, newest first
     #[command(arg = flags::output(), after_help = example("pool backups web"))]
     Backups {
@@ -347,119 +298,6 @@ pub enum PoolCommand {
         #[arg(long, value_name = "LOCATION", value_parser = BackupLocation::from_argument)]
         from: Option<BackupLocation>,
     },
-}
-
-#[derive(Debug, Args)]
-pub struct CreateArgs {
-    /// Pool name
-    pub name: PoolName,
-    /// Minimum total CPU cores of the workers
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
-    pub cores: u32,
-    /// Minimum total memory of the workers, such as 192GiB
-    #[arg(long, value_name = "SIZE")]
-    pub memory: Option<Bytes>,
-    /// Number of control planes: 1, 3 or 5 [default: the fewest that include the named servers]
-    #[arg(long, value_name = "N")]
-    pub control_planes: Option<u8>,
-    /// Use this server as a control plane (repeatable); any others are selected automatically
-    #[arg(long, value_name = "SERVER", num_args = 1..)]
-    pub control_plane_server: Vec<ServerName>,
-    /// Kubernetes version, such as 1.36 or v1.37.3
-    #[arg(long)]
-    pub version: Option<String>,
-    /// Use these servers as workers instead of selecting them automatically
-    #[arg(long, num_args = 1..)]
-    pub server: Vec<ServerName>,
-    /// IPv4 range for pods
-    #[arg(long, value_name = "CIDR")]
-    pub pod_cidr: Option<Ipv4Net>,
-    /// IPv4 range for Services
-    #[arg(long, value_name = "CIDR")]
-    pub service_cidr: Option<Ipv4Net>,
-    /// Pod network plugin
-    #[arg(long, value_enum, default_value_t)]
-    pub cni: Cni,
-    #[command(flatten)]
-    pub endpoint: crate::plan::endpoint::EndpointRequest,
-    #[command(flatten)]
-    pub addons: crate::plan::addons::AddonSelection,
-    /// Accept up to 5% less than the requested size
-    #[arg(long)]
-    pub accept_less: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct ResizeArgs {
-    /// Pool name
-    pub name: PoolName,
-    /// Total CPU cores of the workers, or a change such as +16 or -8
-    #[arg(long, value_name = "N", allow_hyphen_values = true)]
-    pub cores: Option<SizeChange<u32>>,
-    /// Total memory of the workers, or a change such as +64GiB
-    #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
-    pub memory: Option<SizeChange<Bytes>>,
-    /// Number of control planes: 1, 3 or 5; --add and --remove then name control planes
-    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "shrink", "accept_less", "if_blocked"])]
-    pub control_planes: Option<u8>,
-    /// Servers to add
-    #[arg(long, value_name = "SERVER", num_args = 1..)]
-    pub add: Vec<ServerName>,
-    /// Servers to remove
-    #[arg(long, value_name = "SERVER", num_args = 1..)]
-    pub remove: Vec<ServerName>,
-    /// Allow a total below the current size
-    #[arg(long)]
-    pub shrink: bool,
-    /// Accept up to 5% less than the requested size
-    #[arg(long)]
-    pub accept_less: bool,
-    /// What to do when a blocked drain times out
-    #[arg(long, value_enum, value_name = "ACTION", default_value = "skip")]
-    pub if_blocked: IfBlockedArg,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum IfBlockedArg {
-    /// Wait for `pooldeck run resolve`
-    Wait,
-    /// Uncordon the server and keep it in the pool
-    Skip,
-    /// Skip, then suggest another server to remove
-    Suggest,
-}
-
-impl From<IfBlockedArg> for IfBlocked {
-    fn from(arg: IfBlockedArg) -> Self {
-        match arg {
-            IfBlockedArg::Wait => Self::Wait,
-            IfBlockedArg::Skip => Self::Revert,
-            IfBlockedArg::Suggest => Self::Suggest,
-        }
-    }
-}
-
-#[derive(Debug, Args)]
-#[command(group = ArgGroup::new("change").required(true).multiple(true))]
-pub struct SetArgs {
-    /// Pool name
-    pub name: PoolName,
-    /// Tag shown next to the pool name, such as PROD; an empty value removes it
-    #[arg(long, group = "change", value_name = "TAG", value_parser = crate::model::Pool::parse_env)]
-    pub env: Option<String>,
-    /// Require the pool name to confirm every server removal (the default for new pools)
-    #[arg(long, group = "change")]
-    pub protected: bool,
-    /// Allow a yes/no confirmation for removing less than a quarter of the pool
-    #[arg(long, group = "change", conflicts_with = "protected")]
-    pub unprotected: bool,
-    /// Label of pods, volume claims or namespaces for `pool usage --by label` (initially team)
-    #[arg(long, group = "change", value_name = "KEY", value_parser = crate::model::pool_usage::parse_label_key)]
-    pub usage_label: Option<String>,
-    #[command(flatten)]
-    pub automation: super::automation::AutomationArgs,
-    #[command(flatten)]
-    pub backups: super::backup::BackupArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -473,76 +311,6 @@ pub enum ServerCommand {
         /// Server name
         name: ServerName,
     },
-    /// Probe servers and run the read-only preflight checks; exits with 1 on errors
-    #[command(arg = flags::output(), after_help = example("server check s01 s02"))]
-    Check {
-        /// Server names [default: all]
-        #[arg(value_name = "NAME")]
-        names: Vec<ServerName>,
-    },
-    /// Install packages and images on spares, so that they only have to join
-    #[command(args = flags::operation(), after_help = example("server prewarm s07 s08 --pool web"))]
-    Prewarm(crate::ops::Prewarm),
-    /// Move a worker to another pool
-    #[command(args = flags::operation(), after_help = example("server move s03 --to batch"))]
-    Move {
-        /// Server name
-        name: ServerName,
-        /// Destination pool
-        #[arg(long, value_name = "POOL")]
-        to: PoolName,
-    },
-    /// Remove what a former pool left on a server
-    #[command(args = flags::operation(), after_help = example("server clean s01"))]
-    Clean {
-        /// Server name
-        name: ServerName,
-    },
-    /// Put a server into maintenance, draining it first if it is in a pool
-    #[command(args = flags::operation())]
-    #[command(after_help = example("server maintain s01 --until 2h --reason firmware"))]
-    Maintain {
-        /// Server name
-        name: ServerName,
-        #[command(flatten)]
-        note: NoteArgs,
-    },
-    /// Repair a node with the remedy that fits its fault, then test it
-    #[command(args = flags::operation(), after_help = example("server repair s03"))]
-    Repair {
-        /// Server name
-        name: ServerName,
-        /// Reboot a NotReady node without a drain, instead of the diagnosed remedy
-        #[arg(long)]
-        reboot: bool,
-    },
-    /// Replace a worker or control plane with spares and quarantine it
-    #[command(args = flags::operation(), after_help = example("server replace s03 --with s09"))]
-    Replace {
-        /// Server name
-        name: ServerName,
-        /// Spare to add (repeatable) [default: the closest match]
-        #[arg(long, value_name = "SERVER")]
-        with: Vec<ServerName>,
-        /// Only add the spares; use this while the worker may still be running
-        #[arg(long)]
-        keep_node: bool,
-    },
-    /// End a server's quarantine or maintenance, uncordoning it if it is in a pool
-    #[command(args = flags::operation(), after_help = example("server return s01"))]
-    Return {
-        /// Server name
-        name: ServerName,
-    },
-    /// Read or change a server's power through its BMC (Redfish or IPMI)
-    #[command(args = [flags::plan_only(), flags::yes(), flags::confirm(), flags::output()])]
-    #[command(after_help = example("server power s01 cycle"))]
-    Power {
-        /// Server name
-        name: ServerName,
-        /// Power action
-        action: PowerAction,
-    },
     /// Show SSH host keys and add them to your known_hosts file
     #[command(args = [flags::yes(), flags::output()], after_help = example("server trust s01 s02"))]
     Trust {
@@ -550,30 +318,6 @@ pub enum ServerCommand {
         #[arg(value_name = "NAME", required = true)]
         names: Vec<ServerName>,
     },
-    /// Discard the recorded machine ID of a replaced or reinstalled server
-    #[command(args = [flags::yes(), flags::output()], after_help = example("server forget s01"))]
-    Forget {
-        /// Server name
-        name: ServerName,
-    },
-}
-
-#[derive(Debug, Args)]
-pub struct NoteArgs {
-    /// End time, such as 2h, 18:30 or "2026-11-23 08:00" (local time)
-    #[arg(long, value_name = "TIME")]
-    until: String,
-    /// Short explanation for other operators
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
-    reason: String,
-}
-
-impl NoteArgs {
-    /// Validates the arguments and returns the end time and the reason.
-    pub(super) fn resolve(&self, now: Timestamp) -> Result<(Timestamp, String), Diagnostic> {
-        let until = parse_expiry(&self.until, now, &time_zone::local())?;
-        Ok((until, Note::new("", now, until, &self.reason)?.reason))
-    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -581,23 +325,6 @@ pub enum SettingsCommand {
     /// Show the fleet's settings
     #[command(arg = flags::output(), after_help = example("fleet show"))]
     Show,
-    /// Change the fleet's settings
-    #[command(arg = flags::output(), after_help = example("fleet set --warm-spares 2"))]
-    #[command(group = ArgGroup::new("change").required(true).multiple(true))]
-    Set {
-        /// Spares to keep warm for each pool; the captain prewarms them without confirmation
-        #[arg(long, group = "change", value_name = "N")]
-        warm_spares: Option<u32>,
-        /// Spares that autoscaling leaves for healing
-        #[arg(long, group = "change", value_name = "N")]
-        reserve_spares: Option<u32>,
-        /// Servers that auto-heal may act on per hour; with 0 it only proposes
-        #[arg(long, group = "change", value_name = "N")]
-        max_repairs_per_hour: Option<u32>,
-        /// How long to wait for a node whose pods are still starting (initially 15m)
-        #[arg(long, group = "change", value_name = "DURATION")]
-        ready_timeout: Option<ReadyTimeout>,
-    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -623,43 +350,6 @@ pub enum RunCommand {
         #[arg(value_parser = run_id)]
         id: RunId,
     },
-    /// Pause a run after its current steps finish
-    #[command(arg = flags::output(), after_help = example("run pause 3"))]
-    Pause {
-        /// Run ID
-        #[arg(value_parser = run_id)]
-        id: RunId,
-    },
-    /// Resume a paused run
-    #[command(args = [flags::yes(), flags::wait(), flags::verbose(), flags::output()])]
-    #[command(after_help = example("run resume 3"))]
-    Resume {
-        /// Run ID
-        #[arg(value_parser = run_id)]
-        id: RunId,
-    },
-    /// Decide how a run continues when it is blocked on a server
-    #[command(args = [flags::yes(), flags::confirm(), flags::output()])]
-    #[command(after_help = example("run resolve 3 s02 force"))]
-    Resolve(ResolveArgs),
-    /// Cancel a run
-    ///
-    /// Each server is rolled back, or completed if it has started an irreversible step.
-    #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::verbose(), flags::output()])]
-    #[command(arg = flags::confirm(), after_help = example("run cancel 3"))]
-    Cancel {
-        /// Run ID
-        #[arg(value_parser = run_id)]
-        id: RunId,
-    },
-    /// Like cancel, but record the run as rolled back if every change could be undone
-    #[command(args = [flags::yes(), flags::wait(), flags::no_wait(), flags::verbose(), flags::output()])]
-    #[command(arg = flags::confirm(), after_help = example("run rollback 3"))]
-    Rollback {
-        /// Run ID
-        #[arg(value_parser = run_id)]
-        id: RunId,
-    },
     /// Print the procedure to finish or roll back a run without a captain
     #[command(arg = flags::output(), after_help = example("run manual 3"))]
     Manual {
@@ -670,35 +360,6 @@ pub enum RunCommand {
         #[arg(long, conflicts_with = "output")]
         script: bool,
     },
-}
-
-#[derive(Debug, Args)]
-pub struct ResolveArgs {
-    /// Run ID
-    #[arg(value_parser = run_id)]
-    pub id: RunId,
-    /// Server that blocks the run
-    pub server: ServerName,
-    /// How to continue
-    #[arg(value_enum)]
-    pub action: ResolveAction,
-    /// Limit `force` to the pods that this PodDisruptionBudget alone blocks
-    #[arg(long, value_name = "NAMESPACE/NAME")]
-    pub pdb: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum ResolveAction {
-    /// Restart the drain timeout, and never give up automatically
-    Wait,
-    /// Continue without this server; a draining one is uncordoned and stays in its pool
-    Skip,
-    /// Skip, then suggest another server to remove
-    Suggest,
-    /// Override what holds the blocked pods, after a preview
-    Force,
-    /// Cancel the whole run
-    Cancel,
 }
 
 fn run_id(text: &str) -> Result<RunId, ParseIntError> {
@@ -756,21 +417,6 @@ pub enum AlertCommand {
     /// Exits like a Nagios check: 0 OK, 1 warning, 2 critical, 3 unknown.
     #[command(arg = flags::output(), after_help = example("alert list"))]
     List,
-    /// Silence an alert until a given time, unless it gets more severe
-    #[command(arg = flags::output())]
-    #[command(after_help = example("alert ack s04/unreachable --until 2h --reason RMA"))]
-    Ack {
-        /// Alert ID, as shown by `pooldeck alert list`
-        id: AlertId,
-        #[command(flatten)]
-        note: NoteArgs,
-    },
-    /// Remove an acknowledgement
-    #[command(arg = flags::output(), after_help = example("alert unack s04/unreachable"))]
-    Unack {
-        /// Alert ID, as shown by `pooldeck alert list`
-        id: AlertId,
-    },
 }
 
 /// Subcommands of `pooldeck notify`.

@@ -81,7 +81,7 @@ pub fn describe(run: &Run, event: &Event) -> Option<String> {
         // Shown by `result_lines`.
         EventKind::Continued { .. }
         | EventKind::Proposed { .. }
-        | EventKind::Measured { .. }
+        | EventKind::Reported(_)
         | EventKind::Ended { .. }
         | EventKind::PodsSettled { .. } => {
             return None;
@@ -178,7 +178,9 @@ pub fn result_lines(run: &Run) -> Vec<String> {
         run.plan().summary.title,
         state(run)
     );
-    let report = run.drill.iter().flat_map(drill::fields);
+    let report = drill::report(run)
+        .into_iter()
+        .flat_map(|it| drill::fields(&it));
     let report = report.map(|(label, value)| field(label, value));
     let Some(outcome) = &run.outcome else {
         return [heading].into_iter().chain(report).collect();

@@ -152,18 +152,25 @@ pub(super) fn has_unused_output(root: &ArgMatches) -> bool {
         && (root.subcommand().is_none() || output_format(leaf(root)).is_none())
 }
 
-/// The flags of every command that previews a plan and starts a run.
-pub(super) fn operation() -> [Arg; 8] {
-    [
+/// Returns `--output` and the flags in `names`, which are separated by spaces.
+pub(super) fn named(names: &str) -> Vec<Arg> {
+    let has = |name: &str| names.split(' ').any(|it| it == name);
+    let no_wait = if has("wait") {
+        no_wait()
+    } else {
+        arg!(--"no-wait" "Return once the captain has accepted the change")
+    };
+    let all = [
         plan_only(),
         plan(),
         yes(),
         confirm(),
         wait(),
-        no_wait(),
+        no_wait,
         verbose(),
-        output(),
-    ]
+    ];
+    let named = all.into_iter().filter(|it| has(it.get_id().as_str()));
+    named.chain([output()]).collect()
 }
 
 pub(super) fn output() -> Arg {

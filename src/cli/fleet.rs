@@ -1,31 +1,9 @@
-//! `pooldeck fleet`: shows and changes fleet-wide settings.
+//! `pooldeck fleet show`: shows the fleet-wide settings.
 
-use super::{CliContext, CliResult, args::SettingsCommand, session};
-use crate::{model::FleetSettingsUpdate, status::ServerCondition, store::command::CommandKind};
+use super::{CliContext, CliResult, session};
+use crate::status::ServerCondition;
 
-pub fn dispatch(ctx: &mut CliContext<'_>, command: &SettingsCommand) -> CliResult {
-    match *command {
-        SettingsCommand::Show => show(ctx),
-        SettingsCommand::Set {
-            warm_spares,
-            reserve_spares,
-            max_repairs_per_hour,
-            ready_timeout,
-        } => {
-            let update = FleetSettingsUpdate {
-                warm_spares,
-                reserve_spares,
-                max_repairs_per_hour,
-                ready_timeout,
-            };
-            let opened = session::open_writable(ctx)?;
-            session::ensure_captain(ctx, &opened)?;
-            session::submit_and_print(ctx, &opened, CommandKind::SetFleet(update))
-        }
-    }
-}
-
-fn show(ctx: &mut CliContext<'_>) -> CliResult {
+pub fn show(ctx: &mut CliContext<'_>) -> CliResult {
     let status = session::status(ctx)?;
     let settings = status.snapshot.fleet.settings;
     if ctx.flags.json {

@@ -5,8 +5,8 @@ mod addon;
 mod alert;
 mod apply;
 mod args;
-mod automation;
 mod backup;
+mod command;
 mod confirm;
 mod context;
 mod diff;
@@ -35,7 +35,6 @@ mod server;
 pub mod session;
 mod shell_support;
 mod slow_steps;
-mod stop;
 mod store;
 mod style;
 mod table;
@@ -47,6 +46,7 @@ pub use self::{
     args::{
         CaptainArgs, Cli, CliCommand, DemoArgs, FleetCommand, ListenArgs, RecoverArgs, WallArgs,
     },
+    command::execute,
     context::{CliContext, CliError, CliExit, CliResult},
     flags::{CommandFlags, DisplayFlags, GlobalFlags},
     json::schema,
@@ -55,7 +55,7 @@ pub use self::{
     shell_support::{completions, man_pages},
 };
 
-/// Runs a command that inspects or changes the fleet.
+/// Runs a command that is not in the registry.
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
     match command {
         FleetCommand::Init { hosts, disabled } => init::init(ctx, hosts, !disabled),
@@ -64,16 +64,15 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Pool(command) => pool::dispatch(ctx, command),
         FleetCommand::Addon(command) => addon::dispatch(ctx, command),
         FleetCommand::Server(command) => server::dispatch(ctx, command),
-        FleetCommand::Vm(command) => vm::dispatch(ctx, command),
-        FleetCommand::Fleet(command) => fleet::dispatch(ctx, command),
+        FleetCommand::Vm(vm::VmSubcommand::List) => vm::list(ctx),
+        FleetCommand::Fleet(args::SettingsCommand::Show) => fleet::show(ctx),
         FleetCommand::Run(command) => run::dispatch(ctx, command),
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
-        FleetCommand::Alert(command) => alert::dispatch(ctx, command),
+        FleetCommand::Alert(args::AlertCommand::List) => alert::check(ctx),
         FleetCommand::Notify(command) => notify::dispatch(ctx, command),
         FleetCommand::Token(command) => token::dispatch(ctx, command),
         FleetCommand::Store(command) => store::dispatch(ctx, command),
         FleetCommand::Usage(args) => usage::usage(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
-        FleetCommand::Stop { all, clear } => stop::stop(ctx, *all, *clear),
     }
 }

@@ -22,13 +22,16 @@ use crate::{
 const MAX_PROBE_ROUNDS: usize = 3;
 
 /// Previews `request` and, once it is confirmed, has the captain execute it.
-pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
+pub fn run(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    mut reader: SnapshotReader,
+    request: &Request,
+) -> CliResult {
     if !ctx.flags.plan_only {
         ctx.require_writable()?;
     }
-    let opened = session::open(ctx)?;
-    let mut reader = session::current_state(ctx, &opened)?;
-    let plan = current_plan(ctx, &opened, &mut reader, request)??;
+    let plan = current_plan(ctx, opened, &mut reader, request)??;
     let snapshot = reader.snapshot();
     check_plan_id(ctx, &plan)?;
     let timings = StepTimings::from_runs(&snapshot.runs, None);
@@ -54,7 +57,7 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     }
     let typed = confirm::plan(ctx, &plan)?;
     let plan = Box::new(plan);
-    let id = match session::submit(ctx, &opened, CommandKind::Confirm { plan, typed })? {
+    let id = match session::submit(ctx, opened, CommandKind::Confirm(plan).typed(typed))? {
         Accepted::Run(id) => id,
         Accepted::Done(message) => {
             let error = Diagnostic::new(ErrorKind::Internal, "the captain did not start a run");
@@ -63,9 +66,9 @@ pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
     };
     if ctx.waits() {
         ctx.note(format!("run {id} started"))?;
-        return follow::follow(ctx, &opened, id, Some(document));
+        return follow::follow(ctx, opened, id, Some(document));
     }
-    follow::detach(ctx, &opened, id, Some(document), "started")
+    follow::detach(ctx, opened, id, Some(document), "started")
 }
 
 /// Plans `request` with fresh facts. The inner error is the planner's.
@@ -92,7 +95,11 @@ pub fn current_plan(
                 ctx.now(),
             ),
         };
-        if !check_servers(ctx, opened, stale.difference(&checked).cloned().collect())? {
+        let known = &reader.snapshot().fleet.servers;
+        let due = stale
+            .difference(&checked)
+            .filter(|it| known.contains_key(*it));
+        if !check_servers(ctx, opened, due.cloned().collect())? {
             break;
         }
         checked.extend(stale);

@@ -1,36 +1,29 @@
-//! `pooldeck pool`: lists, shows and changes pools.
-
-use std::collections::BTreeSet;
+//! `pooldeck pool`: lists and shows pools.
 
 use jiff::Timestamp;
 
 use super::{
     CliContext, CliError, CliResult, access,
-    args::{CreateArgs, PoolCommand, ResizeArgs, SetArgs},
-    backup, confirm,
+    args::PoolCommand,
+    backup,
     json::{PoolDetailJson, PoolListJson},
-    operation, pool_logs, pool_usage, run, server, session,
+    pool_logs, pool_usage, run, server, session,
     table::{
         Align::{Left, Right},
         field, or_dash, percent, table,
     },
 };
 use crate::{
+    client::OpenStore,
     model::{
-        AutomationMode, BackupSettings, BackupStatus, Capacity, Fleet, Pool, PoolName, Role,
-        plural::count, usage::Ratio,
+        AutomationMode, BackupSettings, BackupStatus, Fleet, Pool, PoolName, Role, plural::count,
+        usage::Ratio,
     },
-    ops::ResizeControlPlanes,
-    plan::{Create, Destroy, Request, Resize, pods::PendingCauses},
+    plan::pods::PendingCauses,
     status::{
         FleetStatus, PoolRow, ResourceTotals, Total, addons, automation, backups,
         certificate_expiries,
         format::{amount, exact_age},
-    },
-    store::{
-        change::{Change, PoolSettings},
-        record::key,
-        snapshot,
     },
 };
 
@@ -44,31 +37,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::Export { names } => super::diff::export(ctx, names),
         PoolCommand::Usage(args) => pool_usage::usage(ctx, args),
         PoolCommand::Logs(args) => pool_logs::logs(ctx, args),
-        PoolCommand::Create(args) => create(ctx, args),
-        PoolCommand::Adopt(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::Resize(args) => resize(ctx, args),
-        PoolCommand::Upgrade(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::Reconfigure(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::Reboot(args) => operation::run(ctx, &Request::Reboot(args.clone())),
-        PoolCommand::Drill(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::Repair(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::RenewCerts(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::Destroy {
-            name,
-            without_drain,
-        } => {
-            let destroy = Destroy {
-                pool: name.clone(),
-                without_drain: *without_drain,
-            };
-            operation::run(ctx, &Request::Destroy(destroy))
-        }
-        PoolCommand::Set(args) => set(ctx, args),
-        PoolCommand::SetSources(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::SetEndpoint(args) => operation::run(ctx, &args.clone().into()),
         PoolCommand::Kubeconfig(args) => access::dispatch(ctx, args),
-        PoolCommand::Backup(args) => operation::run(ctx, &args.clone().into()),
-        PoolCommand::Restore(args) => backup::restore(ctx, args),
         PoolCommand::Backups { name, from } => backup::list(ctx, name, from.as_ref()),
     }
 }
@@ -80,111 +49,18 @@ pub fn find<'f>(fleet: &'f Fleet, name: &PoolName) -> CliResult<&'f Pool> {
         .ok_or_else(|| CliError::not_found("pool", name))
 }
 
-fn create(ctx: &mut CliContext<'_>, args: &CreateArgs) -> CliResult {
-    let named: BTreeSet<_> = args.control_plane_server.iter().cloned().collect();
-    let create = Create {
-        pool: args.name.clone(),
-        desired: Capacity::new(args.cores, args.memory.unwrap_or_default()),
-        control_planes: args
-            .control_planes
-            .unwrap_or_else(|| Create::control_planes_for(named.len())),
-        control_plane_servers: named,
-        version: args.version.clone(),
-        servers: args.server.iter().cloned().collect(),
-        pod_cidr: args.pod_cidr,
-        service_cidr: args.service_cidr,
-        cni: args.cni,
-        endpoint: args.endpoint.clone(),
-        addons: args.addons.clone(),
-        sources: None,
-        accept_less: args.accept_less,
-    };
-    operation::run(ctx, &Request::Create(create))
-}
-
-fn resize(ctx: &mut CliContext<'_>, args: &ResizeArgs) -> CliResult {
-    if let Some(count) = args.control_planes {
-        let resize = ResizeControlPlanes {
-            pool: args.name.clone(),
-            count,
-            add: args.add.iter().cloned().collect(),
-            remove: args.remove.iter().cloned().collect(),
-        };
-        return operation::run(ctx, &resize.into());
-    }
-    let no_change = args.cores.is_none()
-        && args.memory.is_none()
-        && args.add.is_empty()
-        && args.remove.is_empty();
-    if no_change {
-        return Err(CliError::usage(
-            "no change requested",
-            "pass `--cores`, `--memory`, `--control-planes`, `--add` or `--remove`",
-        ));
-    }
-    let resize = Resize {
-        pool: args.name.clone(),
-        cores: args.cores,
-        memory: args.memory,
-        add: args.add.iter().cloned().collect(),
-        remove: args.remove.iter().cloned().collect(),
-        shrink: args.shrink,
-        accept_less: args.accept_less,
-        if_blocked: args.if_blocked.into(),
-    };
-    operation::run(ctx, &Request::Resize(resize))
-}
-
-/// Updates the pool's record directly, so that automation can be turned off without a captain.
-fn set(ctx: &mut CliContext<'_>, args: &SetArgs) -> CliResult {
-    let name = &args.name;
-    let opened = session::open_writable(ctx)?;
-    let key = key::pool(name);
-    let stored = opened
-        .store
-        .get(&key)?
-        .ok_or_else(|| CliError::not_found("pool", name))?;
-    let mut pool: Pool = snapshot::decode(&key, &stored.value)?;
-    pool.automation = args.automation.apply(pool.automation);
-    pool.automation.validate().map_err(CliError::Usage)?;
-    pool.backups = args.backups.apply(pool.backups).map_err(CliError::Usage)?;
-    if args.unprotected && pool.protected {
-        let reason = "removing less than a quarter of the pool will no longer require its name";
-        confirm::name(ctx, name.as_str(), reason)?;
-    }
-    if let Some(env) = &args.env {
-        pool.env = (!env.is_empty()).then(|| env.clone());
-    }
-    pool.protected = (pool.protected || args.protected) && !args.unprotected;
-    pool.usage_label = args.usage_label.clone().or(pool.usage_label);
-
-    let settings = Box::new(PoolSettings {
-        env: pool.env.clone(),
-        protected: pool.protected,
-        usage_label: pool.usage_label.clone(),
-        automation: pool.automation,
-        backups: pool.backups.clone(),
-    });
-    let pool = settings.applied_to(pool).map_err(CliError::Usage)?;
-    let change = Change::SetPool {
-        pool: name.clone(),
-        revision: stored.revision,
-        settings,
-    };
-    session::apply(ctx, &opened, &change)?;
-    if pool.needs_captain() {
-        explain_automation(ctx, &opened.snapshot()?, &pool)?;
-        session::ensure_captain(ctx, &opened)?;
-    }
-    ctx.done(PoolSettings::describe(&pool))
-}
-
-/// Points out what would keep automation from doing what the operator expects.
-fn explain_automation(
+/// Starts a captain if the pool's settings need one, and points out what would keep automation from
+/// doing what the operator expects.
+pub fn explain_settings(
     ctx: &mut CliContext<'_>,
-    snapshot: &snapshot::Snapshot,
-    pool: &Pool,
+    opened: &OpenStore,
+    name: &PoolName,
 ) -> CliResult<()> {
+    let snapshot = &opened.snapshot()?;
+    let pool = find(&snapshot.fleet, name)?;
+    if !pool.needs_captain() {
+        return Ok(());
+    }
     let settings = &pool.automation;
     let without_bmc = pool
         .with_role(Role::Worker)
@@ -207,7 +83,7 @@ fn explain_automation(
             "the captain now keeps running; run it as a service so that it also survives a reboot",
         )?;
     }
-    Ok(())
+    session::ensure_captain(ctx, opened).map(drop)
 }
 
 fn list(ctx: &mut CliContext<'_>) -> CliResult {

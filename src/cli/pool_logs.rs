@@ -10,6 +10,7 @@ use super::{CliContext, CliError, CliExit, CliResult, pool, session};
 use crate::{
     client,
     model::logs::{LogManifest, LogRequest},
+    store::command::{CommandKind, CommandResult},
 };
 
 #[derive(Debug, Args)]
@@ -41,7 +42,12 @@ pub fn logs(ctx: &mut CliContext<'_>, args: &PoolLogsArgs) -> CliResult {
     }
     let opened = session::open_writable(ctx)?;
     pool::find(&opened.snapshot()?.fleet, &args.request.pool)?;
-    let key = session::collect_logs(ctx, &opened, args.request.clone())?;
+    // The archive arrives through the active captain's cache.
+    client::require_observations(&*opened.store)?;
+    let command = CommandKind::CollectLogs(args.request.clone());
+    let CommandResult::Logs(key) = session::submit_for_result(ctx, &opened, command)? else {
+        return Err(session::unexpected_result());
+    };
     let (file, manifest) = client::save_logs(&*opened.store, &key, args.file.as_deref())?;
     let exit = if manifest.files.is_empty() {
         CliExit::Failure

@@ -1,7 +1,9 @@
 //! `pooldeck server power`: reads and changes a server's power through its BMC.
 
-use super::{CliContext, CliResult, confirm, json::PowerJson, session, table::field};
+use super::{CliContext, CliResult, command, json::PowerJson, session, table::field};
 use crate::{
+    client::OpenStore,
+    commands,
     model::{
         ServerName,
         power::{BmcStatus, PowerAction},
@@ -10,28 +12,30 @@ use crate::{
     store::command::CommandKind,
 };
 
-pub fn power(ctx: &mut CliContext<'_>, name: &ServerName, action: PowerAction) -> CliResult {
+pub fn power(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    name: &ServerName,
+    action: PowerAction,
+) -> CliResult {
     let is_status = action == PowerAction::Status;
     let changes = !is_status && !ctx.flags.plan_only;
     if changes {
         ctx.require_writable()?;
     }
-    let opened = session::open_for_planning(ctx)?;
-    opened.snapshot()?.bmc_for(name, action)?;
-    let command = |action, typed| CommandKind::Power {
+    let command = |action| CommandKind::Power {
         server: name.clone(),
         action,
-        typed,
     };
+    commands::preview(&opened.snapshot()?, &command(action), ctx.now())?;
     if !ctx.global.read_only {
-        session::submit(ctx, &opened, command(PowerAction::Status, None))?;
+        session::submit(ctx, opened, command(PowerAction::Status))?;
     }
-    let status = opened.status()?;
-    let snapshot = &status.snapshot;
+    let snapshot = &opened.snapshot()?;
     if let Some(bmc) = BmcStatus::of(&snapshot.fleet, &snapshot.observed, name) {
         bmc.permit(name, action)?;
     }
-    let preview = PowerPreview::new(&status, name, action, ctx.now())?;
+    let preview = PowerPreview::new(snapshot, name, action, ctx.now())?;
     let mut lines = vec![if is_status {
         name.to_string()
     } else {
@@ -41,17 +45,14 @@ pub fn power(ctx: &mut CliContext<'_>, name: &ServerName, action: PowerAction) -
     lines.extend(preview.warnings.iter().map(|it| field("Warning", it)));
     if changes {
         lines.iter().try_for_each(|line| ctx.note(line))?;
-        let typed = if preview.risk.is_some() || ctx.flags.confirm.is_some() {
-            Some(confirm::name(
-                ctx,
-                &preview.confirm,
-                preview.risk.as_deref().unwrap_or(&preview.title),
-            )?)
-        } else {
-            confirm::yes(ctx, &format!("power {action} {name}"))?;
-            None
-        };
-        lines = vec![session::submit(ctx, &opened, command(action, typed))?.to_string()];
+        let mut confirmation = commands::preview(snapshot, &command(action), ctx.now())?;
+        // A typed name is the stronger confirmation, so it also counts as yes.
+        if preview.risk.is_none() && ctx.flags.confirm.is_some() {
+            confirmation.require_name(name, &preview.title);
+        }
+        lines = vec![
+            command::confirm_and_submit(ctx, opened, &command(action), &confirmation)?.to_string(),
+        ];
     }
     if ctx.flags.json {
         return ctx.print_json(&PowerJson::new(

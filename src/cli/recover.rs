@@ -70,7 +70,13 @@ pub fn recover(
                 store.location()
             ),
         )?;
-        match write(store, before.revision, &evidence, &recovery, &actor()) {
+        match write(
+            store,
+            before.revision,
+            &evidence,
+            &recovery,
+            &actor().to_string(),
+        ) {
             Err(StoreError::Fenced { .. } | StoreError::Conflict(_)) => {
                 return Err(store_in_use().into());
             }

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 
 use super::{
     CliContext, CliError, CliExit, CliResult,
-    args::{ResolveAction, ResolveArgs, RunCommand},
-    confirm, events, follow,
+    args::RunCommand,
+    command, events, follow,
     json::{HistoryJson, LogLineJson, RunDetailJson, RunListJson, RunLogsJson},
     manual, preview, progress, session,
     style::OutputStyle,
@@ -16,8 +16,9 @@ use super::{
 };
 use crate::{
     client::{self, OpenStore},
-    model::{Diagnostic, ErrorKind, RunId, ServerName},
-    run::{AnswerRequest, Outcome, PRUNED, Reply, Run, StepState},
+    commands,
+    model::{Diagnostic, RunId},
+    run::{Outcome, PRUNED, Run, StepState},
     status::{
         HistoryEntry,
         format::{elapsed, exact_age},
@@ -33,11 +34,6 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {
         RunCommand::History => history(ctx),
         RunCommand::Show { id } => show(ctx, id),
         RunCommand::Logs { id } => logs(ctx, id),
-        RunCommand::Pause { id } => pause(ctx, id),
-        RunCommand::Resume { id } => resume(ctx, id),
-        RunCommand::Resolve(ref args) => resolve(ctx, args),
-        RunCommand::Cancel { id } => abort(ctx, id, CommandKind::Cancel(id)),
-        RunCommand::Rollback { id } => abort(ctx, id, CommandKind::Rollback(id)),
         RunCommand::Manual { id, script } => manual::manual(ctx, id, script),
     }
 }
@@ -81,7 +77,7 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
             or_dash((!run.is_pruned()).then(|| format!("{verified}/{total}"))),
             elapsed(end.duration_since(run.record.accepted)),
             exact_age(run.record.accepted, now),
-            run.record.by.clone(),
+            run.record.by.to_string(),
         ]
     };
     let rows: Vec<_> = snapshot.runs.values().rev().map(cells).collect();
@@ -287,186 +283,36 @@ fn logs(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
     ctx.print_all(lines.iter().map(|line| line.text.as_str()).chain(pruned))
 }
 
-/// Opens the store to control a run. Fails if the run has ended.
-fn open_run(ctx: &mut CliContext<'_>, id: RunId) -> CliResult<(OpenStore, Run)> {
-    let opened = session::open_writable(ctx)?;
-    let (run, _) = client::read_run(&*opened.store, id)?;
-    if let Some(outcome) = &run.outcome {
-        return Err(CliError::failed(
-            ErrorKind::FailedPrecondition,
-            format!("run {id} has already ended: {}", outcome.label()),
-            format!("see `pooldeck run show {id}`"),
-        ));
+/// Submits a command that controls run `id`, and follows the run if the flags ask for that.
+pub fn control(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    id: RunId,
+    kind: &CommandKind,
+) -> CliResult {
+    if matches!(kind, CommandKind::Resume(_)) {
+        // Fail before the wait if the run has ended.
+        commands::preview(&opened.snapshot()?, kind, ctx.now())?;
+        session::current_state(ctx, opened)?;
     }
-    Ok((opened, run))
-}
-
-fn warn_if_stopped(ctx: &mut CliContext<'_>, snapshot: &Snapshot) -> CliResult<()> {
-    snapshot.stopped().map_or(Ok(()), |stop| {
-        ctx.warn(format!(
-            "{} set an emergency stop; no step starts until `pooldeck stop --clear`",
-            stop.by
-        ))
-    })
-}
-
-fn pause(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
-    let (opened, _) = open_run(ctx, id)?;
-    session::submit(ctx, &opened, CommandKind::Pause(id))?;
-    follow::detach(
-        ctx,
-        &opened,
-        id,
-        None,
-        "paused; steps in progress will finish",
-    )
-}
-
-fn resume(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
-    let (opened, run) = open_run(ctx, id)?;
-    let started = session::ensure_captain(ctx, &opened)?;
-    session::await_observations(ctx, &opened, started)?;
-    let snapshot = opened.snapshot()?;
-    warn_if_stopped(ctx, &snapshot)?;
-
-    let run = snapshot.runs.get(&id).unwrap_or(&run);
-    let preview = run.resume_preview(
-        &snapshot.fleet,
-        &snapshot.observed,
-        &|name| snapshot.is_enabled(name),
-        ctx.now(),
-    );
-    ctx.note(format!(
-        "remaining steps of run {id} ({}):",
-        run.plan().summary.title
-    ))?;
-    for (server, steps) in &preview.remaining {
-        ctx.note(format!("  {server}  {steps}"))?;
-    }
-    for unknown in &preview.unknown {
-        ctx.warn(unknown)?;
-    }
-    for blocker in &preview.blockers {
-        ctx.warn(format!("changed since the plan was confirmed: {blocker}"))?;
-    }
-    confirm::yes(ctx, &format!("resume run {id}"))?;
-    session::submit(ctx, &opened, CommandKind::Resume(id))?;
-    if ctx.flags.wait == Some(true) {
-        return follow::follow(ctx, &opened, id, None);
-    }
-    follow::detach(ctx, &opened, id, None, "resumed")
-}
-
-/// Cancels or rolls back a run, depending on `kind`.
-fn abort(ctx: &mut CliContext<'_>, id: RunId, kind: CommandKind) -> CliResult {
-    let (opened, run) = open_run(ctx, id)?;
-    session::ensure_captain(ctx, &opened)?;
-    let nodes: Vec<_> = run
-        .nodes_lost_on_rollback()
-        .into_iter()
-        .map(ServerName::as_str)
-        .collect();
-    if !nodes.is_empty() {
-        ctx.warn(format!(
-            "pods on {} will be deleted with their local data",
-            nodes.join(", ")
-        ))?;
-    }
-    if run.halts_on_cancel() {
-        ctx.warn("nothing is undone, so the pool may stay down until it is restored again")?;
-    } else if run.any_irreversible() {
-        ctx.warn("evictions are not undone, and servers past their drain may be completed")?;
-    }
-    warn_if_stopped(ctx, &opened.snapshot()?)?;
-
-    let is_rollback = matches!(kind, CommandKind::Rollback(_));
-    let (action, status) = if is_rollback {
-        ("roll back", "is rolling back")
-    } else {
-        ("cancel", "is being cancelled")
+    command::submit(ctx, opened, kind)?;
+    let (status, follows) = match kind {
+        CommandKind::Pause(_) => ("paused; steps in progress will finish".to_owned(), false),
+        CommandKind::Resume(_) => ("resumed".to_owned(), ctx.flags.wait == Some(true)),
+        CommandKind::Decide(it) => (
+            format!("resolved for {} ({})", it.server, it.reply.describe()),
+            false,
+        ),
+        CommandKind::Rollback(_) => ("is rolling back".to_owned(), ctx.waits()),
+        _ => ("is being cancelled".to_owned(), ctx.waits()),
     };
-    match run.plan().request.pool().filter(|_| !nodes.is_empty()) {
-        Some(pool) => drop(confirm::name(
-            ctx,
-            pool.as_str(),
-            "new nodes are reset without a drain",
-        )?),
-        None => confirm::yes(ctx, &format!("{action} run {id}"))?,
+    if !follows {
+        return follow::detach(ctx, opened, id, None, &status);
     }
-    session::submit(ctx, &opened, kind)?;
-    if !ctx.waits() {
-        return follow::detach(ctx, &opened, id, None, status);
-    }
-    let exit = follow::follow(ctx, &opened, id, None)?;
+    let exit = follow::follow(ctx, opened, id, None)?;
     let (run, _) = client::read_run(&*opened.store, id)?;
     // A rolled-back run normally counts as failed, but here it is the requested result.
-    let succeeded = is_rollback && run.outcome == Some(Outcome::RolledBack);
+    let succeeded =
+        matches!(kind, CommandKind::Rollback(_)) && run.outcome == Some(Outcome::RolledBack);
     Ok(if succeeded { CliExit::Success } else { exit })
-}
-
-fn resolve(ctx: &mut CliContext<'_>, args: &ResolveArgs) -> CliResult {
-    let (id, server) = (args.id, args.server.clone());
-    if args.pdb.is_some() && args.action != ResolveAction::Force {
-        return Err(CliError::usage(
-            "`--pdb` applies only to `force`",
-            "remove `--pdb`",
-        ));
-    }
-    let (opened, run) = open_run(ctx, id)?;
-    session::ensure_captain(ctx, &opened)?;
-    let reply = match args.action {
-        ResolveAction::Wait => Reply::Wait,
-        ResolveAction::Skip => Reply::Skip,
-        ResolveAction::Suggest => Reply::Suggest,
-        ResolveAction::Force => preview_force(ctx, &run, args)?,
-        ResolveAction::Cancel => return abort(ctx, id, CommandKind::Cancel(id)),
-    };
-    let decision = format!("{server} ({})", reply.describe());
-    let typed = if args.action == ResolveAction::Force {
-        let name = run.force_confirmation(&server, opened.snapshot()?.is_protected(&run));
-        Some(confirm::name(
-            ctx,
-            &name,
-            "forcing a drain cannot be undone",
-        )?)
-    } else {
-        confirm::yes(ctx, &format!("resolve run {id} for {decision}"))?;
-        None
-    };
-    let request = AnswerRequest {
-        run: id,
-        server,
-        reply,
-        typed,
-    };
-    session::submit(ctx, &opened, CommandKind::Decide(request))?;
-    follow::detach(ctx, &opened, id, None, &format!("resolved for {decision}"))
-}
-
-/// Prints what `force` would do, and returns the reply that does exactly that.
-fn preview_force(ctx: &mut CliContext<'_>, run: &Run, args: &ResolveArgs) -> CliResult<Reply> {
-    let (id, server) = (args.id, &args.server);
-    let reject = |message: String| {
-        CliError::failed(
-            ErrorKind::FailedPrecondition,
-            message,
-            format!("see `pooldeck run show {id}`"),
-        )
-    };
-    let drain = run
-        .blocked_drain(server)
-        .ok_or_else(|| reject(format!("run {id} has no blocked drain on {server}")))?;
-    let mut overrides = drain.overrides();
-    if let Some(pdb) = &args.pdb {
-        overrides.retain(|key| key.strip_prefix("pdb:") == Some(pdb));
-        if overrides.is_empty() {
-            return Err(reject(format!(
-                "no pod on {server} is blocked by PDB {pdb} alone"
-            )));
-        }
-    }
-    for line in drain.force_preview(&overrides) {
-        ctx.note(line)?;
-    }
-    Ok(Reply::Force(overrides))
 }

@@ -1,28 +1,23 @@
-//! `pooldeck server`: inspects, probes and maintains servers.
+//! `pooldeck server`: inspects and probes servers.
 
 use jiff::Timestamp;
 
 use super::{
     CliContext, CliError, CliExit, CliResult,
-    args::{NoteArgs, ServerCommand},
-    confirm, host_keys,
+    args::ServerCommand,
+    host_keys,
     json::{ServerCheckJson, ServerDetailJson, ServerListJson},
-    operation, run, session,
+    run, session,
     table::{
         Align::{Left, Right},
         field, gib, or_dash, percent, table,
     },
 };
 use crate::{
-    client::{self, OpenStore},
-    model::{
-        Bytes, ErrorKind, Facts, PoolName, PreflightFinding, Server, ServerName, ServerState,
-        plural::count,
-    },
-    ops::{Move, Repair, Replace},
-    plan::{Clean, Maintain, Request, Return},
+    client,
+    model::{Bytes, Facts, PreflightFinding, Server, ServerName, ServerState, plural::count},
     status::{FleetStatus, ServerRow, format::exact_age, power::describe_bmc, runbook},
-    store::{command::CommandKind, metadata::MetadataUpdate},
+    store::command::CommandKind,
 };
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult {
@@ -33,39 +28,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult 
             print_list(ctx, status.servers.iter())
         }
         ServerCommand::Show { name } => show(ctx, name),
-        ServerCommand::Check { names } => check(ctx, names),
-        ServerCommand::Prewarm(args) => operation::run(ctx, &args.clone().into()),
-        ServerCommand::Move { name, to } => move_to(ctx, name.clone(), to.clone()),
-        ServerCommand::Clean { name } => {
-            let server = name.clone();
-            operation::run(ctx, &Request::Clean(Clean { server }))
-        }
-        ServerCommand::Maintain { name, note } => start_maintenance(ctx, name.clone(), note),
-        ServerCommand::Repair { name, reboot } => {
-            let repair = Repair {
-                pool: member_pool(ctx, name)?,
-                server: name.clone(),
-                reboot: *reboot,
-            };
-            operation::run(ctx, &repair.into())
-        }
-        ServerCommand::Replace {
-            name,
-            with,
-            keep_node,
-        } => {
-            let replace = Replace {
-                pool: member_pool(ctx, name)?,
-                server: name.clone(),
-                with: with.iter().cloned().collect(),
-                keep_node: *keep_node,
-            };
-            operation::run(ctx, &replace.into())
-        }
-        ServerCommand::Return { name } => end_maintenance(ctx, name.clone()),
-        ServerCommand::Power { name, action } => super::power::power(ctx, name, *action),
         ServerCommand::Trust { names } => host_keys::trust(ctx, names),
-        ServerCommand::Forget { name } => forget(ctx, name),
     }
 }
 
@@ -73,17 +36,6 @@ fn find<'s>(status: &'s FleetStatus, name: &ServerName) -> CliResult<&'s ServerR
     status
         .server(name)
         .ok_or_else(|| CliError::not_found("server", name))
-}
-
-fn member_pool(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult<PoolName> {
-    let status = session::open_for_planning(ctx)?.status()?;
-    find(&status, name)?.pool.clone().ok_or_else(|| {
-        CliError::failed(
-            ErrorKind::FailedPrecondition,
-            format!("{name} is not in a pool"),
-            format!("see `pooldeck server show {name}`"),
-        )
-    })
 }
 
 fn print_list<'r>(
@@ -294,22 +246,16 @@ fn fact_lines(facts: &Facts) -> Vec<String> {
     ]
 }
 
-fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
-    ctx.require_writable()?;
+/// Submits `command`, which probes `names`, and prints the results.
+pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKind) -> CliResult {
     let opened = session::open_for_planning(ctx)?;
     let status = opened.status()?;
     super::inventory::mention_warnings(ctx, &status.snapshot)?;
     for name in names {
         find(&status, name)?;
     }
-    let snapshot = &status.snapshot;
-    let is_refused = |name: &&ServerName| snapshot.is_sudo_password_refused(name);
-    let refused: Vec<_> = names.iter().filter(is_refused).cloned().collect();
-    if !refused.is_empty() {
-        session::submit(ctx, &opened, CommandKind::RetrySudo(refused))?;
-    }
     let since = ctx.now();
-    let accepted = session::submit(ctx, &opened, CommandKind::Check(names.to_vec()))?;
+    let accepted = session::submit(ctx, &opened, command.clone())?;
     ctx.note(accepted)?;
 
     let is_selected = |name: &ServerName| names.is_empty() || names.contains(name);
@@ -354,93 +300,4 @@ fn check(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     } else {
         CliExit::Success
     })
-}
-
-fn move_to(ctx: &mut CliContext<'_>, server: ServerName, to: PoolName) -> CliResult {
-    let opened = session::open_for_planning(ctx)?;
-    let Some(from) = find(&opened.status()?, &server)?.pool.clone() else {
-        return Err(CliError::failed(
-            ErrorKind::FailedPrecondition,
-            format!("cannot move {server}: it is in no pool"),
-            format!("add it with `pooldeck pool resize {to} --add {server}`"),
-        ));
-    };
-    operation::run(ctx, &Move { server, from, to }.into())
-}
-
-fn forget(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
-    let opened = session::open_writable(ctx)?;
-    session::ensure_captain(ctx, &opened)?;
-    confirm::yes(
-        ctx,
-        &format!("forget the recorded machine of {name} and accept its replacement"),
-    )?;
-    session::submit_and_print(ctx, &opened, CommandKind::Forget(name.clone()))
-}
-
-/// Drains a pool member. For a spare or an already drained member, only updates the note.
-fn start_maintenance(ctx: &mut CliContext<'_>, server: ServerName, note: &NoteArgs) -> CliResult {
-    let (until, reason) = note.resolve(ctx.now()).map_err(CliError::Usage)?;
-    let opened = session::open_for_planning(ctx)?;
-    let row = find(&opened.status()?, &server)?.clone();
-    let is_drained = row
-        .maintenance
-        .is_some_and(|maintenance| maintenance.run.is_some());
-    match row.pool {
-        Some(pool) if !is_drained => operation::run(
-            ctx,
-            &Request::Maintain(Maintain {
-                pool,
-                server,
-                until,
-                reason,
-            }),
-        ),
-        _ => update_note(
-            ctx,
-            &opened,
-            MetadataUpdate::Maintain {
-                server,
-                until,
-                reason,
-            },
-        ),
-    }
-}
-
-fn end_maintenance(ctx: &mut CliContext<'_>, server: ServerName) -> CliResult {
-    let opened = session::open_for_planning(ctx)?;
-    let status = opened.status()?;
-    let fleet = &status.snapshot.fleet;
-    if fleet.quarantined.contains_key(&server) {
-        if status
-            .snapshot
-            .observed
-            .servers
-            .get(&server)
-            .is_some_and(|it| it.error.is_some())
-        {
-            ctx.warn(format!(
-                "{server} is still unreachable; pools can use it as soon as it is back"
-            ))?;
-        }
-        let update = MetadataUpdate::EndQuarantine(server.clone());
-        if !fleet.maintenance_windows.contains_key(&server) {
-            return update_note(ctx, &opened, update);
-        }
-        ctx.hint(format!(
-            "{server} is also quarantined; repeat this command to end that"
-        ))?;
-    }
-    match find(&status, &server)?.pool.clone() {
-        Some(pool) => operation::run(ctx, &Request::Return(Return { pool, server })),
-        None => update_note(ctx, &opened, MetadataUpdate::EndMaintenance(server)),
-    }
-}
-
-fn update_note(ctx: &mut CliContext<'_>, opened: &OpenStore, update: MetadataUpdate) -> CliResult {
-    if ctx.flags.plan_only {
-        return ctx.done("no plan needed: this would only update the server's record");
-    }
-    session::submit_and_print(ctx, opened, CommandKind::UpdateMetadata(update))
 }

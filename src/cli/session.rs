@@ -12,13 +12,12 @@ use super::{CliContext, CliError, CliResult};
 use crate::{
     client::{self, ApiClient, CaptainLauncher, OpenStore},
     inventory::{self, Environment, Inventory},
-    model::{Diagnostic, ErrorKind, Fleet, RunId, SshAccess, SudoPassword, logs::LogRequest},
+    model::{Diagnostic, ErrorKind, Fleet, RunId, SshAccess, SudoPassword},
     status::FleetStatus,
     store::{
         StoreError,
         actor::actor,
-        change::Change,
-        command::{BackupQuery, CommandKind, CommandResult},
+        command::{CommandKind, CommandResult, Submission},
         etcd_url,
         location::{DefaultLocations, OpenMode, StoreLocation},
         snapshot::SnapshotReader,
@@ -357,98 +356,47 @@ pub(super) enum Accepted {
     Done(String),
 }
 
-/// Submits a command and waits for the captain. A rejection is an error.
-pub(super) fn submit(
+/// Submits a command and waits for its result. A rejection is an error.
+pub(super) fn submit_for_result(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
-    kind: CommandKind,
-) -> CliResult<Accepted> {
+    submission: impl Into<Submission>,
+) -> CliResult<CommandResult> {
     ctx.require_writable()?;
-    let subject = match kind {
-        CommandKind::Check(_) => "probes and preflight checks",
-        CommandKind::Confirm { .. } | CommandKind::Resume(_) => {
+    let submission = submission.into();
+    let subject = match submission.kind {
+        CommandKind::Check(_) | CommandKind::RetrySudo(_) => "probes and preflight checks",
+        CommandKind::Confirm(_) | CommandKind::Resume(_) => {
             "the captain to check the servers and the Kubernetes API again"
         }
         CommandKind::Power { .. } => "the BMC",
+        CommandKind::ReadBackups(_) => "the captain to read the backups",
+        CommandKind::CollectLogs(_) => "the captain to collect the logs",
         _ => "the captain",
     };
     let mut notice = WaitNotice::new();
-    match client::submit(&*opened.store, &actor(), kind, || {
+    match client::submit(&*opened.store, &actor(), submission, || {
         notice.print(ctx, subject);
         ensure_captain(ctx, opened).map(drop)
     })? {
-        CommandResult::Run(id) => Ok(Accepted::Run(id)),
-        CommandResult::Done(message) => Ok(Accepted::Done(message)),
-        CommandResult::Rejected(error) => Err(error.into()),
-        CommandResult::Backups(_) | CommandResult::Inspected(_) | CommandResult::Logs(_) => {
-            Err(unexpected_result())
-        }
-    }
-}
-
-/// Has the captain read from a backup destination. A rejection is an error.
-pub(super) fn query(
-    ctx: &mut CliContext<'_>,
-    opened: &OpenStore,
-    query: BackupQuery,
-) -> CliResult<CommandResult> {
-    let mut notice = WaitNotice::new();
-    match client::submit(
-        &*opened.store,
-        &actor(),
-        CommandKind::ReadBackups(query),
-        || {
-            notice.print(ctx, "the captain to read the backups");
-            ensure_captain(ctx, opened).map(drop)
-        },
-    )? {
         CommandResult::Rejected(error) => Err(error.into()),
         result => Ok(result),
     }
 }
 
-/// Has the captain collect logs, and returns the key for [`client::save_logs`].
-pub(super) fn collect_logs(
+/// Like [`submit_for_result`], for a command that returns no data.
+pub(super) fn submit(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
-    request: LogRequest,
-) -> CliResult<String> {
-    // The archive arrives through the active captain's cache.
-    client::require_observations(&*opened.store)?;
-    let mut notice = WaitNotice::new();
-    match client::submit(
-        &*opened.store,
-        &actor(),
-        CommandKind::CollectLogs(request),
-        || {
-            notice.print(ctx, "the captain to collect the logs");
-            ensure_captain(ctx, opened).map(drop)
-        },
-    )? {
-        CommandResult::Logs(key) => Ok(key),
-        CommandResult::Rejected(error) => Err(error.into()),
+    submission: impl Into<Submission>,
+) -> CliResult<Accepted> {
+    match submit_for_result(ctx, opened, submission)? {
+        CommandResult::Run(id) => Ok(Accepted::Run(id)),
+        CommandResult::Done(message) => Ok(Accepted::Done(message)),
         _ => Err(unexpected_result()),
     }
 }
 
 pub(super) fn unexpected_result() -> CliError {
     Diagnostic::new(ErrorKind::Internal, "unexpected response from the captain").into()
-}
-
-pub(super) fn submit_and_print(
-    ctx: &mut CliContext<'_>,
-    opened: &OpenStore,
-    kind: CommandKind,
-) -> CliResult {
-    let accepted = submit(ctx, opened, kind)?;
-    ctx.done(accepted.to_string())
-}
-
-/// Writes a change that needs no captain, and returns its message.
-pub(super) fn apply(
-    ctx: &CliContext<'_>,
-    opened: &OpenStore,
-    change: &Change,
-) -> CliResult<String> {
-    Ok(client::apply(&*opened.store, change, &actor(), ctx.now())?)
 }

@@ -1,4 +1,4 @@
-//! `pooldeck token`: creates, lists and revokes tokens for the HTTP API.
+//! `pooldeck token`: creates and lists tokens for the HTTP API.
 
 use clap::{Args, Subcommand, value_parser};
 use jiff::SignedDuration;
@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 use super::{
     CliContext, CliError, CliResult,
     args::example,
-    confirm, flags,
+    flags,
     json::{NewTokenJson, TokenJson, TokenListJson},
     session,
     table::{Align::Left, field, table},
@@ -19,7 +19,7 @@ use crate::{
         token::{PoolPattern, Token, TokenRole},
     },
     status::format::local_time,
-    store::{change::Change, host},
+    store::{command::CommandKind, host},
 };
 
 const MAX_TTL: SignedDuration = SignedDuration::from_hours(24 * 3650);
@@ -33,12 +33,6 @@ pub enum TokenCommand {
     /// List tokens with their scope, quota and expiry
     #[command(arg = flags::output(), after_help = example("token list"))]
     List,
-    /// Revoke a token at once, and end its quota
-    #[command(args = [flags::yes(), flags::output()], after_help = example("token revoke shop"))]
-    Revoke {
-        /// Token name
-        name: TokenName,
-    },
 }
 
 #[derive(Debug, Args)]
@@ -66,7 +60,6 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &TokenCommand) -> CliResult {
     match command {
         TokenCommand::Create(args) => create(ctx, args),
         TokenCommand::List => list(ctx),
-        TokenCommand::Revoke { name } => revoke(ctx, name),
     }
 }
 
@@ -99,7 +92,7 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
     let secret = (!ctx.flags.plan_only).then_some(secret);
     if secret.is_some() {
         ctx.require_writable()?;
-        session::apply(ctx, &opened, &Change::CreateToken(token.clone()))?;
+        session::submit(ctx, &opened, CommandKind::CreateToken(token.clone()))?;
     }
     if ctx.flags.json {
         let token = TokenJson::new(&token, &fleet);
@@ -163,23 +156,4 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
     });
     let heading = ["NAME", "ROLE", "POOLS", "QUOTA", "USED", "EXPIRES"].map(|it| (it, Left));
     ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
-}
-
-fn revoke(ctx: &mut CliContext<'_>, name: &TokenName) -> CliResult {
-    let opened = session::open_writable(ctx)?;
-    let token = opened.snapshot()?.tokens.remove(name);
-    if let Some(token) = &token {
-        if token.has_quota() {
-            let (limit, scope) = (token.limit(), token.scope());
-            ctx.warn(format!(
-                "its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` unless another quota applies"
-            ))?;
-        }
-        confirm::yes(ctx, &format!("revoke token {name}"))?;
-    }
-    let message = session::apply(ctx, &opened, &Change::RevokeToken(name.clone()))?;
-    if token.is_some_and(|it| it.role >= TokenRole::Operator) {
-        ctx.warn("kubeconfigs that it downloaded stay valid, and its runs continue")?;
-    }
-    ctx.done(message)
 }

@@ -1,13 +1,13 @@
 //! `pooldeck vm`: lists, creates and deletes VMs on Proxmox VE.
 
-use std::{net::Ipv4Addr, thread, time::Duration};
+use std::{thread, time::Duration};
 
-use clap::{Arg, Args, Subcommand, arg};
+use clap::Subcommand;
 
 use super::{
     CliContext, CliError, CliResult,
     args::example,
-    confirm, flags,
+    command, flags,
     json::{VmChangeJson, VmListJson},
     session,
     table::{
@@ -17,8 +17,9 @@ use super::{
 };
 use crate::{
     client::OpenStore,
+    commands,
     model::{
-        Bytes, Diagnostic, ErrorKind, ServerName,
+        Diagnostic, ErrorKind, ServerName,
         proxmox::Catalog,
         vm::{Vm, VmCommand, VmPhase, VmRequest},
     },
@@ -36,57 +37,10 @@ pub enum VmSubcommand {
     /// List pooldeck's VMs, and the Proxmox nodes and templates
     #[command(arg = flags::output(), after_help = example("vm list"))]
     List,
-    /// Clone a template and add the VM to the fleet as a spare
-    ///
-    /// Waits until SSH works. The defaults come from `pooldeck_proxmox` in the inventory.
-    #[command(args = [flags::plan_only(), flags::yes(), no_wait(), flags::output()])]
-    #[command(after_help = example("vm create --cores 8 --memory 32GiB"))]
-    Create(CreateArgs),
-    /// Destroy a VM that pooldeck created and that is in no pool
-    #[command(args = [flags::plan_only(), flags::confirm(), no_wait(), flags::output()])]
-    #[command(after_help = example("vm delete vm-01"))]
-    Delete {
-        /// VM name
-        name: ServerName,
-        /// Remove only pooldeck's record, and change nothing in Proxmox
-        #[arg(long)]
-        forget: bool,
-    },
 }
 
-#[derive(Debug, Args)]
-pub struct CreateArgs {
-    /// Server name [default: vm-01, vm-02 and so on]
-    name: Option<ServerName>,
-    /// Template to clone
-    #[arg(long, value_name = "NAME|VMID")]
-    template: Option<String>,
-    /// Proxmox node [default: the one with the most free memory]
-    #[arg(long)]
-    node: Option<String>,
-    /// Number of virtual CPUs
-    #[arg(long, value_name = "N")]
-    cores: Option<u32>,
-    /// Memory, such as 16GiB
-    #[arg(long, value_name = "SIZE")]
-    memory: Option<Bytes>,
-    /// Size of the boot disk, such as 100GiB
-    #[arg(long, value_name = "SIZE")]
-    disk: Option<Bytes>,
-    /// Address from the static range [default: the first free one]
-    #[arg(long, value_name = "IP")]
-    address: Option<Ipv4Addr>,
-}
-
-fn no_wait() -> Arg {
-    arg!(--"no-wait" "Return once the captain has accepted the change")
-}
-
-pub fn dispatch(ctx: &mut CliContext<'_>, command: &VmSubcommand) -> CliResult {
-    if !matches!(command, VmSubcommand::List) && !ctx.flags.plan_only {
-        ctx.require_writable()?;
-    }
-    let opened = session::open_for_planning(ctx)?;
+/// Checks that the client may see Proxmox. With `refreshes`, also has the captain read it again.
+pub fn prepare(ctx: &mut CliContext<'_>, opened: &OpenStore, refreshes: bool) -> CliResult<()> {
     if opened
         .rights(&opened.snapshot()?)
         .is_some_and(|it| !it.pools.is_empty())
@@ -99,17 +53,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &VmSubcommand) -> CliResult {
             .with_hint("use a token that was created without `--pool`")
             .into());
     }
-    match command {
-        VmSubcommand::List => list(ctx, &opened),
-        VmSubcommand::Create(args) => create(ctx, &opened, args),
-        VmSubcommand::Delete { name, forget } => delete(ctx, &opened, name, *forget),
-    }
-}
-
-/// Asks the captain to read the nodes and templates again, unless `--read-only` is set. A failure
-/// to read them is not returned here, but by the next snapshot's `catalog`.
-fn refresh(ctx: &mut CliContext<'_>, opened: &OpenStore) -> CliResult<()> {
-    if ctx.global.read_only {
+    if !refreshes || ctx.global.read_only {
         return Ok(());
     }
     match session::submit(ctx, opened, CommandKind::Vm(VmCommand::Refresh)) {
@@ -119,8 +63,9 @@ fn refresh(ctx: &mut CliContext<'_>, opened: &OpenStore) -> CliResult<()> {
     }
 }
 
-fn list(ctx: &mut CliContext<'_>, opened: &OpenStore) -> CliResult {
-    refresh(ctx, opened)?;
+pub fn list(ctx: &mut CliContext<'_>) -> CliResult {
+    let opened = session::open_for_planning(ctx)?;
+    prepare(ctx, &opened, true)?;
     let status = opened.status()?;
     let snapshot = &status.snapshot;
     let catalog = snapshot.catalog();
@@ -150,7 +95,7 @@ fn vm_table(ctx: &CliContext<'_>, status: &FleetStatus) -> Vec<String> {
             vm.spec.size.cores.to_string(),
             vm.spec.size.memory.to_string(),
             or_dash(vm.address()),
-            vm.by.clone(),
+            vm.by.to_string(),
             vms::describe(status, vm, ctx.now()),
         ]
     };
@@ -199,26 +144,25 @@ fn catalog_tables(catalog: &Catalog) -> Vec<String> {
     .concat()
 }
 
-fn create(ctx: &mut CliContext<'_>, opened: &OpenStore, args: &CreateArgs) -> CliResult {
-    refresh(ctx, opened)?;
-    let request = VmRequest {
-        name: args.name.clone(),
-        template: args.template.clone(),
-        node: args.node.clone(),
-        cores: args.cores,
-        memory: args.memory,
-        disk: args.disk,
-        address: args.address,
-        pool: None,
-    };
-    let preview = VmPreview::create(&opened.snapshot()?, &request)?;
-    let (name, request) = (preview.spec.name.clone(), preview.spec.request());
-    apply(
-        ctx,
-        opened,
-        preview,
-        |ctx| confirm::yes(ctx, "create this VM").map(|()| VmCommand::Create(request)),
-        |vm, _| match vm.map(|vm| (vm, vm.phase)) {
+/// Creates or deletes a VM, and waits for the result.
+pub fn change(ctx: &mut CliContext<'_>, opened: &OpenStore, command: &VmCommand) -> CliResult {
+    match command {
+        VmCommand::Create(request) => create(ctx, opened, command, request),
+        VmCommand::Delete { name, forget } => delete(ctx, opened, command, name, *forget),
+        VmCommand::Refresh | VmCommand::Reconnect(_) => Err(session::unexpected_result()),
+    }
+}
+
+fn create(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    command: &VmCommand,
+    request: &VmRequest,
+) -> CliResult {
+    let preview = VmPreview::create(&opened.snapshot()?, request)?;
+    let name = preview.spec.name.clone();
+    apply(ctx, opened, preview, command, |vm, _| {
+        match vm.map(|vm| (vm, vm.phase)) {
             Some((_, VmPhase::Cloning | VmPhase::Starting)) => None,
             Some((vm, VmPhase::Ready)) => Some(Ok(format!(
                 "created {name} at {}; SSH works",
@@ -235,29 +179,23 @@ fn create(ctx: &mut CliContext<'_>, opened: &OpenStore, args: &CreateArgs) -> Cl
                 });
                 Some(Err(error.context(format!("failed to create {name}"))))
             }
-        },
-    )
+        }
+    })
 }
 
 fn delete(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
+    command: &VmCommand,
     name: &ServerName,
     forget: bool,
 ) -> CliResult {
     let preview = VmPreview::delete(&opened.snapshot()?, name, forget)?;
-    let reason = preview.warnings.first().cloned().unwrap_or_default();
     apply(
         ctx,
         opened,
         preview,
-        |ctx| {
-            Ok(VmCommand::Delete {
-                name: name.clone(),
-                forget,
-                typed: Some(confirm::name(ctx, name.as_str(), &reason)?),
-            })
-        },
+        command,
         // A record in another phase is that of a new VM with the same name.
         |vm, accepted| match vm.filter(|vm| vm.phase == VmPhase::Deleting) {
             None if forget => Some(Ok(accepted.to_owned())),
@@ -270,24 +208,26 @@ fn delete(
     )
 }
 
-/// Shows the preview, submits the command that `confirmed` returns, and polls the VM's record until
+/// Shows the preview, submits the command, and polls the VM's record until
 /// `outcome` returns a result. `outcome` receives the record and the captain's answer to the
 /// command.
 fn apply(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
     preview: VmPreview,
-    confirmed: impl FnOnce(&mut CliContext<'_>) -> CliResult<VmCommand>,
+    command: &VmCommand,
     outcome: impl Fn(Option<&Vm>, &str) -> Option<Result<String, Diagnostic>>,
 ) -> CliResult {
+    let kind = CommandKind::Vm(command.clone());
+    let confirmation = commands::preview(&opened.snapshot()?, &kind, ctx.now())?;
     let mut lines = vec![preview.title.clone()];
     lines.extend(preview.fields.iter().map(|(label, it)| field(label, it)));
     lines.extend(preview.warnings.iter().map(|it| field("Warning", it)));
     let waits = !ctx.flags.plan_only && ctx.flags.wait != Some(false);
     if !ctx.flags.plan_only {
         lines.iter().try_for_each(|line| ctx.note(line))?;
-        let command = CommandKind::Vm(confirmed(ctx)?);
-        let mut message = session::submit(ctx, opened, command)?.to_string();
+        let mut message =
+            command::confirm_and_submit(ctx, opened, &kind, &confirmation)?.to_string();
         if waits {
             message = follow(ctx, opened, &preview.spec.name, |vm| outcome(vm, &message))?;
         }

@@ -6,12 +6,12 @@ use jiff::Timestamp;
 
 use super::POLL_INTERVAL;
 use crate::{
-    model::{Diagnostic, ErrorKind},
+    commands,
+    model::{Actor, Diagnostic, ErrorKind},
     plan::{self, Plan, Request},
     store::{
         Store, StoreError,
-        change::Change,
-        command::{Command, CommandKind, CommandResult},
+        command::{Command, CommandResult, Submission},
         heartbeat::ControllerStatus,
         snapshot::{self, Snapshot},
     },
@@ -46,36 +46,29 @@ pub fn plan(
     }
 }
 
-/// Writes a change; see [`Change::commit`]. A remote captain replaces `by` with the token's name
-/// and `at` with its own time.
-pub fn apply(
+/// Sends a command without waiting; see [`commands::execute`]. A remote captain replaces `by` with
+/// the token's name and `at` with its own time.
+pub fn send(
     store: &dyn Store,
-    change: &Change,
-    by: &str,
+    by: &Actor,
+    submission: impl Into<Submission>,
     at: Timestamp,
 ) -> Result<String, Diagnostic> {
     match store.remote() {
-        Some(remote) => remote.apply(change),
-        None => change.commit(store, by, at),
+        Some(remote) => remote.send(&submission.into()),
+        None => commands::execute(store, &Command::new(by.clone(), at, submission)),
     }
 }
 
 /// Removes a pending command. Returns `false` if the captain has already acted on it.
 pub fn withdraw(store: &dyn Store, key: &str) -> Result<bool, Diagnostic> {
-    // A withdrawal is not audited, so it needs no actor.
-    match apply(
-        store,
-        &Change::Withdraw(key.to_owned()),
-        "",
-        Timestamp::now(),
-    ) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind == ErrorKind::FailedPrecondition => Ok(false),
-        Err(error) => Err(error),
+    match store.remote() {
+        Some(remote) => remote.withdraw(key),
+        None => Ok(Command::withdraw(store, key)?),
     }
 }
 
-/// Queues a command and waits for the captain's result.
+/// Sends a command and waits for its result.
 ///
 /// `ensure_captain` is called on every poll, because an idle captain may exit at any moment.
 ///
@@ -84,15 +77,22 @@ pub fn withdraw(store: &dyn Store, key: &str) -> Result<bool, Diagnostic> {
 /// a later captain does not execute what was reported as failed.
 pub fn submit<E>(
     store: &dyn Store,
-    by: &str,
-    kind: CommandKind,
+    by: &Actor,
+    submission: impl Into<Submission>,
     mut ensure_captain: impl FnMut() -> Result<(), E>,
 ) -> Result<CommandResult, E>
 where
     E: From<Diagnostic> + From<StoreError>,
 {
-    let timeout = kind.timeout().unsigned_abs();
-    let key = apply(store, &Change::Enqueue(kind), by, Timestamp::now())?;
+    let submission = submission.into();
+    let (timeout, is_direct) = (
+        submission.kind.timeout().unsigned_abs(),
+        submission.kind.is_direct(),
+    );
+    let key = send(store, by, submission, Timestamp::now())?;
+    if is_direct {
+        return Ok(CommandResult::Done(key));
+    }
     let started = Instant::now();
     let mut last_version = None;
     while started.elapsed() < timeout {

@@ -19,7 +19,7 @@ use std::time::Duration;
 pub use self::{
     api::{ApiClient, STANDBY_HEADER, VERSION_HEADER},
     autostart::{CaptainLauncher, has_captain, require_observations, write_reader_heartbeat},
-    command::{apply, plan, preview, submit, withdraw},
+    command::{plan, preview, send, submit, withdraw},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
     logs::save_logs,

@@ -17,7 +17,7 @@ use crate::{
     plan::{Plan, Request},
     store::{
         Commit, Lease, Remote, RestoredState, Revision, Store, StoreError, Versioned,
-        change::Change,
+        command::Submission,
         record::cache_key,
         replica::{Digests, Entry, Update},
     },
@@ -133,10 +133,18 @@ fn unsupported<T>() -> Result<T, StoreError> {
 }
 
 impl Remote for RemoteStore {
-    fn apply(&self, change: &Change) -> Result<String, Diagnostic> {
+    fn send(&self, submission: &Submission) -> Result<String, Diagnostic> {
         let result = self
             .api
-            .call(&Method::POST, "internal/changes", Some(change));
+            .call(&Method::POST, "internal/changes", Some(submission));
+        self.lock().is_outdated = true;
+        result
+    }
+
+    fn withdraw(&self, key: &str) -> Result<bool, Diagnostic> {
+        let result = self
+            .api
+            .call(&Method::POST, "internal/withdrawals", Some(&key));
         self.lock().is_outdated = true;
         result
     }

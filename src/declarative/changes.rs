@@ -14,8 +14,9 @@ use super::{
 use crate::{
     model::{
         AutomationMode, AutomationSettings, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet,
-        Observed, Pool, PoolName, Role, SizeChange,
+        Observed, Pool, PoolName, PoolUpdate, Role, SizeChange,
         addon::{AddonName, Assignment, Capability, InstalledAddon},
+        pool_update::{AutomationUpdate, BackupUpdate},
         release,
     },
     ops::{
@@ -23,7 +24,6 @@ use crate::{
         Upgrade,
     },
     plan::{addons::AddonSelection, endpoint::EndpointRequest, workers::near_match_floor},
-    store::metadata::MetadataUpdate,
 };
 
 /// One run or settings command that brings a pool closer to its description.
@@ -64,9 +64,7 @@ impl ChangeKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     Run(Box<Request>),
-    Update(MetadataUpdate),
-    /// Turns protection on or off. Turning it off requires the pool name.
-    Protect(bool),
+    Update(Box<PoolUpdate>),
 }
 
 /// A field whose value differs from the file.
@@ -486,7 +484,12 @@ impl Comparison<'_> {
         let current = pool.is_none_or(|it| it.protected);
         if let Some(on) = self.spec.protected.filter(|it| *it != current) {
             let differences = vec![Difference::changed("protected", current, on)];
-            self.push(ChangeKind::Protection, differences, Effect::Protect(on));
+            let update = PoolUpdate::protect(self.diff.pool.clone(), on);
+            self.push(
+                ChangeKind::Protection,
+                differences,
+                Effect::Update(Box::new(update)),
+            );
         }
     }
 
@@ -504,12 +507,16 @@ impl Comparison<'_> {
             Err(error) => self.reject("backups", error),
             Ok(settings) => {
                 let specs = [old, settings.as_ref()].map(BackupSpec::from);
-                let update = MetadataUpdate::Backups {
-                    pool: self.diff.pool.clone(),
-                    settings,
+                let update = PoolUpdate {
+                    backups: BackupUpdate::to(settings),
+                    ..PoolUpdate::new(self.diff.pool.clone())
                 };
                 let differences = differing_fields("backups", &specs);
-                self.push(ChangeKind::Backups, differences, Effect::Update(update));
+                self.push(
+                    ChangeKind::Backups,
+                    differences,
+                    Effect::Update(Box::new(update)),
+                );
             }
         }
     }
@@ -522,11 +529,15 @@ impl Comparison<'_> {
         }
         let differences =
             differing_fields("automation", &[old, settings].map(AutomationSpec::from));
-        let update = MetadataUpdate::Automation {
-            pool: self.diff.pool.clone(),
-            settings,
+        let update = PoolUpdate {
+            automation: AutomationUpdate::between(old, settings),
+            ..PoolUpdate::new(self.diff.pool.clone())
         };
-        self.push(ChangeKind::Automation, differences, Effect::Update(update));
+        self.push(
+            ChangeKind::Automation,
+            differences,
+            Effect::Update(Box::new(update)),
+        );
         // The autoscaler starts after the runs and stops before them, so that it never competes.
         if old.autoscale != AutomationMode::Off && settings.autoscale == AutomationMode::Off {
             self.diff.changes.rotate_right(1);

@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bytes, Capacity, Diagnostic};
 
-/// Recorded as the author of automatic prewarm runs.
-pub const WARM_SPARES: &str = "captain (warm spares)";
-
 /// A controller that starts runs by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "kebab-case")]
@@ -20,25 +17,6 @@ pub enum Automation {
     Autoscale,
     /// Renews control-plane certificates.
     AutoRenew,
-}
-
-impl Automation {
-    /// Returns the author recorded in this controller's runs and audit entries. It cannot be
-    /// mistaken for an operator, who is recorded as `user@host`.
-    pub const fn actor(self) -> &'static str {
-        match self {
-            Self::AutoHeal => "captain (auto-heal)",
-            Self::Autoscale => "captain (autoscale)",
-            Self::AutoRenew => "captain (auto-renew)",
-        }
-    }
-
-    /// The inverse of [`Self::actor`].
-    pub fn from_actor(actor: &str) -> Option<Self> {
-        [Self::AutoHeal, Self::Autoscale, Self::AutoRenew]
-            .into_iter()
-            .find(|it| it.actor() == actor)
-    }
 }
 
 /// `propose` raises an alert with a plan. Only `auto` acts without confirmation.

@@ -3,8 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::script_output::{self, RecordTag};
-
 /// What a drill measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrillReport {
@@ -33,12 +31,6 @@ pub struct Latency {
 }
 
 impl DrillReport {
-    /// Reads the record that `assets/steps/measure-drill.sh` prints. `None` if `output` has no valid one.
-    pub fn parse(output: &str) -> Option<Self> {
-        let record = script_output::records(output, RecordTag::Drill).last()?;
-        serde_json::from_str(record).ok()
-    }
-
     /// Returns the share of failed requests, from 0 to 100. `None` if there were no requests.
     pub fn error_percent(&self) -> Option<f64> {
         (self.requests > 0)

@@ -3,6 +3,7 @@
 //! This module performs no I/O and never reads the clock.
 
 pub mod access;
+mod actor;
 pub mod addon;
 pub mod archive;
 pub mod automation;
@@ -33,6 +34,7 @@ pub mod overrides;
 pub mod plural;
 pub mod pods;
 pub mod pool;
+pub mod pool_update;
 pub mod pool_usage;
 pub mod power;
 pub mod preflight;
@@ -63,6 +65,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    actor::{Actor, Housekeeping},
     archive::{ArchiveSummary, ArchivedPool},
     automation::{Automation, AutomationMode, AutomationSettings},
     backup::BackupStatus,
@@ -81,6 +84,7 @@ pub use self::{
     note::{Maintenance, Note},
     observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
     pool::{Member, Pool, Role},
+    pool_update::PoolUpdate,
     preflight::{MIN_DISK, PreflightFinding, PreflightReport},
     quarantine::Quarantine,
     repos::Repos,

@@ -26,8 +26,8 @@ pub enum RecordTag {
     Blocked,
     /// A [`PreflightFinding`].
     Finding,
-    /// A [`DrillReport`](super::drill::DrillReport) as JSON.
-    Drill,
+    /// The result of a step, as JSON.
+    Result,
 }
 
 impl RecordTag {
@@ -57,7 +57,7 @@ pub fn display(line: &str) -> Option<String> {
         Some((RecordTag::Pod | RecordTag::Progress, text)) => Some(text.to_owned()),
         Some((RecordTag::Blocked, text)) => BlockedPod::parse(text).map(|it| it.to_string()),
         Some((RecordTag::Finding, text)) => PreflightFinding::parse(text).map(|it| it.to_string()),
-        Some((RecordTag::Drill, _)) => None,
+        Some((RecordTag::Result, _)) => None,
         Some((tag, text)) => Some(format!("{tag}: {text}")),
     }
 }

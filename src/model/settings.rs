@@ -76,11 +76,20 @@ impl fmt::Display for ReadyTimeout {
 }
 
 /// A change to some of the [`FleetSettings`]. Displays as `warm-spares=2 reserve-spares=1`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+#[group(required = true)]
 pub struct FleetSettingsUpdate {
+    /// Spares to keep warm for each pool; the captain prewarms them without confirmation
+    #[arg(long, value_name = "N")]
     pub warm_spares: Option<u32>,
+    /// Spares that autoscaling leaves for healing
+    #[arg(long, value_name = "N")]
     pub reserve_spares: Option<u32>,
+    /// Servers that auto-heal may act on per hour in each pool; with 0 it only proposes
+    #[arg(long, value_name = "N")]
     pub max_repairs_per_hour: Option<u32>,
+    /// How long to wait for a node whose pods are still starting (initially 15m)
+    #[arg(long, value_name = "DURATION")]
     pub ready_timeout: Option<ReadyTimeout>,
 }
 

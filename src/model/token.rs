@@ -14,10 +14,6 @@ use super::{
 /// Prefix of every token secret, which lets secret scanners recognize it.
 const SECRET_PREFIX: &str = "pooldeck_";
 
-/// Prefix of a token's actor name. A login name cannot contain a colon, so no other actor starts
-/// with it.
-const ACTOR_PREFIX: &str = "token:";
-
 /// What a token may do. Each role includes the previous one.
 #[derive(
     Debug,
@@ -128,14 +124,8 @@ impl Token {
         name.parse().ok()
     }
 
-    /// Returns how the audit log names the token: `token:shop`.
-    pub fn actor(&self) -> String {
-        format!("{ACTOR_PREFIX}{}", self.name)
-    }
-
-    /// Returns the token's name if `actor` comes from [`Self::actor`].
-    pub fn name_of_actor(actor: &str) -> Option<&str> {
-        actor.strip_prefix(ACTOR_PREFIX)
+    pub fn actor(&self) -> super::Actor {
+        super::Actor::Token(self.name.clone())
     }
 
     /// Rejects a scope or quota that the role would ignore.

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Automation, Bytes, Capacity, Diagnostic, PoolName, ServerName, proxmox::Template};
+use super::{Bytes, Capacity, Diagnostic, PoolName, ServerName, proxmox::Template};
 
 /// What a client can ask about VMs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,25 +26,35 @@ pub enum VmCommand {
         name: ServerName,
         /// Remove only the record, and change nothing in Proxmox.
         forget: bool,
-        /// The typed confirmation, which must equal `name`.
-        typed: Option<String>,
     },
 }
 
 /// A request for a VM. Unset fields come from the settings or are chosen automatically.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
 #[serde(default)]
 pub struct VmRequest {
+    /// Server name [default: vm-01, vm-02 and so on]
     pub name: Option<ServerName>,
-    /// A name or VMID.
+    /// Template to clone
+    #[arg(long, value_name = "NAME|VMID")]
     pub template: Option<String>,
+    /// Proxmox node [default: the one with the most free memory]
+    #[arg(long)]
     pub node: Option<String>,
+    /// Number of virtual CPUs
+    #[arg(long, value_name = "N")]
     pub cores: Option<u32>,
+    /// Memory, such as 16GiB
+    #[arg(long, value_name = "SIZE")]
     pub memory: Option<Bytes>,
+    /// Size of the boot disk, such as 100GiB
+    #[arg(long, value_name = "SIZE")]
     pub disk: Option<Bytes>,
-    /// An address from the static range.
+    /// Address from the static range [default: the first free one]
+    #[arg(long, value_name = "IP")]
     pub address: Option<Ipv4Addr>,
     /// The pool for which automation wants the VM. It becomes an ordinary spare.
+    #[arg(skip)]
     pub pool: Option<PoolName>,
 }
 
@@ -176,7 +186,7 @@ pub struct Vm {
     /// A unique word in the VM's description. It proves ownership, because VMIDs are reused.
     pub marker: String,
     /// The operator or [`Automation::actor`] that asked for it.
-    pub by: String,
+    pub by: super::Actor,
     /// See [`VmRequest::pool`].
     pub pool: Option<PoolName>,
     pub created_at: Timestamp,
@@ -192,7 +202,7 @@ pub struct Vm {
 impl Vm {
     /// Returns whether automation requested the VM.
     pub fn is_automatic(&self) -> bool {
-        Automation::from_actor(&self.by).is_some()
+        self.by.is_automatic()
     }
 
     pub const fn is_being_created(&self) -> bool {

@@ -24,8 +24,10 @@ use crate::{
 };
 
 /// Cleans up a server that left a pool without verified cleanup.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
 pub struct Clean {
+    /// Server name
+    #[arg(value_name = "NAME")]
     pub server: ServerName,
 }
 

@@ -12,10 +12,13 @@ use crate::{
 };
 
 /// Destroys a pool.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
 pub struct Destroy {
+    /// Pool name
+    #[arg(value_name = "NAME")]
     pub pool: PoolName,
-    /// Skip pod eviction. Required when the Kubernetes API is down.
+    /// Do not evict pods first (required if the API server is unreachable)
+    #[arg(long)]
     pub without_drain: bool,
 }
 

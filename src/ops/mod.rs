@@ -1,7 +1,7 @@
 //! Operations: each module turns one kind of request into a plan.
 //!
 //! To add an operation, write a module whose argument struct implements `Operation`, list it in
-//! `operations!` below, and add its subcommand to the CLI.
+//! `operations!` below, and add it to `commands/registry.rs`.
 
 pub mod addon;
 pub mod adopt;
@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::resize::IfBlocked;
 use crate::{
-    model::{Diagnostic, PoolName, ServerName},
+    model::{Diagnostic, PoolName, ServerName, token::TokenRole},
     plan::{Plan, PlanContext, PlanError, command::CommandLine, draft::Draft},
 };
 
@@ -75,7 +75,7 @@ pub(crate) trait Operation {
 }
 
 macro_rules! operations {
-    ($($module:ident::$name:ident,)*) => {
+    ($($module:ident::$name:ident: $role:ident,)*) => {
         pub use self::{$($module::$name),*};
 
         /// An operation with its arguments. Displays as the equivalent command line.
@@ -97,36 +97,44 @@ macro_rules! operations {
                     $(Self::$name(arguments) => arguments,)*
                 }
             }
+
+            /// Returns the least role with which an API token may apply the request. Some arguments
+            /// need more; see `commands::Authorizer`.
+            pub const fn role(&self) -> TokenRole {
+                match self {
+                    $(Self::$name(_) => TokenRole::$role,)*
+                }
+            }
         }
     };
 }
 
 operations! {
-    create::Create,
-    adopt::Adopt,
-    resize::Resize,
-    resize_control_planes::ResizeControlPlanes,
-    set_endpoint::SetEndpoint,
-    destroy::Destroy,
-    reboot::Reboot,
-    drill::Drill,
-    renew_certs::RenewCerts,
-    upgrade::Upgrade,
-    reconfigure::Reconfigure,
-    repair::Repair,
-    repair_pool::RepairPool,
-    replace::Replace,
-    set_sources::SetSources,
-    move_server::Move,
-    prewarm::Prewarm,
-    clean::Clean,
-    maintain::Maintain,
-    maintain::Return,
-    backup::Backup,
-    restore::Restore,
-    addon::EnableAddons,
-    addon::UpgradeAddons,
-    addon::DisableAddons,
+    create::Create: Operator,
+    adopt::Adopt: Admin,
+    resize::Resize: Operator,
+    resize_control_planes::ResizeControlPlanes: Operator,
+    set_endpoint::SetEndpoint: Operator,
+    destroy::Destroy: Operator,
+    reboot::Reboot: Operator,
+    drill::Drill: Operator,
+    renew_certs::RenewCerts: Operator,
+    upgrade::Upgrade: Operator,
+    reconfigure::Reconfigure: Admin,
+    repair::Repair: Operator,
+    repair_pool::RepairPool: Operator,
+    replace::Replace: Admin,
+    set_sources::SetSources: Admin,
+    move_server::Move: Operator,
+    prewarm::Prewarm: Admin,
+    clean::Clean: Admin,
+    maintain::Maintain: Operator,
+    maintain::Return: Operator,
+    backup::Backup: Operator,
+    restore::Restore: Admin,
+    addon::EnableAddons: Operator,
+    addon::UpgradeAddons: Operator,
+    addon::DisableAddons: Operator,
 }
 
 impl Request {

@@ -69,13 +69,26 @@ impl Resize {
 }
 
 /// What to do when a drain is still blocked at its timeout.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    clap::ValueEnum,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum IfBlocked {
-    /// Wait for the operator.
+    /// Wait for `pooldeck run resolve`.
     Wait,
     /// Uncordon the server and keep it in the pool.
     #[serde(rename = "skip")]
+    #[value(name = "skip")]
     #[default]
     Revert,
     /// Keep the server and suggest another one to remove.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BlockedPod, Reply};
 use crate::{
-    model::{Diagnostic, Epoch, RunId, ServerName, drill::DrillReport},
+    model::{Diagnostic, Epoch, RunId, ServerName},
     plan::{StepId, pods::ActualPods},
 };
 
@@ -120,10 +120,8 @@ pub enum EventKind {
         /// The servers and the command to run.
         text: Diagnostic,
     },
-    /// A step's check reported the result of a drill.
-    Measured {
-        report: DrillReport,
-    },
+    /// A step's check printed a result.
+    Reported(super::StepResult),
     /// The plan's next plan was started as this run.
     Continued {
         run: RunId,

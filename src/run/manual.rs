@@ -398,7 +398,7 @@ fn cancelled(run: &Run) -> Option<Run> {
         return None;
     }
     let cancel = EventKind::RollingBack {
-        by: String::new(),
+        by: "".into(),
         cause: RollbackCause::Cancel,
     };
     let mut cancelled = run.clone();

@@ -3,12 +3,12 @@
 //! This module performs no I/O. It decides which steps are ready, and the captain executes them.
 
 pub mod drain;
-mod drill;
 pub mod estimate;
 pub mod event;
 pub mod manual;
 pub mod operator;
 mod policy;
+mod result;
 mod schedule;
 
 use std::{
@@ -26,14 +26,12 @@ pub use self::{
     event::{Event, EventKind, Outcome, RollbackCause},
     operator::{AnswerRequest, RecordedAnswer, Reply, ResumePreview},
     policy::{Departure, Direction},
+    result::StepResult,
     schedule::{Job, MAX_RETRY_DELAY},
 };
 pub use crate::model::blocked_pod::{BlockCause, BlockedPod};
 use crate::{
-    model::{
-        Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName,
-        drill::DrillReport,
-    },
+    model::{Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName},
     plan::{
         Plan, RunsOn, Step, StepId, Undo,
         pods::{ActualPods, WorkloadImpact},
@@ -50,7 +48,7 @@ pub struct RunRecord {
     /// thousand steps.
     pub plan: Arc<Plan>,
     /// The operator who confirmed the plan, as `user@host`.
-    pub by: String,
+    pub by: crate::model::Actor,
     pub accepted: Timestamp,
 }
 
@@ -88,7 +86,8 @@ pub struct Run {
     pub outcome: Option<Outcome>,
     /// What became of each workload of the plan, if that was observed.
     pub actual_pods: Option<Vec<ActualPods>>,
-    pub drill: Option<DrillReport>,
+    /// The latest result of each kind of step.
+    pub results: BTreeMap<crate::steps::Action, StepResult>,
     /// When steps continued after a pause, a wait or a change of captain.
     continued_at: Vec<Timestamp>,
     /// Number of events applied, which is also the next sequence number.
@@ -216,7 +215,7 @@ impl Run {
 
     /// Returns the controller that started the run, or `None` for any other run.
     pub fn automation(&self) -> Option<Automation> {
-        Automation::from_actor(&self.record.by)
+        self.record.by.automation()
     }
 
     /// Returns whether the run has not ended.
@@ -297,7 +296,7 @@ impl Run {
             interventions: Vec::new(),
             outcome: None,
             actual_pods: None,
-            drill: None,
+            results: BTreeMap::new(),
             continued_at: Vec::new(),
             events: 0,
             last_event_at: record.accepted,
@@ -528,7 +527,7 @@ impl Run {
                     self.repeat_drain(server, at);
                 }
             }
-            EventKind::Measured { report } => self.drill = Some(*report),
+            EventKind::Reported(result) => drop(self.results.insert(result.action, result.clone())),
             EventKind::Continued { run } => self.next = Some(*run),
             EventKind::Proposed { text } => self.proposed = Some(text.clone()),
             EventKind::Ended { outcome } => self.outcome = Some(outcome.clone()),
@@ -883,7 +882,7 @@ impl Event {
                 | EventKind::Answered { .. }
                 | EventKind::Proposed { .. }
                 | EventKind::Continued { .. }
-                | EventKind::Measured { .. }
+                | EventKind::Reported(_)
                 | EventKind::Ended { .. }
         )
     }

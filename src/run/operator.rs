@@ -34,8 +34,6 @@ pub struct AnswerRequest {
     pub run: RunId,
     pub server: ServerName,
     pub reply: Reply,
-    /// The typed confirmation, if the reply requires one.
-    pub typed: Option<String>,
 }
 
 /// An answer recorded in the journal.
@@ -82,17 +80,11 @@ impl Run {
         pool.map_or_else(|| server.to_string(), |pool| format!("{pool} {server}"))
     }
 
-    /// Validates an answer and returns the events to record. `protected` is the pool's current
-    /// setting.
+    /// Validates an answer and returns the events to record.
     ///
     /// # Errors
-    /// If the answer does not apply to the run's state or lacks its confirmation.
-    pub fn answer(
-        &self,
-        answer: &AnswerRequest,
-        by: &str,
-        protected: bool,
-    ) -> Result<Vec<EventKind>, Diagnostic> {
+    /// If the answer does not apply to the run's state.
+    pub fn answer(&self, answer: &AnswerRequest, by: &str) -> Result<Vec<EventKind>, Diagnostic> {
         let AnswerRequest { server, reply, .. } = answer;
         let id = self.id();
         if let Some(outcome) = &self.outcome {
@@ -115,7 +107,6 @@ impl Run {
             }
             Reply::Force(keys) => {
                 self.check_overrides(server, keys)?;
-                check_confirmation(answer, &self.force_confirmation(server, protected))?;
                 Vec::new()
             }
             Reply::Skip if self.is_joining(server) => self.skip_joining(server, by)?,
@@ -385,17 +376,6 @@ impl Run {
         let mut steps = self.progress();
         steps.any(|(step, progress)| step.target == *server && progress.attempt > 0)
     }
-}
-
-fn check_confirmation(answer: &AnswerRequest, required: &str) -> Result<(), Diagnostic> {
-    if answer.typed.as_deref() == Some(required) {
-        return Ok(());
-    }
-    Err(Diagnostic::new(
-        ErrorKind::FailedPrecondition,
-        format!("forcing a drain requires typing `{required}`"),
-    )
-    .with_hint(format!("pass `--confirm \"{required}\"`")))
 }
 
 /// `MemTotal` varies slightly between boots and kernels. A missing DIMM exceeds this tolerance.

@@ -42,9 +42,12 @@ impl Run {
             EventKind::Blocked { step, pods } if self.is_reported(*step, pods) => {
                 return Vec::new();
             }
-            EventKind::Measured { report } => {
-                let report = self.with_node_recovery(*report);
-                return vec![EventKind::Measured { report }];
+            EventKind::Reported(result) => {
+                let reboot_seconds = self.reboot_seconds();
+                return vec![EventKind::Reported(super::StepResult {
+                    reboot_seconds,
+                    ..result.clone()
+                })];
             }
             _ => (),
         }

@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 
 use super::format::elapsed;
-use crate::model::drill::DrillReport;
+use crate::{model::drill::DrillReport, run::Run, steps::Action};
 
 const UNKNOWN: &str = "unknown";
 
@@ -91,4 +91,13 @@ mod tests {
             ]
         );
     }
+}
+
+/// Returns the run's drill report, if it has one.
+pub fn report(run: &Run) -> Option<DrillReport> {
+    let result = run.results.get(&Action::MeasureDrill)?;
+    Some(DrillReport {
+        node_recovery_seconds: result.reboot_seconds,
+        ..result.decode()?
+    })
 }

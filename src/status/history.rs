@@ -65,7 +65,7 @@ fn audit_entry(name: &str, audit: &AuditEntry) -> HistoryEntry {
     HistoryEntry {
         key: HistoryKey::Audit(name.to_owned()),
         at: audit.at,
-        by: audit.by.clone(),
+        by: audit.by.to_string(),
         description,
         plan: None,
         health: Some(health),
@@ -87,7 +87,7 @@ fn run_entries(run: &Run) -> Vec<HistoryEntry> {
     let mut history = vec![entry(
         0,
         record.accepted,
-        &record.by,
+        &record.by.to_string(),
         format!("confirmed: {title}"),
         None,
     )];

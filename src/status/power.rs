@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use super::{FleetStatus, format, runbook};
+use super::{format, runbook};
 use crate::{
     model::{
         AutomationMode, Diagnostic, Pool, Role, ServerName,
@@ -49,15 +49,15 @@ impl PowerPreview {
     /// # Errors
     /// If the action is not allowed whatever the BMC reports.
     pub fn new(
-        status: &FleetStatus,
+        snapshot: &Snapshot,
         name: &ServerName,
         action: PowerAction,
         now: Timestamp,
     ) -> Result<Self, Diagnostic> {
         let Snapshot {
             fleet, observed, ..
-        } = &status.snapshot;
-        status.snapshot.bmc_for(name, action)?;
+        } = snapshot;
+        snapshot.bmc_for(name, action)?;
         let interrupts = action.cuts_power() && fencing(fleet, observed, name, now) != Fencing::Off;
         let mut warnings = Vec::new();
         let (mut risk, mut confirm) = (None, name.to_string());
@@ -73,9 +73,9 @@ impl PowerPreview {
                     .map(|run| format!("run {run} is changing {name} and is interrupted")),
             );
             if let Some(pool) = fleet.pool_of(name) {
-                warnings.extend(member_warnings(status, pool, name, now));
+                warnings.extend(member_warnings(snapshot, pool, name));
                 let health = PoolHealth::new(fleet, observed, pool, now);
-                let remaining = health.voters_after_power_loss(name, &[]);
+                let remaining = health.voters_after_power_loss(name, &snapshot.losing_power());
                 let pool = &pool.name;
                 let warning = match remaining {
                     Ok(None) => None,
@@ -93,7 +93,7 @@ impl PowerPreview {
                 warnings.extend(warning);
             }
         } else if matches!(action, PowerAction::On | PowerAction::Cycle) {
-            if let Some(warning) = runbook::replaced_control_plane(&status.snapshot, name) {
+            if let Some(warning) = runbook::replaced_control_plane(snapshot, name) {
                 risk = Some("the nodes may connect to the old cluster".to_owned());
                 warnings.push(warning);
             } else if let Some(cleanup) = fleet.pending_cleanups.get(name) {
@@ -112,13 +112,8 @@ impl PowerPreview {
     }
 }
 
-fn member_warnings(
-    status: &FleetStatus,
-    pool: &Pool,
-    name: &ServerName,
-    now: Timestamp,
-) -> Vec<String> {
-    let cluster = status.cluster(&pool.name, now);
+fn member_warnings(snapshot: &Snapshot, pool: &Pool, name: &ServerName) -> Vec<String> {
+    let cluster = snapshot.observed.reachable_cluster(&pool.name);
     let node = |name: &ServerName| cluster?.nodes.get(name.as_str());
     let pods = node(name).map_or_else(
         || "its pods".to_owned(),
@@ -131,7 +126,7 @@ fn member_warnings(
     let settings = &pool.automation;
     if settings.auto_heal == AutomationMode::Auto
         && pool.members[name].role == Role::Worker
-        && !status.snapshot.fleet.maintenance_windows.contains_key(name)
+        && !snapshot.fleet.maintenance_windows.contains_key(name)
     {
         warnings.push(format!("auto-heal replaces {name} once it has been NotReady for {:#}; maintenance prevents that", settings.heal_after));
     }

@@ -28,7 +28,6 @@ impl VmPreview {
     /// # Errors
     /// If the captain would reject the request.
     pub fn create(snapshot: &Snapshot, request: &VmRequest) -> Result<Self, Diagnostic> {
-        snapshot.require_vm_changes()?;
         let spec = snapshot.plan_vm(request)?;
         let clone = snapshot.proxmox()?.storage.as_ref().map_or_else(
             || "linked clone".to_owned(),

@@ -14,8 +14,8 @@ pub fn login() -> String {
 }
 
 /// Returns `user@host`, plus the SSH client address if any: `ops1@jump1 from 10.0.0.9`.
-pub fn actor() -> String {
-    IdentitySources::current().actor()
+pub fn actor() -> crate::model::Actor {
+    crate::model::Actor::Operator(IdentitySources::current().actor())
 }
 
 /// The files and environment variables that identify a user.

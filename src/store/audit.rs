@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, record::unique_name};
-use crate::model::token::Token;
+use crate::model::Actor;
 
 /// Key prefix of [`AuditEntry`] records.
 pub const AUDIT_PREFIX: &str = "audit/";
@@ -22,8 +22,7 @@ const MAX_TEXT_CHARS: usize = 300;
 /// One operator action. Never includes the text typed as confirmation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
-    /// The operator, such as `ops1@jump1`.
-    pub by: String,
+    pub by: Actor,
     pub at: Timestamp,
     /// The action in the imperative, such as `protect web`.
     pub action: String,
@@ -33,7 +32,7 @@ pub struct AuditEntry {
 
 impl AuditEntry {
     /// Creates an entry, keeping only the first line of `rejection`.
-    pub fn new(by: &str, at: Timestamp, action: String, rejection: Option<&str>) -> Self {
+    pub fn new(by: &Actor, at: Timestamp, action: String, rejection: Option<&str>) -> Self {
         let first_line = |reason: &str| reason.lines().next().unwrap_or_default().to_owned();
         // A newline in a rejected request would look like another entry.
         let truncate = |text: String| {
@@ -43,7 +42,7 @@ impl AuditEntry {
             printable.take(MAX_TEXT_CHARS).collect()
         };
         Self {
-            by: by.to_owned(),
+            by: by.clone(),
             at,
             action: truncate(action),
             rejection: rejection.map(first_line).map(truncate),
@@ -73,7 +72,7 @@ pub fn expired(entries: &BTreeMap<String, AuditEntry>, now: Timestamp) -> Vec<&s
     newest.sort_unstable_by_key(|(name, entry)| Reverse((entry.at, *name)));
     let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     newest.retain(|(_, entry)| {
-        let token = Token::name_of_actor(&entry.by);
+        let token = entry.by.token();
         // A token's rejected requests do not displace its changes either.
         let class = token.map(|name| (name, entry.rejection.is_some()));
         let count = counts.entry(class).or_default();
@@ -93,7 +92,7 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH + RETENTION * 2;
         let hours = |n: i32| now - SignedDuration::from_hours(1) * n;
         let entry_aged = |n: i32| {
-            let entry = AuditEntry::new("ops1", hours(n), "protect web".to_owned(), None);
+            let entry = AuditEntry::new(&"ops1".into(), hours(n), "protect web".to_owned(), None);
             (format!("{n}"), entry)
         };
         let few: BTreeMap<String, AuditEntry> = [0, 24 * 90, 24 * 90 + 1].map(entry_aged).into();
@@ -105,12 +104,13 @@ mod tests {
     #[test]
     fn token_cannot_displace_or_forge_entries() {
         let at = |second| Timestamp::from_second(second).unwrap();
+        let (operator, token) = ("ops1".into(), Actor::Token("a".parse().unwrap()));
         let entry = |by, second, rejection| {
             let entry = AuditEntry::new(by, at(second), "a\nb".to_owned(), rejection);
             (format!("{second}"), entry)
         };
-        let mut entries = BTreeMap::from([entry("ops1", 0, None), entry("token:a", 1, None)]);
-        entries.extend((2..1100).map(|second| entry("token:a", second, Some("no"))));
+        let mut entries = BTreeMap::from([entry(&operator, 0, None), entry(&token, 1, None)]);
+        entries.extend((2..1100).map(|second| entry(&token, second, Some("no"))));
         let expired = expired(&entries, at(1100));
         assert_eq!(expired.len(), 1098 - MAX_TOKEN_ENTRIES);
         assert!(!expired.contains(&"0") && !expired.contains(&"1"));

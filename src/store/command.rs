@@ -8,27 +8,60 @@ use serde::{Deserialize, Serialize};
 use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
 use crate::{
     model::{
-        BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, RunId, ServerName, StoredBackup,
-        logs::LogRequest, power::PowerAction, vm::VmCommand,
+        Actor, BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, PoolUpdate, RunId,
+        ServerName, StoredBackup,
+        addon::{AddonDefinition, AddonName, Assignment},
+        logs::LogRequest,
+        name::TokenName,
+        power::PowerAction,
+        token::Token,
+        vm::VmCommand,
     },
     ops::Restore,
-    plan::Plan,
+    plan::{Plan, format},
     run::AnswerRequest,
 };
 
 /// A queued command and, once processed, its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The operator, such as `ops1@jump1`.
-    pub by: String,
-    /// Submission time. The command expires after [`COMMAND_TTL`].
+    pub by: Actor,
+    /// Submission time. See [`CommandKind::lifetime`].
     pub at: Timestamp,
     pub kind: CommandKind,
+    /// See [`Submission::typed`].
+    pub typed: Option<String>,
     /// `None` while the command is pending.
     pub result: Option<CommandResult>,
 }
 
+/// A command as a client sends it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Submission {
+    pub kind: CommandKind,
+    /// The name that the operator typed to confirm a destructive change.
+    pub typed: Option<String>,
+}
+
+impl From<CommandKind> for Submission {
+    fn from(kind: CommandKind) -> Self {
+        kind.typed(None)
+    }
+}
+
 impl Command {
+    /// Returns a pending command.
+    pub fn new(by: Actor, at: Timestamp, submission: impl Into<Submission>) -> Self {
+        let Submission { kind, typed } = submission.into();
+        Self {
+            by,
+            at,
+            kind,
+            typed,
+            result: None,
+        }
+    }
+
     /// Queues the command and returns its unique key. Keys sort in submission order.
     pub fn submit(&self, store: &dyn Store) -> Result<String, StoreError> {
         let key = key::command(&super::record::unique_name(self.at));
@@ -76,18 +109,13 @@ pub const CONFIRM_PROBE_TIMEOUT: SignedDuration = SignedDuration::from_secs(35);
 pub const COMMAND_RESULT_TIMEOUT: SignedDuration =
     SignedDuration::from_secs(COMMAND_TTL.as_secs() + CONFIRM_PROBE_TIMEOUT.as_secs() + 5);
 
-/// What a client can ask the controller to do.
+/// Everything that a client can ask for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CommandKind {
-    /// Start a run for a previewed plan.
-    Confirm {
-        /// The previewed plan. The controller plans again and compares; it never executes this
-        /// copy.
-        plan: Box<Plan>,
-        /// The name the operator typed, if the plan requires typed confirmation.
-        typed: Option<String>,
-    },
+    /// Start a run for a previewed plan. The captain plans again and compares; it never executes
+    /// this copy.
+    Confirm(Box<Plan>),
     /// Start no further steps in this run.
     Pause(RunId),
     /// Continue a paused run.
@@ -102,8 +130,7 @@ pub enum CommandKind {
     SetFleet(FleetSettingsUpdate),
     /// Probe these servers now, or all servers if empty.
     Check(Vec<ServerName>),
-    /// Allow one more attempt with the rejected sudo password of these servers. This is not part of
-    /// `Check`, which planning also submits.
+    /// Like `Check`, but first allow one more attempt with a rejected sudo password.
     RetrySudo(Vec<ServerName>),
     /// Reconnect to a server whose host key was just accepted.
     Trust(ServerName),
@@ -113,31 +140,139 @@ pub enum CommandKind {
     Power {
         server: ServerName,
         action: PowerAction,
-        /// The server name as typed; required to cut the power of a server that may be running.
-        typed: Option<String>,
     },
     /// List, create or delete Proxmox VMs.
     Vm(VmCommand),
-    /// Set whether removing servers from a pool requires typed confirmation.
-    Protect {
-        pool: PoolName,
-        on: bool,
-        /// The pool name as typed; required to turn protection off.
-        typed: Option<String>,
-    },
     /// Record a change that needs no run.
     UpdateMetadata(MetadataUpdate),
     /// Read from a backup destination. Changes nothing.
     ReadBackups(BackupQuery),
     /// Read a pool's logs. Changes nothing. Answered with [`CommandResult::Logs`].
     CollectLogs(LogRequest),
+    SetPool(Box<PoolUpdate>),
+    /// Set the emergency stop. With `all`, it also pauses open runs.
+    Stop {
+        all: bool,
+    },
+    ClearStop,
+    /// Replace the add-ons that new pools get, and their settings.
+    SetDefaultAddons(Vec<AddonName>, Vec<Assignment>),
+    /// Define a custom add-on, or replace its definition.
+    DefineAddon(Box<AddonDefinition>),
+    RemoveAddon(AddonName),
+    CreateToken(Token),
+    RevokeToken(TokenName),
 }
 
 impl CommandKind {
+    /// Attaches the typed confirmation.
+    pub const fn typed(self, typed: Option<String>) -> Submission {
+        Submission { kind: self, typed }
+    }
+
+    /// Returns whether the client commits the command itself, so that it works without a captain.
+    pub const fn is_direct(&self) -> bool {
+        matches!(
+            self,
+            Self::SetPool(_)
+                | Self::Stop { .. }
+                | Self::ClearStop
+                | Self::SetDefaultAddons(..)
+                | Self::DefineAddon(_)
+                | Self::RemoveAddon(_)
+                | Self::CreateToken(_)
+                | Self::RevokeToken(_)
+        )
+    }
+
+    /// Returns whether the result is a request that the client plans next.
+    pub const fn leads_to_plan(&self) -> bool {
+        matches!(self, Self::ReadBackups(BackupQuery::Inspect(_)))
+    }
+
+    /// Returns how long after its submission a captain may start the command. A new captain repeats
+    /// a long read for as long as its client waits.
+    pub fn lifetime(&self) -> SignedDuration {
+        match self {
+            Self::ReadBackups(_) | Self::CollectLogs(_) => self.timeout(),
+            _ => COMMAND_TTL,
+        }
+    }
+
+    /// Describes the command in the imperative. Returns `None` for reads, which are not audited.
+    pub fn describe(&self) -> Option<String> {
+        use MetadataUpdate as Update;
+        let until = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
+        Some(match self {
+            Self::Check(_)
+            | Self::ReadBackups(_)
+            | Self::Vm(VmCommand::Refresh)
+            | Self::Power {
+                action: PowerAction::Status,
+                ..
+            } => return None,
+            Self::Power { server, action } => format!("power {action} {server}"),
+            Self::Vm(VmCommand::Create(request)) => match &request.name {
+                Some(name) => format!("create VM {name}"),
+                None => "create a VM".to_owned(),
+            },
+            Self::Vm(VmCommand::Reconnect(name)) => format!("read the host key of VM {name}"),
+            Self::Vm(VmCommand::Delete { name, forget }) => {
+                format!("{} VM {name}", if *forget { "forget" } else { "delete" })
+            }
+            Self::Confirm(plan) => plan.summary.title.clone(),
+            Self::Pause(run) => format!("pause run {run}"),
+            Self::Resume(run) => format!("resume run {run}"),
+            Self::Cancel(run) => format!("cancel run {run}"),
+            Self::Rollback(run) => format!("roll back run {run}"),
+            Self::Decide(it) => format!("resolve run {} for {}", it.run, it.server),
+            Self::CollectLogs(request) => format!("collect the logs of {}", request.pool),
+            Self::SetFleet(update) => format!("set {update}"),
+            Self::RetrySudo(names) => {
+                format!("retry the sudo password on {}", format::list(names, 8))
+            }
+            Self::Trust(server) => format!("trust the host key of {server}"),
+            Self::Forget(server) => format!("forget the machine ID of {server}"),
+            Self::UpdateMetadata(Update::Acknowledge {
+                alert,
+                until: at,
+                reason,
+                ..
+            }) => {
+                format!("acknowledge {alert} until {}: {reason}", until(at))
+            }
+            Self::UpdateMetadata(Update::Unacknowledge(alert)) => format!("unacknowledge {alert}"),
+            Self::UpdateMetadata(Update::Maintain {
+                server,
+                until: at,
+                reason,
+            }) => {
+                format!(
+                    "put {server} into maintenance until {}: {reason}",
+                    until(at)
+                )
+            }
+            Self::UpdateMetadata(Update::EndMaintenance(it)) => {
+                format!("end the maintenance of {it}")
+            }
+            Self::UpdateMetadata(Update::EndQuarantine(it)) => {
+                format!("end the quarantine of {it}")
+            }
+            Self::SetPool(update) => format!("change the settings of {}", update.pool),
+            Self::Stop { .. } => "set the emergency stop".to_owned(),
+            Self::ClearStop => "clear the emergency stop".to_owned(),
+            Self::SetDefaultAddons(..) => "set the default add-ons".to_owned(),
+            Self::DefineAddon(definition) => format!("define add-on {}", definition.name),
+            Self::RemoveAddon(name) => format!("remove add-on {name}"),
+            Self::CreateToken(token) => format!("create token {}", token.name),
+            Self::RevokeToken(name) => format!("revoke token {name}"),
+        })
+    }
+
     /// Returns how long a client waits for the result.
     pub fn timeout(&self) -> SignedDuration {
         match self {
-            Self::Confirm { plan, .. } if plan.downloads().next().is_some() => {
+            Self::Confirm(plan) if plan.downloads().next().is_some() => {
                 SignedDuration::from_mins(10)
             }
             // An archive can have several gigabytes.
@@ -186,12 +321,8 @@ mod tests {
     #[test]
     fn only_pending_commands_can_be_withdrawn() {
         let store = MemoryStore::new().unwrap();
-        let mut command = Command {
-            by: "ops1@jump1".to_owned(),
-            at: Timestamp::UNIX_EPOCH,
-            kind: CommandKind::Pause(RunId(1)),
-            result: None,
-        };
+        let kind = CommandKind::Pause(RunId(1));
+        let mut command = Command::new("ops1@jump1".into(), Timestamp::UNIX_EPOCH, kind);
         let pending = command.submit(&store).unwrap();
         assert!(Command::withdraw(&store, &pending).unwrap());
         assert_eq!(store.get(&pending).unwrap(), None);

@@ -60,7 +60,7 @@ impl AutomaticChange {
     /// Returns whether a command that automation submitted performs this action.
     pub fn matches(&self, command: &CommandKind) -> bool {
         match (self, command) {
-            (Self::Run(request), CommandKind::Confirm { plan, .. }) => **request == plan.request,
+            (Self::Run(request), CommandKind::Confirm(plan)) => **request == plan.request,
             (Self::PowerOff(name), CommandKind::Power { server, .. }) => name == server,
             (Self::CreateVm(wanted), CommandKind::Vm(VmCommand::Create(it))) => **wanted == *it,
             _ => false,

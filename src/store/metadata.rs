@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    AutomationSettings, Note, PoolName, ServerName,
+    Note, ServerName,
     error::{Diagnostic, ErrorKind},
     name::is_label,
 };
@@ -47,16 +47,6 @@ pub enum MetadataUpdate {
     },
     Unacknowledge(AlertId),
     EndQuarantine(ServerName),
-    /// Replaces a pool's backup schedule, or turns it off.
-    Backups {
-        pool: PoolName,
-        settings: Option<crate::model::BackupSettings>,
-    },
-    /// Replace a pool's auto-heal and autoscale settings.
-    Automation {
-        pool: PoolName,
-        settings: AutomationSettings,
-    },
     /// Start a maintenance window, or change the end of the current one.
     Maintain {
         server: ServerName,

@@ -7,7 +7,6 @@
 pub mod actor;
 pub mod atomic_write;
 pub mod audit;
-pub mod change;
 pub mod command;
 pub mod decision;
 pub mod disk;
@@ -30,7 +29,6 @@ pub mod replica;
 pub mod snapshot;
 pub mod sqlite;
 pub mod usage;
-mod vms;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -46,7 +44,7 @@ use crate::{
 pub type Revision = u64;
 
 /// Increment it when tables, keys or JSON records change incompatibly.
-const FORMAT_VERSION: u32 = 9;
+const FORMAT_VERSION: u32 = 10;
 
 /// A value and its revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,8 +102,11 @@ pub const LEASE_TTL: Duration = Duration::from_secs(10);
 
 /// A captain that plans and writes on behalf of a client which can only read a copy of the store.
 pub trait Remote {
-    /// Has the captain authorize the change and call [`change::Change::commit`].
-    fn apply(&self, change: &change::Change) -> Result<String, Diagnostic>;
+    /// Has the captain authorize the command, then execute or queue it. Returns the message of a
+    /// direct command, and otherwise its key.
+    fn send(&self, submission: &command::Submission) -> Result<String, Diagnostic>;
+    /// Removes a pending command. Returns `false` if the captain has already acted on it.
+    fn withdraw(&self, key: &str) -> Result<bool, Diagnostic>;
     /// Has the captain plan the request. The copy may lack pools that the planner has to consider.
     fn plan(&self, request: &Request) -> Result<Plan, Diagnostic>;
 }

@@ -2,7 +2,7 @@
 //!
 //! A snapshot is never written back; changes go through a [`Commit`](super::Commit).
 
-use std::{collections::BTreeMap, panic::resume_unwind, sync::Arc, thread};
+use std::{collections::BTreeMap, panic::resume_unwind, thread};
 
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -18,12 +18,10 @@ use super::{
 };
 use crate::{
     model::{
-        ConnectErrorKind, Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName,
-        automation::WARM_SPARES,
+        ConnectErrorKind, Fleet, Observed, RunId, ServerName,
         name::TokenName,
-        power::{Bmc, PowerAction},
         token::Token,
-        vm::Vm,
+        vm::{Vm, VmPhase},
     },
     run::{Event, Run, RunRecord},
 };
@@ -95,7 +93,8 @@ impl Snapshot {
         Ok(())
     }
 
-    pub(super) fn read_durable(store: &dyn Store) -> Result<Self, StoreError> {
+    /// Reads the durable records, without observations.
+    pub fn read_durable(store: &dyn Store) -> Result<Self, StoreError> {
         // Read the revision first, so that the next refresh picks up a concurrent commit.
         let revision = store.revision()?;
         let durable = store.list("")?;
@@ -328,6 +327,19 @@ impl Snapshot {
         self.fleet.find_duplicates();
     }
 
+    /// Yields the ready VMs as servers. An inventory host with the same name takes precedence,
+    /// because it may be disabled.
+    fn vm_servers(&self) -> impl Iterator<Item = crate::model::Server> {
+        self.vms
+            .values()
+            .filter(|vm| vm.phase == VmPhase::Ready)
+            .filter(|vm| !self.inventory.servers.contains_key(&vm.spec.name))
+            .filter_map(|vm| {
+                let settings = self.inventory.proxmox.as_ref()?;
+                Some(settings.server(&vm.spec, vm.connection.as_ref()?))
+            })
+    }
+
     /// Returns which part of pooldeck runs on the server, if any. Such a server is never enabled.
     pub fn host_role(&self, name: &ServerName) -> Option<HostRole> {
         let runs_captain = self.failover.captains.iter().any(|host| {
@@ -363,57 +375,9 @@ impl Snapshot {
             && enabled(&self.fleet.servers)
     }
 
-    /// Returns the server's BMC, or why `action` is not allowed. Reading it is always allowed.
-    pub fn bmc_for(&self, name: &ServerName, action: PowerAction) -> Result<&Arc<Bmc>, Diagnostic> {
-        let refuse = |reason: &str, hint: &str| {
-            Err(Diagnostic::new(
-                ErrorKind::FailedPrecondition,
-                format!("cannot control the power of {name}: {reason}"),
-            )
-            .with_hint(hint))
-        };
-        let Some(server) = self.fleet.servers.get(name) else {
-            return Err(
-                Diagnostic::new(ErrorKind::NotFound, format!("server `{name}` not found"))
-                    .with_hint("list servers with `pooldeck server list`"),
-            );
-        };
-        let Some(bmc) = &server.bmc else {
-            return refuse("it has no BMC", "set `pooldeck_bmc` in the inventory");
-        };
-        if action == PowerAction::Status {
-            Ok(bmc)
-        } else if let Some(role) = self.host_role(name) {
-            refuse(&format!("it runs {role}"), "use the BMC's own interface")
-        } else if !self.is_enabled(name) {
-            refuse("it is not enabled", "set `pooldeck_use: true` for it")
-        } else if let Some(primary) = self.fleet.duplicates.get(name) {
-            refuse(
-                &format!("it is the same machine as {primary}"),
-                "list each machine only once",
-            )
-        } else if let Some(stop) = &self.stop {
-            refuse(
-                &format!("changes were stopped by {}", stop.by),
-                "run `pooldeck stop --clear` to allow them again",
-            )
-        } else {
-            self.inventory.blocking_error().map_or(Ok(bmc), Err)
-        }
-    }
-
     /// Returns the emergency stop if it also halts open runs.
     pub fn stopped(&self) -> Option<&EmergencyStop> {
         self.stop.as_ref().filter(|stop| stop.all)
-    }
-
-    /// Returns the emergency stop if it halts this run. Even a plain stop halts automatic runs,
-    /// except for their rollback.
-    pub fn stop_of(&self, run: &Run) -> Option<&EmergencyStop> {
-        let is_automatic = run.automation().is_some() || run.record.by == WARM_SPARES;
-        self.stop
-            .as_ref()
-            .filter(|stop| stop.all || is_automatic && run.rollback.is_none())
     }
 
     /// Returns whether the controller may start background work on the server: it is enabled,
@@ -423,19 +387,6 @@ impl Snapshot {
         self.is_enabled(server)
             && self.fleet.maintenance(server, now).is_none()
             && status.is_some_and(|status| status.error.is_none())
-    }
-
-    /// Describes what an open run does once the operator stops following it. The text follows `run
-    /// 7`.
-    pub fn detached_status(&self, run: &Run) -> &'static str {
-        let lease = self.lease.as_ref();
-        let has_controller = lease.is_some_and(|lease| lease.age <= super::LEASE_TTL);
-        match () {
-            () if self.stop_of(run).is_some() => "is halted until `pooldeck stop --clear`",
-            () if !has_controller => "is halted until a captain starts",
-            () if run.is_stuck() => "needs operator action",
-            () => "continues in the background",
-        }
     }
 
     /// Like [`Snapshot::read`], but decodes records and cache on two threads to shorten startup.
@@ -621,7 +572,7 @@ mod tests {
     };
 
     fn store() -> MemoryStore {
-        let clock = Arc::new(|| BootTime {
+        let clock = std::sync::Arc::new(|| BootTime {
             boot: BootId("boot".to_owned()),
             uptime: Duration::from_secs(1),
         });

@@ -69,7 +69,7 @@ fn revoke(pool: PoolName) -> Action {
     Action::dialog(dialog.field("User or grant", "such as alice"))
 }
 
-pub fn confirmation(title: String, preview: &str, effect: Effect) -> Outcome {
+fn confirmation(title: String, preview: &str, effect: Effect) -> Outcome {
     let apply = Dialog::new(title, preview, move |_, _| {
         Ok(Outcome::Apply(effect.clone()))
     });

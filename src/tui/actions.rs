@@ -2,19 +2,17 @@
 //!
 //! Every action opens a screen, and only that screen's confirmation changes anything.
 
-use std::{collections::BTreeSet, num::NonZeroUsize};
-
-use jiff::Timestamp;
+use std::collections::BTreeSet;
 
 use super::{
-    access, addons, automation, backups,
+    access, addons, automation,
     context::Context,
-    drill,
+    forms,
     keymap::Command,
     screens::{
         Screen,
         addons::AddonsPage,
-        dialog::{Dialog, Outcome},
+        dialog::Dialog,
         enable::{self, EnableReview},
         picker::Picker,
         pool_usage::PoolUsagePage,
@@ -23,25 +21,14 @@ use super::{
     },
 };
 use crate::{
+    commands,
     model::{
-        ConnectErrorKind, Diagnostic, FleetSettingsUpdate, Note, Pool, PoolName, Role, RunId,
-        ServerName, ServerState,
-        addon::AddonName,
-        note::{EXPIRY_EXAMPLES, parse_expiry},
-        power::PowerAction,
-        release::{self, Release},
+        ConnectErrorKind, PoolName, PoolUpdate, Role, RunId, ServerName, ServerState,
+        addon::AddonName, power::PowerAction,
     },
-    ops::{
-        Adopt, Clean, Destroy, Maintain, Move, Prewarm, Reboot, Reconfigure, RenewCerts,
-        RepairPool, ResizeControlPlanes, Return, SetEndpoint, SetSources, Upgrade,
-    },
-    plan::endpoint::EndpointRequest,
+    ops::{Clean, Move, Prewarm, Return},
     run::{AnswerRequest, BlockedDrain, Reply, Run},
-    status::{
-        Alert, AlertTarget, FleetStatus, Readiness, ServerRow,
-        onboarding::onboarding_row,
-        power::{PowerPreview, describe_bmc},
-    },
+    status::{Alert, AlertTarget, FleetStatus, Readiness, ServerRow, onboarding::onboarding_row},
     store::{
         command::CommandKind,
         metadata::{AlertId, MetadataUpdate},
@@ -69,8 +56,20 @@ impl Action {
         Self::new(dialog.title.clone(), dialog)
     }
 
-    pub(super) fn command(label: String, explanation: &str, command: CommandKind) -> Self {
-        Self::dialog(Dialog::command(label, explanation, command))
+    /// Returns an action that previews and submits `command`. `text` is shown above its preview.
+    pub(super) fn command(
+        ctx: &Context,
+        label: String,
+        text: &'static str,
+        command: CommandKind,
+    ) -> Self {
+        Self::dialog(Dialog::command(ctx, label, text, command))
+    }
+
+    /// Like [`Self::command`], but returns `None` if the command would be rejected now.
+    pub(super) fn if_allowed(ctx: &Context, label: String, command: CommandKind) -> Option<Self> {
+        commands::preview(&ctx.status.snapshot, &command, ctx.now).ok()?;
+        Some(Self::command(ctx, label, "", command))
     }
 
     fn key(self, shortcut: Command) -> Self {
@@ -158,6 +157,12 @@ impl Target {
 
     /// Returns the actions that are possible now, most common first.
     pub fn actions(&self, ctx: &Context) -> Vec<Action> {
+        let mut actions = self.own_actions(ctx);
+        actions.push(forms::all_commands(ctx, self));
+        actions
+    }
+
+    fn own_actions(&self, ctx: &Context) -> Vec<Action> {
         let status = &ctx.status;
         let mut actions = automation::proposals(ctx, self);
         match self {
@@ -182,8 +187,8 @@ impl Target {
             ),
             Self::Alert(id) => {
                 if let Some(alert) = status.alert(id) {
-                    actions.push(acknowledgement(alert));
-                    actions.extend(Self::from(alert).actions(ctx));
+                    actions.extend(acknowledgement(ctx, alert));
+                    actions.extend(Self::from(alert).own_actions(ctx));
                 }
             }
         }
@@ -199,8 +204,14 @@ impl Target {
             }
         }
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
-            actions.push(fleet_settings(status));
-            actions.extend(super::tokens::actions(status));
+            actions.extend(forms::named(
+                ctx,
+                "Fleet settings".to_owned(),
+                "fleet set",
+                &[],
+                &[],
+            ));
+            actions.extend(super::tokens::actions(ctx));
         }
         actions.extend(super::vms::actions(ctx, self));
         actions
@@ -241,228 +252,38 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         format!("Add-ons of {name}"),
         AddonsPage::new(name.clone()),
     ));
-    actions.extend(backups::actions(pool));
-    actions.extend(reboots(name, &[]));
-    actions.push(Action::new(
-        format!("Renew certificates of {name}"),
-        Review::new(RenewCerts { pool: name.clone() }),
+    actions.extend(forms::for_pool(ctx, pool));
+    let (label, fixed) = (
+        format!("Change control planes of {name}"),
+        [("pool", name.to_string())],
+    );
+    actions.extend(forms::named(
+        ctx,
+        label,
+        "pool resize",
+        &fixed,
+        &["control_planes"],
     ));
-    let repair = RepairPool {
-        pool: name.clone(),
-        keep_members: false,
-    };
-    actions.push(Action::new(format!("Repair {name}"), Review::new(repair)));
-    actions.extend(automation::settings(pool));
-    actions.extend([control_planes(pool), endpoint(pool)]);
-    actions.push(Action::new(
-        format!("Set sources of {name}"),
-        Review::new(SetSources { pool: name.clone() }),
-    ));
-    actions.extend([reconfigure(name), upgrade(name, &pool.version)]);
     let usage = PoolUsagePage::new(name.clone());
     actions.push(Action::new(format!("Show usage of {name}"), usage).key(Command::Usage));
     actions.push(super::logs::action(name));
-    actions.push(drill::action(name));
     actions.extend(access::actions(name));
-
-    let protect = |on: bool| CommandKind::Protect {
-        pool: name.clone(),
-        on,
-        typed: (!on).then(|| name.to_string()),
-    };
-    actions.push(if pool.protected {
-        let text =
-            "Small removals that lose no data will no longer require typing the pool's name.";
-        Action::dialog(
-            Dialog::command(format!("Unprotect {name}"), text, protect(false))
-                .typed_confirmation(name.to_string()),
-        )
+    let (verb, text) = if pool.protected {
+        ("Unprotect", "")
     } else {
-        Action::command(
-            format!("Protect {name}"),
+        (
+            "Protect",
             "Removing any server will require typing the pool's name.",
-            protect(true),
         )
-    });
-    let destroy = |without_drain| {
-        Review::new(Destroy {
-            pool: name.clone(),
-            without_drain,
-        })
     };
-    actions.push(Action::new(format!("Destroy {name}"), destroy(false)));
-    actions.push(Action::new(
-        format!("Destroy {name} without drain"),
-        destroy(true),
+    let update = Box::new(PoolUpdate::protect(name.clone(), !pool.protected));
+    actions.push(Action::command(
+        ctx,
+        format!("{verb} {name}"),
+        text,
+        CommandKind::SetPool(update),
     ));
     actions
-}
-
-fn control_planes(pool: &Pool) -> Action {
-    let name = pool.name.clone();
-    let text = format!(
-        "Now: {}. Three survive one failure, and five survive two. You review the plan first.",
-        pool.with_role(Role::ControlPlane).count()
-    );
-    let dialog = Dialog::new(
-        format!("Change control planes of {name}"),
-        &text,
-        move |_, values| {
-            let count = values[0].parse().map_err(|_| {
-                Diagnostic::invalid_input("invalid number of control planes", "type 1, 3 or 5")
-            })?;
-            Ok(Outcome::Review(Box::new(
-                ResizeControlPlanes::new(name.clone(), count).into(),
-            )))
-        },
-    );
-    Action::dialog(dialog.field("Control planes", "1, 3 or 5"))
-}
-
-fn endpoint(pool: &Pool) -> Action {
-    let name = pool.name.clone();
-    let text = format!(
-        "Now: {} ({}). Type an unused address for a virtual IP, or HOST:PORT of your load balancer. You review the plan first.",
-        pool.api(),
-        pool.endpoint.label()
-    );
-    let dialog = Dialog::new(
-        format!("Set API endpoint of {name}"),
-        &text,
-        move |_, values| {
-            let to = EndpointRequest::from_field(values[0])?;
-            Ok(Outcome::Review(Box::new(
-                SetEndpoint {
-                    pool: name.clone(),
-                    to,
-                }
-                .into(),
-            )))
-        },
-    );
-    Action::dialog(dialog.field("Endpoint", "unchanged"))
-}
-
-fn fleet_settings(status: &FleetStatus) -> Action {
-    let now = status.snapshot.fleet.settings;
-    let text = format!(
-        "Now: {} warm, {} in reserve for healing, {} repairs per hour, ready timeout {}.",
-        now.warm_spares, now.reserve_spares, now.max_repairs_per_hour, now.ready_timeout
-    );
-    let dialog = Dialog::new("Fleet settings".to_owned(), &text, |_, values| {
-        let invalid = || Diagnostic::invalid_input("expected a whole number", "type 0 or more");
-        let number = |text: &str| {
-            (!text.is_empty())
-                .then(|| text.parse().map_err(|_| invalid()))
-                .transpose()
-        };
-        let update = FleetSettingsUpdate {
-            warm_spares: number(values[0])?,
-            reserve_spares: number(values[1])?,
-            max_repairs_per_hour: number(values[2])?,
-            ready_timeout: (!values[3].is_empty())
-                .then(|| values[3].parse())
-                .transpose()?,
-        };
-        if update == FleetSettingsUpdate::default() {
-            return Err(invalid());
-        }
-        Ok(CommandKind::SetFleet(update).into())
-    });
-    Action::dialog(
-        dialog
-            .field("Warm spares", "unchanged")
-            .field("Reserve spares", "unchanged")
-            .field("Repairs per hour", "unchanged")
-            .field("Ready timeout", "unchanged"),
-    )
-}
-
-/// Reboots `servers`, or the whole pool if there are none, without and with OS updates.
-fn reboots(pool: &PoolName, servers: &[ServerName]) -> [Action; 2] {
-    let subject = if servers.is_empty() {
-        pool.to_string()
-    } else {
-        names(servers)
-    };
-    [("Reboot", false), ("Update OS and reboot", true)].map(|(verb, update_os)| {
-        let label = format!("{verb} {subject}");
-        let reboot = Reboot {
-            pool: pool.clone(),
-            max_unavailable: NonZeroUsize::MIN,
-            update_os,
-            servers: servers.to_vec(),
-        };
-        if servers.len() == 1 {
-            return Action::new(label, Review::new(reboot));
-        }
-        let text = "Drains, reboots and uncordons the servers in turn. You review the plan first.";
-        let dialog = Dialog::new(label, text, move |_, values| {
-            let max_unavailable = batch_size(values[0])?;
-            Ok(Outcome::Review(Box::new(
-                Reboot {
-                    max_unavailable,
-                    ..reboot.clone()
-                }
-                .into(),
-            )))
-        });
-        Action::dialog(dialog.field("Workers at a time", "1"))
-    })
-}
-
-fn batch_size(text: &str) -> Result<NonZeroUsize, Diagnostic> {
-    let invalid = |_| Diagnostic::invalid_input("invalid number of workers", "type 1 or more");
-    match text {
-        "" => Ok(NonZeroUsize::MIN),
-        text => text.parse().map_err(invalid),
-    }
-}
-
-fn reconfigure(name: &PoolName) -> Action {
-    let pool = name.clone();
-    let text = "Applies the inventory's kubeadm, kubelet, kube-proxy and containerd settings. You review the differences first.";
-    let dialog = Dialog::new(format!("Reconfigure {name}"), text, move |_, values| {
-        let request = Reconfigure {
-            pool: pool.clone(),
-            max_unavailable: batch_size(values[0])?,
-        };
-        Ok(Outcome::Review(Box::new(request.into())))
-    });
-    Action::dialog(dialog.field("Workers at a time", "1"))
-}
-
-fn upgrade(name: &PoolName, current: &str) -> Action {
-    let pool = name.clone();
-    let text = format!("The pool runs Kubernetes {current}. You review the plan first.");
-    let dialog = Dialog::new(format!("Upgrade {name}"), &text, move |_, values| {
-        release::parse_version(values[0])?;
-        let surge = match values[2] {
-            "" | "n" | "no" => false,
-            "y" | "yes" => true,
-            _ => {
-                return Err(Diagnostic::invalid_input(
-                    "invalid answer",
-                    "type yes or no",
-                ));
-            }
-        };
-        let request = Upgrade {
-            max_unavailable: batch_size(values[1])?,
-            surge,
-            ..Upgrade::new(pool.clone(), values[0])
-        };
-        Ok(Outcome::Review(Box::new(request.into())))
-    });
-    let next = release::parse_version(current).ok();
-    let next = next.as_ref().and_then(Release::after);
-    Action::dialog(
-        dialog
-            .field("Version", "a newer patch release or the next minor version")
-            .value(next.map(|it| it.version.to_string()).unwrap_or_default())
-            .field("Workers at a time", "1")
-            .field("Borrow spares", "no"),
-    )
 }
 
 /// `pool` is the pool that all of `servers` belong to.
@@ -488,7 +309,15 @@ fn for_servers(
                 Picker::resize(status, pool, list.clone()),
             ));
         }
-        actions.extend(reboots(pool, &list));
+        let names: Vec<_> = list.iter().map(ServerName::as_str).collect();
+        let fixed = [("pool", pool.to_string()), ("servers", names.join(" "))];
+        actions.extend(forms::named(
+            ctx,
+            format!("Reboot {subject}"),
+            "pool reboot",
+            &fixed,
+            &[],
+        ));
         if let [row] = rows[..]
             && row.role == Some(Role::Worker)
         {
@@ -536,19 +365,27 @@ fn for_servers(
         }));
     }
     if let [row] = rows[..] {
-        actions.extend(adopt(status, row));
-        actions.extend(maintenance(row));
+        actions.extend(adopt(ctx, row));
+        actions.extend(maintenance(ctx, row));
         actions.extend(automation::for_server(ctx, row));
-        actions.extend(repairs(status, row));
+        actions.extend(repairs(ctx, row));
         let all = [
             PowerAction::Status,
             PowerAction::On,
             PowerAction::Cycle,
             PowerAction::Off,
         ];
-        actions.extend(all.into_iter().filter_map(|it| power(ctx, &row.name, it)));
+        actions.extend(all.into_iter().filter_map(|action| {
+            let server = row.name.clone();
+            Action::if_allowed(
+                ctx,
+                format!("Power {action} {server}"),
+                CommandKind::Power { server, action },
+            )
+        }));
     }
     actions.push(Action::command(
+        ctx,
         format!("Probe {subject} now"),
         "Connects over SSH and reads the current state.",
         CommandKind::Check(list),
@@ -557,8 +394,9 @@ fn for_servers(
 }
 
 /// Offers to adopt the cluster of an unclaimed control plane.
-fn adopt(status: &FleetStatus, row: &ServerRow) -> Option<Action> {
-    let facts = status
+fn adopt(ctx: &Context, row: &ServerRow) -> Option<Action> {
+    let facts = ctx
+        .status
         .snapshot
         .observed
         .servers
@@ -566,17 +404,17 @@ fn adopt(status: &FleetStatus, row: &ServerRow) -> Option<Action> {
         .facts
         .as_ref()?;
     let is_foreign = matches!(row.state, ServerState::Foreign(_));
-    (is_foreign && facts.claim.is_none() && facts.has_admin_kubeconfig()).then(|| {
-        let from = row.name.clone();
-        let label = format!("Adopt the cluster of {from}");
-        let text =
-            "Turns the cluster into a pool without restarting anything. You review the plan first.";
-        let dialog = Dialog::new(label, text, move |_, values| {
-            let (pool, from) = (values[0].parse()?, from.clone());
-            Ok(Outcome::Review(Box::new(Adopt { pool, from }.into())))
-        });
-        Action::dialog(dialog.field("Pool name", "such as legacy"))
-    })
+    if !is_foreign || facts.claim.is_some() || !facts.has_admin_kubeconfig() {
+        return None;
+    }
+    let label = format!("Adopt the cluster of {}", row.name);
+    forms::named(
+        ctx,
+        label,
+        "pool adopt",
+        &[("from", row.name.to_string())],
+        &[],
+    )
 }
 
 fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
@@ -608,63 +446,25 @@ fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
     actions
 }
 
-/// Returns a dialog that asks for an end time and a reason.
-fn until_and_reason(
-    label: String,
-    text: &str,
-    complete: impl Fn(Timestamp, String) -> Outcome + 'static,
-) -> Action {
-    let dialog = Dialog::new(label, text, move |ctx, values| {
-        let until = parse_expiry(values[0], ctx.now, &ctx.settings.zone)?;
-        Ok(complete(
-            until,
-            Note::new("", ctx.now, until, values[1])?.reason,
-        ))
-    });
-    Action::dialog(
-        dialog
-            .field("Until", EXPIRY_EXAMPLES)
-            .field("Reason", "shown to other operators"),
-    )
-}
-
-/// Workers need a plan to enter and leave maintenance; servers outside pools do not.
-fn maintenance(row: &ServerRow) -> Vec<Action> {
+/// Returns the actions that start, extend and end maintenance. Workers need a plan to enter
+/// and leave maintenance; servers outside pools do not.
+fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     let name = &row.name;
-    let window = |label: String, drain_from: Option<PoolName>| {
-        let server = name.clone();
-        let text = match drain_from {
-            Some(_) => "The node is drained and stays in its pool. You review the plan first.",
-            None => "Until then, the server raises no alerts and is not added to pools.",
-        };
-        until_and_reason(label, text, move |until, reason| {
-            match (drain_from.clone(), server.clone()) {
-                (Some(pool), server) => Outcome::Review(Box::new(
-                    Maintain {
-                        pool,
-                        server,
-                        until,
-                        reason,
-                    }
-                    .into(),
-                )),
-                (None, server) => CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
-                    server,
-                    until,
-                    reason,
-                })
-                .into(),
-            }
-        })
+    let window = |verb| {
+        let label = format!("{verb} maintenance of {name}");
+        forms::named(
+            ctx,
+            label,
+            "server maintain",
+            &[("server", name.to_string())],
+            &[],
+        )
     };
     if row.active_run().is_some() || !(row.is_free() || row.role == Some(Role::Worker)) {
         return Vec::new();
     }
     if row.maintenance.is_none() {
-        return vec![window(
-            format!("Start maintenance of {name}"),
-            row.pool.clone(),
-        )];
+        return Vec::from_iter(window("Start"));
     }
     let label = format!("End maintenance of {name}");
     let end = match row.pool.clone() {
@@ -676,16 +476,17 @@ fn maintenance(row: &ServerRow) -> Vec<Action> {
             }),
         ),
         None => Action::command(
+            ctx,
             label,
             "The server can be added to pools again.",
             CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(name.clone())),
         ),
     };
-    vec![end, window(format!("Extend maintenance of {name}"), None)]
+    [end].into_iter().chain(window("Extend")).collect()
 }
 
-fn repairs(status: &FleetStatus, row: &ServerRow) -> Vec<Action> {
-    let name = &row.name;
+fn repairs(ctx: &Context, row: &ServerRow) -> Vec<Action> {
+    let (status, name) = (&ctx.status, &row.name);
     let mut actions = Vec::new();
     if matches!(row.state, ServerState::NeedsCleanup(_)) {
         actions.push(Action::new(
@@ -703,13 +504,15 @@ fn repairs(status: &FleetStatus, row: &ServerRow) -> Vec<Action> {
         .and_then(|it| Some(it.error.as_ref()?.kind))
     {
         Some(ConnectErrorKind::HostKeyUnknown) => actions.push(Action::command(
+            ctx,
             format!("Reconnect to {name}"),
-            &format!("Accept its host key first, with `pooldeck server trust {name}`."),
+            "Accept its host key first, with `pooldeck server trust`.",
             CommandKind::Trust(name.clone()),
         )),
         Some(ConnectErrorKind::MachineIdMismatch) => actions.push(Action::command(
+            ctx,
             format!("Forget the old machine ID of {name}"),
-            "Do this only if the server was reinstalled or replaced.",
+            "",
             CommandKind::Forget(name.clone()),
         )),
         _ => (),
@@ -717,51 +520,24 @@ fn repairs(status: &FleetStatus, row: &ServerRow) -> Vec<Action> {
     actions
 }
 
-fn power(ctx: &Context, name: &ServerName, action: PowerAction) -> Option<Action> {
-    let preview = PowerPreview::new(&ctx.status, name, action, ctx.now).ok()?;
-    let typed = preview.risk.is_some().then_some(preview.confirm);
-    let command = CommandKind::Power {
-        server: name.clone(),
-        action,
-        typed: typed.clone(),
-    };
-    let name = name.clone();
-    let dialog = Dialog::command(preview.title, "", command).describe(move |ctx| {
-        let warnings = PowerPreview::new(&ctx.status, &name, action, ctx.now)
-            .map_or_else(|error| vec![error.summary()], |it| it.warnings);
-        let bmc = describe_bmc(&ctx.status.snapshot, &name, ctx.now).unwrap_or_default();
-        let mut lines = vec![format!("BMC: {bmc}")];
-        lines.extend(warnings.iter().map(|it| format!("Warning: {it}")));
-        lines.join("\n")
-    });
-    Some(Action::dialog(match typed {
-        Some(name) => dialog.typed_confirmation(name),
-        None => dialog,
-    }))
-}
-
-fn acknowledgement(alert: &Alert) -> Action {
-    let (id, severity) = (alert.id.clone(), alert.severity());
-    if alert.acknowledged.is_some() {
-        return Action::command(
-            format!("Unacknowledge {id}"),
-            "The alert is shown again.",
-            CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(id)),
+fn acknowledgement(ctx: &Context, alert: &Alert) -> Option<Action> {
+    let id = &alert.id;
+    if alert.acknowledged.is_none() {
+        return forms::named(
+            ctx,
+            format!("Acknowledge {id}"),
+            "alert ack",
+            &[("alert", id.to_string())],
+            &[],
         );
     }
-    until_and_reason(
-        format!("Acknowledge {id}"),
-        "Silences the alert, unless it becomes more severe.",
-        move |until, reason| {
-            CommandKind::UpdateMetadata(MetadataUpdate::Acknowledge {
-                alert: id.clone(),
-                severity,
-                until,
-                reason,
-            })
-            .into()
-        },
-    )
+    let command = CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(id.clone()));
+    Some(Action::command(
+        ctx,
+        format!("Unacknowledge {id}"),
+        "The alert is shown again.",
+        command,
+    ))
 }
 
 /// Returns the actions on an open run, starting with those for `server` or the first blocked one.
@@ -770,6 +546,7 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
     if !run.is_open() {
         return actions;
     }
+    let action = |label, command| Action::command(ctx, label, "", command);
     let server = server.or_else(|| {
         run.blocked_drains()
             .map(|it| it.server)
@@ -788,151 +565,53 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
         } else {
             "Retry"
         };
-        let dialog = Dialog::command(format!("{verb} run {id}"), "", CommandKind::Resume(id))
-            .describe(move |ctx| {
-                ctx.status
-                    .run(id)
-                    .map(|run| describe_resume(ctx, run))
-                    .unwrap_or_default()
-            });
-        actions.push(Action::dialog(dialog).key(Command::Retry));
+        actions
+            .push(action(format!("{verb} run {id}"), CommandKind::Resume(id)).key(Command::Retry));
     }
     if let Some(server) = server.filter(|it| run.can_skip(it)) {
-        let text = "Its changes are rolled back, and the run continues without it.";
         actions.push(
-            Action::command(
-                format!("Skip {server}"),
-                text,
-                answer(id, server, Reply::Skip, None),
-            )
-            .key(Command::Skip),
+            answer(ctx, run, server, format!("Skip {server}"), Reply::Skip).key(Command::Skip),
         );
     }
     if run.paused.is_none() {
-        let text = "Steps in progress finish, and no new ones start.";
-        actions.push(
-            Action::command(format!("Pause run {id}"), text, CommandKind::Pause(id))
-                .key(Command::Pause),
-        );
+        actions.push(action(format!("Pause run {id}"), CommandKind::Pause(id)).key(Command::Pause));
     }
     if run.rollback.is_none() {
-        actions.push(cancel(run).key(Command::Cancel));
+        actions
+            .push(action(format!("Cancel run {id}"), CommandKind::Cancel(id)).key(Command::Cancel));
     }
     actions
 }
 
-fn describe_resume(ctx: &Context, run: &Run) -> String {
-    let snapshot = &ctx.status.snapshot;
-    let preview = run.resume_preview(
-        &snapshot.fleet,
-        &snapshot.observed,
-        &|name| snapshot.is_enabled(name),
-        ctx.now,
-    );
-    let warnings = preview
-        .blockers
-        .iter()
-        .chain(&preview.unknown)
-        .map(|it| format!("Warning: {it}"));
-    let remaining = preview
-        .remaining
-        .iter()
-        .map(|(server, steps)| format!("{server}: {steps}"));
-    warnings
-        .chain(["These steps remain:".to_owned()])
-        .chain(remaining)
-        .collect::<Vec<_>>()
-        .join("\n")
-}
-
-/// Requires the pool's name if the rollback resets nodes that already run pods.
-fn cancel(run: &Run) -> Action {
-    let id = run.id();
-    let loses_pods = |run: &Run| !run.nodes_lost_on_rollback().is_empty();
-    let dialog = Dialog::new(format!("Cancel run {id}"), "", move |ctx, typed| {
-        if typed.is_empty() && ctx.status.run(id).is_some_and(loses_pods) {
-            return Err(Diagnostic::invalid_input(
-                "a node has joined in the meantime",
-                "go back and cancel again to accept the loss",
-            ));
-        }
-        Ok(CommandKind::Cancel(id).into())
-    })
-    .describe(move |ctx| ctx.status.run(id).map(describe_cancel).unwrap_or_default());
-    Action::dialog(
-        match run.plan().request.pool().filter(|_| loses_pods(run)) {
-            Some(pool) => dialog.typed_confirmation(pool.to_string()),
-            None => dialog,
-        },
+fn answer(ctx: &Context, run: &Run, server: &ServerName, label: String, reply: Reply) -> Action {
+    let (run, server) = (run.id(), server.clone());
+    Action::command(
+        ctx,
+        label,
+        "",
+        CommandKind::Decide(AnswerRequest { run, server, reply }),
     )
-}
-
-fn describe_cancel(run: &Run) -> String {
-    if run.halts_on_cancel() {
-        return "Nothing is undone, so the pool may stay down until it is restored again."
-            .to_owned();
-    }
-    let text = "Each server is rolled back, or completed if it is past its point of no return.";
-    match run.nodes_lost_on_rollback()[..] {
-        [] => text.to_owned(),
-        ref nodes => format!(
-            "Pods on {} are deleted with their local data.\n{text}",
-            names(nodes.iter().copied())
-        ),
-    }
-}
-
-fn answer(run: RunId, server: &ServerName, reply: Reply, typed: Option<String>) -> CommandKind {
-    CommandKind::Decide(AnswerRequest {
-        run,
-        server: server.clone(),
-        reply,
-        typed,
-    })
 }
 
 fn for_blocked_drain(ctx: &Context, run: &Run, drain: &BlockedDrain<'_>) -> Vec<Action> {
     let server = drain.server;
-    let reply =
-        |label, text, reply| Action::command(label, text, answer(run.id(), server, reply, None));
-    let mut actions = vec![
-        reply(
-            format!("Wait for {server}"),
-            "Restarts the drain's timeout.",
-            Reply::Wait,
-        )
-        .key(Command::Wait),
-    ];
+    let reply = |label, reply| answer(ctx, run, server, label, reply);
+    let mut actions = vec![reply(format!("Wait for {server}"), Reply::Wait).key(Command::Wait)];
     if run.can_revert(server) {
-        let text = "The node is uncordoned and stays in its pool.";
-        actions.push(reply(format!("Skip {server}"), text, Reply::Skip).key(Command::Skip));
+        actions.push(reply(format!("Skip {server}"), Reply::Skip).key(Command::Skip));
         if run.can_suggest_another() {
             actions.push(reply(
                 format!("Skip {server} and suggest another server"),
-                text,
                 Reply::Suggest,
             ));
         }
     }
-    let required = run.force_confirmation(server, ctx.status.snapshot.is_protected(run));
-    let force = |label, overrides| {
-        let preview = drain.force_preview(&overrides).join("\n");
-        let command = answer(
-            run.id(),
-            server,
-            Reply::Force(overrides),
-            Some(required.clone()),
-        );
-        Action::dialog(
-            Dialog::command(label, &preview, command).typed_confirmation(required.clone()),
-        )
-    };
     let all = drain.overrides();
-    actions.push(force(format!("Force {server}"), all.clone()).key(Command::Force));
+    actions.push(reply(format!("Force {server}"), Reply::Force(all.clone())).key(Command::Force));
     if all.len() > 1 {
         actions.extend(all.iter().filter_map(|key| {
             let label = format!("Force only PDB {}", key.strip_prefix("pdb:")?);
-            Some(force(label, [key.clone()].into()))
+            Some(reply(label, Reply::Force([key.clone()].into())))
         }));
     }
     actions

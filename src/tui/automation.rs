@@ -1,16 +1,13 @@
-//! Menu actions for auto-heal and autoscale: proposals, settings and manual repairs.
-
-use std::str::FromStr;
+//! Menu actions for auto-heal and autoscale: proposals and manual repairs.
 
 use super::{
     actions::{Action, Target},
     context::Context,
-    screens::{dialog::Dialog, review::Review},
+    screens::review::Review,
 };
 use crate::{
     model::{
-        AutomationSettings, Bytes, Capacity, Diagnostic, Pool, Role,
-        automation::{parse_duration, parse_memory_limit},
+        Role,
         health::{FaultKind, NodeRemedy, Remedy},
     },
     ops::{Repair, Replace},
@@ -44,103 +41,6 @@ pub fn proposals(ctx: &Context, target: &Target) -> Vec<Action> {
             ))
         })
         .collect()
-}
-
-/// Returns the dialogs that change the pool's settings.
-pub fn settings(pool: &Pool) -> [Action; 3] {
-    const MODES: &str = "off, propose or auto";
-    let current = pool.automation;
-    let text = "`propose` raises an alert with a plan. `auto` restarts, reboots, replaces and powers off NotReady workers without confirmation. `off` does neither.";
-    let heal = dialog(pool, "auto-heal", text, |old, values| {
-        Ok(AutomationSettings {
-            auto_heal: values[0].parse()?,
-            heal_after: parse_duration(values[1])?,
-            priority: number(values[2])?,
-            ..old
-        })
-    })
-    .field("Mode", MODES)
-    .value(current.auto_heal.to_string())
-    .field("Grace period", "such as 5m")
-    .value(format!("{:#}", current.heal_after))
-    .field("Pool priority", "the highest gets the last spare")
-    .value(current.priority.to_string());
-
-    let memory = |limit: Bytes| {
-        if limit.0 == 0 {
-            "0".to_owned()
-        } else {
-            limit.exact()
-        }
-    };
-    let text = "`propose` raises an alert with a plan. `auto` adds and drains workers without confirmation. `off` does neither. A maximum of 0 is unlimited.";
-    let scale = dialog(pool, "autoscale", text, |old, values| {
-        Ok(AutomationSettings {
-            autoscale: values[0].parse()?,
-            min: Capacity::new(number(values[1])?, parse_memory_limit(values[3])?),
-            max: Capacity::new(number(values[2])?, parse_memory_limit(values[4])?),
-            headroom: number(values[5])?,
-            ..old
-        })
-    })
-    .field("Mode", MODES)
-    .value(current.autoscale.to_string())
-    .field("Min cores", "")
-    .value(current.min.cores.to_string())
-    .field("Max cores", "")
-    .value(current.max.cores.to_string())
-    .field("Min memory", "such as 64GiB")
-    .value(memory(current.min.memory))
-    .field("Max memory", "such as 1TiB")
-    .value(memory(current.max.memory))
-    .field("Headroom %", "")
-    .value(current.headroom.to_string());
-
-    let text = "30 days before they expire, `propose` offers a plan and `auto` renews them without confirmation. The alert is raised in every mode.";
-    let renew = dialog(pool, "certificate renewal", text, |old, values| {
-        Ok(AutomationSettings {
-            renew_certs: values[0].parse()?,
-            ..old
-        })
-    })
-    .field("Mode", MODES)
-    .value(current.renew_certs.to_string());
-    [heal, scale, renew].map(Action::dialog)
-}
-
-fn dialog(
-    pool: &Pool,
-    subject: &str,
-    text: &str,
-    parse: fn(AutomationSettings, &[&str]) -> Result<AutomationSettings, Diagnostic>,
-) -> Dialog {
-    let name = pool.name.clone();
-    Dialog::new(
-        format!("Configure {subject} of {name}"),
-        text,
-        move |ctx, values| {
-            let current = ctx
-                .status
-                .snapshot
-                .fleet
-                .pools
-                .get(&name)
-                .map(|it| it.automation);
-            let settings = parse(current.unwrap_or_default(), values)?;
-            settings.validate()?;
-            Ok(CommandKind::UpdateMetadata(MetadataUpdate::Automation {
-                pool: name.clone(),
-                settings,
-            })
-            .into())
-        },
-    )
-}
-
-fn number<T: FromStr>(text: &str) -> Result<T, Diagnostic> {
-    text.parse().map_err(|_| {
-        Diagnostic::invalid_input(format!("invalid number `{text}`"), "type a whole number")
-    })
 }
 
 /// Returns the ways to repair, replace or reinstate one server.
@@ -195,6 +95,7 @@ pub fn for_server(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     if is_quarantined {
         let command = CommandKind::UpdateMetadata(MetadataUpdate::EndQuarantine(name.clone()));
         actions.push(Action::command(
+            ctx,
             format!("End quarantine of {name}"),
             "Do this once the server is repaired. Pools can then use it again.",
             command,

@@ -222,8 +222,8 @@ impl Context {
             return self
                 .warn("Not confirmed: the screen had just changed. Review it and try again.");
         }
-        let pending = match effect {
-            Effect::Submit(_) => Pending::Command {
+        let pending = match &effect {
+            Effect::Submit(it) if !it.kind.is_direct() => Pending::Command {
                 key: None,
                 since: self.now,
             },

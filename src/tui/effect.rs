@@ -7,11 +7,10 @@ use crate::{
     model::{
         PoolName, RunId, ServerName,
         access::AccessRequest,
-        name::TokenName,
         usage::{HistoryRange, UsageScope},
     },
     plan::{Request, StepId},
-    store::command::CommandKind,
+    store::command::Submission,
 };
 
 /// An I/O operation. A `u64` is a ticket that the resulting message repeats.
@@ -19,8 +18,8 @@ use crate::{
 pub enum Effect {
     /// Computes a plan without applying it.
     Plan(u64, Box<Request>),
-    /// Queues a command for the captain.
-    Submit(CommandKind),
+    /// Sends a command.
+    Submit(Submission),
     /// Withdraws the queued command with this key.
     Withdraw(String),
     /// Generates the inventory file that enables these servers, without writing it.
@@ -41,7 +40,6 @@ pub enum Effect {
     IssueKubeconfig(PoolName, AccessRequest, PathBuf),
     /// Revokes the grants of this user, or the grant with this ID.
     RevokeAccess(PoolName, String),
-    RevokeToken(TokenName),
     Repaint,
     Suspend,
     Quit,
@@ -60,7 +58,6 @@ impl Effect {
                 | Self::LaunchTool(_)
                 | Self::IssueKubeconfig(..)
                 | Self::RevokeAccess(..)
-                | Self::RevokeToken(_)
         )
     }
 }

@@ -1,23 +1,24 @@
 //! Menu actions that show and revoke API tokens.
 
-use super::{
-    Effect,
-    access::confirmation,
-    actions::Action,
-    screens::{dialog::Dialog, text_page::TextPage},
-};
-use crate::{
-    model::{Diagnostic, name::TokenName},
-    status::FleetStatus,
-};
+use super::{actions::Action, context::Context, forms, screens::text_page::TextPage};
 
 /// Returns the actions that show and revoke tokens, or none if the fleet has no tokens. Tokens are
 /// created with the CLI, which can write the secret to a file.
-pub fn actions(status: &FleetStatus) -> Vec<Action> {
-    if status.snapshot.tokens.is_empty() {
+pub fn actions(ctx: &Context) -> Vec<Action> {
+    if ctx.status.snapshot.tokens.is_empty() {
         return Vec::new();
     }
-    vec![Action::new("Show API tokens and quotas", page()), revoke()]
+    let revoke = forms::named(
+        ctx,
+        "Revoke an API token".to_owned(),
+        "token revoke",
+        &[],
+        &[],
+    );
+    [Action::new("Show API tokens and quotas", page())]
+        .into_iter()
+        .chain(revoke)
+        .collect()
 }
 
 fn page() -> TextPage {
@@ -35,22 +36,4 @@ fn page() -> TextPage {
         }
         sections
     })
-}
-
-fn revoke() -> Action {
-    const TITLE: &str = "Revoke an API token";
-    let text = "You review the effect first.";
-    let dialog = Dialog::new(TITLE.to_owned(), text, |ctx, values| {
-        let name: TokenName = values[0].parse()?;
-        if !ctx.status.snapshot.tokens.contains_key(&name) {
-            let message = format!("token \"{name}\" not found");
-            return Err(Diagnostic::invalid_input(message, "check its name"));
-        }
-        let preview = format!(
-            "{name} stops working. Automatic autoscaling that only its quota limited changes to propose. Its runs continue, and kubeconfigs that it downloaded stay valid."
-        );
-        let effect = Effect::RevokeToken(name);
-        Ok(confirmation(TITLE.to_owned(), &preview, effect))
-    });
-    Action::dialog(dialog.field("Token", "its name"))
 }

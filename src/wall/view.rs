@@ -265,7 +265,8 @@ pub struct WallRun {
 impl WallRun {
     fn new(status: &FleetStatus, run: &Run, redactor: &Redactor<'_>, now: Timestamp) -> Self {
         // Drops the client address that follows the name.
-        let operator = run.record.by.split_whitespace().next();
+        let by = run.record.by.to_string();
+        let operator = by.split_whitespace().next();
         Self {
             health: run_health(run),
             title: redactor.redact(&run.plan().summary.title),

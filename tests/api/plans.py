@@ -23,19 +23,19 @@ VERSIONS = ["1.37", "1.37.9", "1.38", "0", "1.99999999999999999999", "1.37.3+$(i
 ADDONS = [["metallb"], ["prometheus"], ["traefik", "traefik"], ["calico"], ["unknown"]]
 SETTINGS = [[], ["metallb.addresses=0.0.0.0/0"], ["replicas=99999999999999999999"], ["traefik.replicas={{ x }}\n"]]
 FIELDS = {
-    "create": [
+    "pool-create": [
         {"cores": CORES, "memory": MEMORY},
         {"cores": [8], "control_planes": [0, 2, 3, 255], "vip": [None, "0.0.0.0", "255.255.255.255"]},
         {"cores": [8], "version": VERSIONS},
     ],
-    "resize": [{"cores": CORES, "memory": MEMORY, "shrink": [True]}, {"add": [[], ["r1-01"]], "remove": [["r1-01"], ["x"]]}],
-    "resize-control-planes": [{"count": [0, 1, 2, 3, 5, 255]}],
-    "upgrade": [{"version": VERSIONS, "surge": [False, True]}],
-    "reboot": [{"update_os": [False, True]}],
-    "backup": [{}],
-    "enable-addons": [{"addons": ADDONS, "set": SETTINGS}],
-    "disable-addons": [{"addons": ADDONS}],
-    "destroy": [{"without_drain": [False, True]}],
+    "pool-resize": [{"cores": CORES, "memory": MEMORY, "shrink": [True]}, {"add": [[], ["r1-01"]], "remove": [["r1-01"], ["x"]]},
+                    {"control_planes": [0, 1, 2, 3, 5, 255]}],
+    "pool-upgrade": [{"version": VERSIONS, "surge": [False, True]}],
+    "pool-reboot": [{"update_os": [False, True]}],
+    "pool-backup": [{}],
+    "addon-enable": [{"addons": ADDONS, "set": SETTINGS}],
+    "addon-disable": [{"addons": ADDONS}],
+    "pool-destroy": [{"without_drain": [False, True]}],
 }
 
 failed = False

@@ -6,7 +6,6 @@ use pooldeck::{
     declarative::{ChangeKind, Effect, PoolDiff, PoolFile, Projection},
     model::{AutomationMode, BackupSettings, Role},
     plan::{Plan, Request, Resize},
-    store::metadata::MetadataUpdate,
 };
 
 use crate::plan::fixtures::{fleet_of, name, now, pool, server};
@@ -46,14 +45,10 @@ fn apply(state: &mut Projection, name: &str, fields: &str) -> Vec<Plan> {
         let pools = &mut state.fleet.pools;
         match change.effect {
             Effect::Run(request) => plans.push(state.plan(&request, now()).unwrap()),
-            Effect::Protect(on) => pools.get_mut(name).unwrap().protected = on,
-            Effect::Update(MetadataUpdate::Automation { settings, .. }) => {
-                pools.get_mut(name).unwrap().automation = settings;
+            Effect::Update(update) => {
+                let pool = pools.get_mut(name).unwrap();
+                *pool = update.applied_to(pool.clone()).unwrap();
             }
-            Effect::Update(MetadataUpdate::Backups { settings, .. }) => {
-                pools.get_mut(name).unwrap().backups = settings;
-            }
-            Effect::Update(other) => panic!("{other:?}"),
         }
     }
     let again = compare(state, name, fields);

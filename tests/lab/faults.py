@@ -95,7 +95,7 @@ class Faults(Scenario):
         ):
             self.assert_rejected(*command, "nope", expected=['"nope" not found', "pooldeck pool list"])
         self.assert_rejected("server", "forget", "s77", "--yes", expected=["s77", "pooldeck server list"])
-        self.assert_rejected("run", "cancel", 99, expected=["run 99", "pooldeck run list"])
+        self.assert_rejected("run", "cancel", 99, expected=["99", "pooldeck run list"])
         self.assert_rejected("pool", "create", "web", "--memory", "4Gigs", expected=["`4Gigs`"], code=2)
 
     def test_02_invalid_inventory_is_reported_with_position(self):

@@ -44,7 +44,7 @@ class Restore(BackupScenario):
         first = eventually("a backup is stored", self.backups, 300, interval=3)[-1]
         self.assertGreater(first["size_bytes"], 8 << 20)
         eventually("a newer one replaces it", lambda: first not in self.backups(), 300, interval=3)
-        self.lab.pooldeck("pool", "set", "web", "--no-backups")
+        self.lab.pooldeck("pool", "set", "web", "--no-backups", "--confirm", "web")
 
     def test_3_restore_onto_spares(self):
         with Writer(self.lab, "web") as writer:

@@ -65,7 +65,7 @@ class Service(FaultScenario):
 
     def test_3_curl_resizes_it(self):
         cores = json.loads(self.curl("shop", "/v1/pools/web")[1])["cpu_millicores"]["capacity"] // 1000
-        status, started = self.plan_and_apply("shop", operation="resize", pool="web", cores=cores + 1)
+        status, started = self.plan_and_apply("shop", operation="pool-resize", pool="web", cores=cores + 1)
         self.assertEqual(status, 200, started)
         events = self.curl("shop", f"/v1/runs/{started['run']['id']}/events", "-H", "Accept: text/event-stream")[1]
         self.assertIn('"outcome":"succeeded"', events.partition("event: end")[2])
@@ -74,7 +74,7 @@ class Service(FaultScenario):
     def test_4_tokens_are_refused_outside_their_role_scope_and_quota(self):
         (spare,) = set(self.lab.servers()) - self.lab.members("web")
         for token, reason in (("wall", "operator role"), ("other", "outside the scope"), ("shop", "exceeds the quota")):
-            status, body = self.plan_and_apply(token, operation="resize", pool="web", add=[spare])
+            status, body = self.plan_and_apply(token, operation="pool-resize", pool="web", add=[spare])
             self.assertEqual(status, 403, body)
             self.assertIn(reason, str(body))
         self.assertIn("admin role", self.remote("shop", "pool", "set-sources", "web", "--yes", code=1))

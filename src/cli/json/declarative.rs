@@ -61,7 +61,7 @@ impl From<&Change> for PoolChangeJson {
             differences: change.differences.clone(),
             request: match &change.effect {
                 Effect::Run(request) => Some(request.to_string()),
-                Effect::Update(_) | Effect::Protect(_) => None,
+                Effect::Update(_) => None,
             },
         }
     }

@@ -96,7 +96,7 @@ impl From<&Run> for RunJson {
             request: plan.request.to_string(),
             pool: plan.request.pool().map(ToString::to_string),
             plan: plan.id.0.clone(),
-            by: run.record.by.clone(),
+            by: run.record.by.to_string(),
             accepted: run.record.accepted,
             last_event: run.last_event_at,
             steps_verified: (!run.is_pruned()).then_some(steps_verified),
@@ -170,7 +170,7 @@ impl From<&Run> for RunDetailJson {
             steps: steps.collect(),
             blocked: run.blocked_drains().map(Into::into).collect(),
             decisions: decisions.collect(),
-            drill: run.drill.map(|report| DrillJson {
+            drill: crate::status::drill::report(run).map(|report| DrillJson {
                 report,
                 error_percent: report.error_percent(),
             }),

@@ -132,7 +132,7 @@ impl VmJson {
             address: vm.address().map(|it| it.to_string()),
             host_key: vm.connection.as_ref().map(|it| it.host_key.clone()),
             pool: pool.map(|it| it.name.to_string()),
-            created_by: vm.by.clone(),
+            created_by: vm.by.to_string(),
             created_at: vm.created_at,
             automatic: vm.is_automatic(),
             error: vm.error.clone(),

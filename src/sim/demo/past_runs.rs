@@ -29,7 +29,7 @@ pub fn record(
             let record = RunRecord {
                 id,
                 plan: Arc::new(plan),
-                by: "simulated operator".to_owned(),
+                by: "simulated operator".into(),
                 accepted: now - SignedDuration::from_mins(minutes),
             };
             commit.writes.insert(key::run(id), Some(json(&record)?));

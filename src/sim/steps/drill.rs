@@ -54,7 +54,7 @@ pub fn is_removed(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptE
 /// Returns the output of a satisfied measurement.
 pub fn report_record(world: &mut SimState, call: &ScriptCall) -> Option<String> {
     let report = drill(world, call).ok()??.report?;
-    Some(RecordTag::Drill.record(&serde_json::to_string(&report).ok()?))
+    Some(RecordTag::Result.record(&serde_json::to_string(&report).ok()?))
 }
 
 pub async fn start(shell: &Shell) -> Result<(), ScriptExit> {

@@ -52,7 +52,7 @@ use crate::{
     inventory::{Environment, enable},
     model::{Diagnostic, ErrorKind, PoolName},
     status::{FleetStatus, time_zone},
-    store::{Store, change::Change, snapshot::Snapshot},
+    store::{Store, snapshot::Snapshot},
 };
 
 /// Time for SIGTSTP to stop every thread.
@@ -76,7 +76,7 @@ pub struct DashboardOptions {
     pub inventory: Option<PathBuf>,
     pub settings: Settings,
     /// Recorded in the audit history, for example `ops1@jump1`.
-    pub operator: String,
+    pub operator: crate::model::Actor,
     /// Theme name or file. Overrides the environment and the user's `theme.yaml`.
     pub theme: Option<String>,
     /// Forces the reduced frame rate.
@@ -90,7 +90,7 @@ pub struct DashboardOptions {
 
 impl DashboardOptions {
     /// Returns the defaults for the current environment.
-    pub fn new(operator: String) -> Self {
+    pub fn new(operator: crate::model::Actor) -> Self {
         let appearance = Appearance::detect(|name| std::env::var(name).ok());
         Self {
             settings: Settings {
@@ -379,21 +379,20 @@ impl EventLoop {
                 let operator = (!options.settings.read_only).then(|| options.operator.clone());
                 self.worker.run(
                     move |result| Msg::Planned(ticket, result),
-                    move || planning::plan(&*store, &status, &request, operator.as_deref(), now),
+                    move || planning::plan(&*store, &status, &request, operator.as_ref(), now),
                 );
             }
             Effect::Submit(command) => {
                 let operator = self.options.operator.clone();
-                self.worker.write(Msg::Submitted, move || {
-                    client::apply(&*store, &Change::Enqueue(command), &operator, now)
+                let report = if command.kind.is_direct() {
+                    Msg::Finished
+                } else {
+                    Msg::Submitted
+                };
+                self.worker.write(report, move || {
+                    client::send(&*store, &operator, command, now)
                 });
                 drop(self.watcher.send(WatcherRequest::PollFast));
-            }
-            Effect::RevokeToken(name) => {
-                let operator = self.options.operator.clone();
-                self.worker.write(Msg::Finished, move || {
-                    client::apply(&*store, &Change::RevokeToken(name), &operator, now)
-                });
             }
             Effect::Withdraw(key) => self
                 .worker

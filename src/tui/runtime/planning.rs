@@ -8,7 +8,7 @@ use crate::{
     client,
     plan::Request,
     status::FleetStatus,
-    store::{Store, change::Change, command::CommandKind},
+    store::{Store, command::CommandKind},
     tui::planning::PlanResult,
 };
 
@@ -22,7 +22,7 @@ pub(super) fn plan(
     store: &dyn Store,
     status: &FleetStatus,
     request: &Request,
-    operator: Option<&str>,
+    operator: Option<&crate::model::Actor>,
     now: Timestamp,
 ) -> PlanResult {
     let snapshot = &status.snapshot;
@@ -41,9 +41,9 @@ pub(super) fn plan(
             now,
         );
         if !stale.is_empty() {
-            let check = Change::Enqueue(CommandKind::Check(stale.into_iter().collect()));
+            let check = CommandKind::Check(stale.into_iter().collect());
             // The captain probes again on confirmation, so a failure affects only the preview.
-            drop(client::apply(store, &check, operator, now));
+            drop(client::send(store, operator, check, now));
         }
     }
     plan.map(Arc::new)

@@ -9,6 +9,7 @@ use ratatui::{
 
 use super::{Hint, Screen, ScreenKind, review::Review};
 use crate::{
+    commands::preview,
     model::Diagnostic,
     plan::Request,
     status::Health,
@@ -30,11 +31,13 @@ pub enum Outcome {
     Review(Box<Request>),
     /// Opens another dialog, which previews the action.
     Confirm(Box<Dialog>),
+    /// Shows an error, and moves the focus to the field with this index.
+    Invalid(Option<usize>, Diagnostic),
 }
 
 impl From<CommandKind> for Outcome {
     fn from(command: CommandKind) -> Self {
-        Self::Apply(Effect::Submit(command))
+        Self::Apply(Effect::Submit(command.into()))
     }
 }
 
@@ -45,6 +48,8 @@ type Describe = dyn Fn(&Context) -> String;
 struct Field {
     label: String,
     placeholder: String,
+    /// Shown while the field has the focus.
+    help: String,
     input: TextInput,
     /// Text that must be typed, not pasted, to confirm.
     required: Option<String>,
@@ -83,13 +88,34 @@ impl Dialog {
         }
     }
 
-    /// Returns a dialog that submits `command`.
-    pub fn command(title: String, text: &str, command: CommandKind) -> Self {
-        Self::new(title, text, move |_, _| Ok(command.clone().into()))
+    /// Returns a dialog that shows `text` and the command's current preview, and submits the command
+    /// with the confirmation that it requires now.
+    pub fn command(ctx: &Context, title: String, text: &'static str, command: CommandKind) -> Self {
+        let current = preview(&ctx.status.snapshot, &command, ctx.now).unwrap_or_default();
+        let typed = current.required_name().map(|(name, _)| name.to_owned());
+        let submission = command.clone().typed(typed.clone());
+        let submit =
+            move |_: &Context, _: &[&str]| Ok(Outcome::Apply(Effect::Submit(submission.clone())));
+        let dialog = Self::new(title, "", submit).describe(move |ctx| {
+            let lines = match preview(&ctx.status.snapshot, &command, ctx.now) {
+                Ok(it) => it
+                    .warnings
+                    .iter()
+                    .map(|it| format!("Warning: {it}"))
+                    .chain(it.details)
+                    .collect(),
+                Err(error) => vec![format!("Warning: {}", error.summary())],
+            };
+            format!("{text}\n{}", lines.join("\n")).trim().to_owned()
+        });
+        match typed {
+            Some(name) => dialog.typed_confirmation(name),
+            None => dialog,
+        }
     }
 
     /// Replaces the text with one that follows the fleet status.
-    pub fn describe(self, describe: impl Fn(&Context) -> String + 'static) -> Self {
+    fn describe(self, describe: impl Fn(&Context) -> String + 'static) -> Self {
         Self {
             describe: Some(Box::new(describe)),
             ..self
@@ -100,6 +126,7 @@ impl Dialog {
         self.fields.push(Field {
             label: label.to_owned(),
             placeholder: placeholder.to_owned(),
+            help: String::new(),
             input: TextInput::default(),
             required: None,
         });
@@ -114,11 +141,20 @@ impl Dialog {
         self
     }
 
+    /// Sets the help text of the field that was added last.
+    pub fn help(mut self, text: String) -> Self {
+        if let Some(field) = self.fields.last_mut() {
+            field.help = text;
+        }
+        self
+    }
+
     /// Adds a field in which `required` must be typed.
-    pub fn typed_confirmation(mut self, required: String) -> Self {
+    fn typed_confirmation(mut self, required: String) -> Self {
         self.fields.push(Field {
             label: String::new(),
             placeholder: String::new(),
+            help: String::new(),
             input: TextInput::default(),
             required: Some(required),
         });
@@ -147,6 +183,10 @@ impl Dialog {
             Outcome::Apply(effect) => ctx.confirm(effect),
             Outcome::Review(request) => ctx.push(Review::new(*request)),
             Outcome::Confirm(dialog) => ctx.push(*dialog),
+            Outcome::Invalid(field, error) => {
+                self.focus = field.unwrap_or(self.focus);
+                return Err(error);
+            }
         }
         Ok(())
     }
@@ -226,7 +266,10 @@ impl Screen for Dialog {
             .map(|it| it.label.len() + 1)
             .max()
             .unwrap_or(0);
-        for (index, field) in self.fields.iter().enumerate() {
+        // Leave room for the text, the help and an error. The fields scroll with the focus.
+        let visible = usize::from(area.height).saturating_sub(11).max(3);
+        let first = (self.focus + 1).saturating_sub(visible);
+        for (index, field) in self.fields.iter().enumerate().skip(first).take(visible) {
             if let Some(required) = &field.required {
                 form.styled(&format!("Type `{required}` to confirm:"), theme.strong);
             }
@@ -238,6 +281,13 @@ impl Screen for Dialog {
                     .line(theme, space, index == self.focus, &field.placeholder),
             );
             form.line(line);
+        }
+        if visible < self.fields.len() {
+            form.line(theme.muted(format!("field {} of {}", self.focus + 1, self.fields.len())));
+        }
+        if let Some(field) = self.fields.get(self.focus).filter(|it| !it.help.is_empty()) {
+            form.line("");
+            form.styled(&field.help, theme.muted("").style);
         }
         if self.fields.is_empty() {
             form.line(vec![

@@ -36,15 +36,19 @@ pub struct Menu {
 }
 
 impl Menu {
-    pub fn actions(ctx: &Context, target: &Target) -> Self {
-        let mut title = Line::from(format!("Actions: {}", target.name()));
-        title.extend(pool::env_tag(ctx, target.pool(&ctx.status).as_ref()));
+    pub fn new(title: Line<'static>, items: Vec<Action>) -> Self {
         Self {
             title,
-            items: target.actions(ctx),
+            items,
             table: KeyedTable::default(),
             filter: Filter::default(),
         }
+    }
+
+    pub fn actions(ctx: &Context, target: &Target) -> Self {
+        let mut title = Line::from(format!("Actions: {}", target.name()));
+        title.extend(pool::env_tag(ctx, target.pool(&ctx.status).as_ref()));
+        Self::new(title, target.actions(ctx))
     }
 
     pub fn find(ctx: &Context, target: &Target) -> Self {

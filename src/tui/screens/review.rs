@@ -92,7 +92,9 @@ impl Screen for Review {
             && !ctx.settings.read_only
             && !std::mem::replace(&mut self.inspection_requested, true)
         {
-            ctx.emit(Effect::Submit(CommandKind::Check(vec![server.clone()])));
+            ctx.emit(Effect::Submit(
+                CommandKind::Check(vec![server.clone()]).into(),
+            ));
         }
         if self.keeps_planning() {
             self.planning.request(ctx, Some(self.request.clone()));
@@ -151,10 +153,9 @@ impl Screen for Review {
                 None if command == Command::Open => {
                     ctx.warn(&format!("Press {} to apply.", ctx.key(Command::Confirm)));
                 }
-                name => ctx.confirm(Effect::Submit(CommandKind::Confirm {
-                    plan: Box::new(plan.clone()),
-                    typed: name.map(str::to_owned),
-                })),
+                name => ctx.confirm(Effect::Submit(
+                    CommandKind::Confirm(Box::new(plan.clone())).typed(name.map(str::to_owned)),
+                )),
             },
             (Command::Copy, Some(plan)) => {
                 _ = ctx.emit(Effect::Copy(with_program(

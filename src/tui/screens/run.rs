@@ -302,7 +302,9 @@ impl RunPage {
 
 /// Draws the run's drill report, if it has one, at the top of `area`.
 fn render_drill(ctx: &Context, run: &Run, area: &mut Rect, buf: &mut Buffer) {
-    let Some(report) = &run.drill else { return };
+    let Some(report) = &drill::report(run) else {
+        return;
+    };
     let mut text = Paragraphs::new(ctx.theme(), area.width - PANEL_MARGIN);
     for (label, value) in drill::fields(report) {
         text.field(label, &value);

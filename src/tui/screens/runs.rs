@@ -68,7 +68,7 @@ impl Screen for RunList {
             self.filter.matches(&[
                 &run.id().to_string(),
                 &title(run),
-                &run.record.by,
+                &run.record.by.to_string(),
                 state_label(run),
             ])
         });
@@ -122,7 +122,7 @@ impl Screen for RunList {
                     ),
                     ctx.time(run.record.accepted).into(),
                     format::elapsed(progress.elapsed).into(),
-                    theme.muted(&run.record.by).into(),
+                    theme.muted(run.record.by.to_string()).into(),
                 ])
             },
         );

@@ -4,7 +4,7 @@ use pooldeck::{
     model::{Diagnostic, Epoch, ErrorKind, ScriptVerb, drill::DrillReport},
     ops::Drill,
     plan::{Action, StepId},
-    run::{Event, EventKind, Outcome, RollbackCause, Run, StepState},
+    run::{Event, EventKind, Outcome, RollbackCause, Run, StepResult, StepState},
 };
 
 use super::{driver::RunDriver, web};
@@ -112,8 +112,14 @@ fn node_recovery_is_unknown_if_the_captain_changed_during_the_reboot() {
             42,
             epoch,
         );
-        let report = DrillReport::default();
-        push(&mut run, &EventKind::Measured { report }, 15, epoch);
-        assert_eq!(run.drill.unwrap().node_recovery_seconds, expected);
+        let output = format!("::result:: {}", serde_json::json!(DrillReport::default()));
+        let result = StepResult::parse(Action::MeasureDrill, &output).unwrap();
+        push(&mut run, &EventKind::Reported(result), 15, epoch);
+        assert_eq!(
+            pooldeck::status::drill::report(&run)
+                .unwrap()
+                .node_recovery_seconds,
+            expected
+        );
     }
 }

@@ -43,7 +43,7 @@ impl RunDriver {
         let record = RunRecord {
             id: RunId(1),
             plan: plan.into(),
-            by: "ops1@jump1".to_owned(),
+            by: "ops1@jump1".into(),
             accepted: now(),
         };
         Self {

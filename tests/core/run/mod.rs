@@ -227,7 +227,7 @@ fn finished_run(plan: &Plan, id: u64, seconds: i64, changes: bool) -> Run {
     let mut run = Run::new(RunRecord {
         id: RunId(id),
         plan: plan.clone().into(),
-        by: "ops1@jump1".to_owned(),
+        by: "ops1@jump1".into(),
         accepted: fixtures::now(),
     });
     let mut at = fixtures::now();

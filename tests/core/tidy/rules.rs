@@ -31,25 +31,29 @@ const LAYERS: &[(&str, &str)] = &[
     ("recovery", "model inventory steps plan ops run store ssh"),
     (
         "captain",
-        "model inventory steps plan ops run store ssh backup k8s power proxmox automation notifications recovery",
+        "model inventory steps plan ops run store ssh backup k8s power proxmox automation notifications recovery rules commands",
     ),
     ("status", "model inventory steps plan ops run store"),
     ("declarative", "model inventory plan ops run store status"),
-    ("client", "model inventory steps plan ops run store status"),
+    (
+        "client",
+        "model inventory steps plan ops run store status commands",
+    ),
     (
         "tui",
-        "model inventory steps plan ops run store status client",
+        "model inventory steps plan ops run store status client commands",
     ),
     ("wall", "model steps plan run store status client tui"),
     (
         "cli",
-        "model inventory steps plan ops run store status client declarative ssh access authorization notifications recovery",
+        "model inventory steps plan ops run store status client declarative ssh access commands notifications recovery",
     ),
     ("access", "model plan store ssh"),
-    ("authorization", "model plan run store status"),
+    ("rules", "model run store"),
+    ("commands", "model plan ops run store rules status"),
     (
         "api",
-        "model plan ops run store status client access authorization cli",
+        "model plan ops run store status client access commands cli",
     ),
     (
         "sim",

@@ -441,7 +441,8 @@ impl Scenario {
             Self::ControlPlanes(change) => change.intervene(site, run).await,
             Self::Cancelled => {
                 wait_until_halfway(site, run).await;
-                site.submit(CommandKind::Cancel(run)).await;
+                site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+                    .await;
             }
             Self::AdoptCancelled => {
                 site.wait_for_step(
@@ -451,17 +452,20 @@ impl Scenario {
                     &StepState::Verified,
                 )
                 .await;
-                site.submit(CommandKind::Cancel(run)).await;
+                site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+                    .await;
             }
             Self::HaCancelled => {
                 let second = site.run(run).plan().control_planes[1].clone();
                 site.wait_for_step(run, Action::AwaitReady, &second, &StepState::Verified)
                     .await;
-                site.submit(CommandKind::Cancel(run)).await;
+                site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+                    .await;
             }
             Self::RolledBack => {
                 wait_until_halfway(site, run).await;
-                site.submit(CommandKind::Rollback(run)).await;
+                site.submit(site.with_pool_name(CommandKind::Rollback(run)))
+                    .await;
             }
             Self::Paused => {
                 wait_until_halfway(site, run).await;
@@ -483,9 +487,9 @@ impl Scenario {
                     run,
                     server: leaving.clone(),
                     reply: Reply::Force(["pdb:db/hold".to_owned()].into()),
-                    typed: Some(format!("web {leaving}")),
                 };
-                site.submit(CommandKind::Decide(answer)).await;
+                site.submit(CommandKind::Decide(answer).typed(Some(format!("web {leaving}"))))
+                    .await;
             }
             _ => (),
         }

@@ -154,7 +154,8 @@ async fn failed_rollback_never_leads_to_a_cleanup() {
         .await;
     site.sim
         .set_connect_error(worker, Some(ConnectErrorKind::Unreachable));
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert!(matches!(
         site.wait_for_outcome(run).await,
         Outcome::Stuck(_)

@@ -343,7 +343,8 @@ async fn plain_stop_halts_an_automatic_run_and_a_cancelled_one_is_not_repeated()
     sleep_minutes(2).await;
     assert!(site.run(run).is_open());
 
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     clear_stop(&site);
     site.expect_decision(AutoHeal, Proposed, "cancelled run")

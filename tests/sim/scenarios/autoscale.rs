@@ -10,7 +10,7 @@ use pooldeck::{
     sim::cluster::PodController,
     status::{AlertKind, FleetStatus},
     store::{
-        change::Change,
+        command::CommandKind,
         decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
     },
 };
@@ -104,18 +104,20 @@ async fn growth_stops_at_a_token_quota_until_the_token_is_replaced() {
         sha256: String::new(),
     };
     token.quota.cores = token.usage(&site.snapshot().fleet).cores + 31;
-    let apply = |change: Change| change.commit(&*site.store, "ops1", now).unwrap();
-    apply(Change::CreateToken(token.clone()));
+    let apply = |kind: CommandKind| {
+        pooldeck::client::send(&*site.store, &"ops1".into(), kind, now).unwrap()
+    };
+    apply(CommandKind::CreateToken(token.clone()));
     set_pods(&site, 3, 10);
     site.expect_decision(Autoscale, Blocked, "quota of token \"shop\"")
         .await;
     assert_eq!(site.workers("web").len(), 2);
-    apply(Change::CreateToken(Token {
+    apply(CommandKind::CreateToken(Token {
         name: "larger".parse().unwrap(),
         quota: Capacity::new(1_000, Bytes(0)),
         ..token.clone()
     }));
-    apply(Change::RevokeToken(token.name));
+    apply(CommandKind::RevokeToken(token.name));
     site.expect_runs(&["scale up", "scale up"]).await;
 }
 

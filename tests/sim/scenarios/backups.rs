@@ -11,7 +11,6 @@ use pooldeck::{
     status::{AlertKind, FleetStatus},
     store::{
         command::{BackupQuery, CommandKind, CommandResult},
-        metadata::MetadataUpdate,
         snapshot::Snapshot,
     },
 };
@@ -31,15 +30,15 @@ fn control_plane(site: &TestSite) -> ServerName {
 
 /// Backs up `web` every minute and keeps two backups.
 async fn schedule(site: &TestSite, dir: &BackupDir) {
-    let update = MetadataUpdate::Backups {
-        pool: "web".parse().unwrap(),
-        settings: Some(BackupSettings {
+    let update = pooldeck::model::PoolUpdate {
+        backups: pooldeck::model::pool_update::BackupUpdate::to(Some(BackupSettings {
             target: dir.target.clone(),
             every: SignedDuration::from_mins(1),
             keep: 2,
-        }),
+        })),
+        ..pooldeck::model::PoolUpdate::new("web".parse().unwrap())
     };
-    let result = site.submit(CommandKind::UpdateMetadata(update)).await;
+    let result = site.submit(CommandKind::SetPool(Box::new(update))).await;
     assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
 }
 
@@ -164,4 +163,46 @@ async fn failing_schedule_keeps_old_backups_and_raises_an_alert() {
     tokio::time::sleep(Duration::from_mins(3)).await;
     let alert = backup_alert(&site).unwrap();
     assert!(alert.starts_with("backup overdue"), "{alert}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn scheduled_backup_waits_while_the_disk_is_nearly_full() {
+    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    site.captain();
+    *site.store.free.lock().unwrap() = Some(100_000_000);
+    schedule(&site, &dir).await;
+    tokio::time::sleep(std::time::Duration::from_mins(5)).await;
+    assert_eq!(dir.files().len(), 0);
+    *site.store.free.lock().unwrap() = None;
+    next_scheduled(&site).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_captain_repeats_a_long_read_but_no_other_command() {
+    use pooldeck::store::command::{BackupQuery, Command};
+    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let (pool, location) = ("web".parse().unwrap(), dir.target.destination.clone());
+    let at = site.sim.clock.now() - SignedDuration::from_mins(2);
+    let keys = [
+        CommandKind::ReadBackups(BackupQuery::List { pool, location }),
+        CommandKind::Check(Vec::new()),
+    ]
+    .map(|kind| {
+        Command::new("ops1".into(), at, kind)
+            .submit(&*site.store)
+            .unwrap()
+    });
+    site.captain();
+    let results = site.wait_until("results", |it| {
+        let [read, check] = keys.each_ref().map(|key| it.commands[key].result.clone());
+        read.zip(check)
+    });
+    let results = results.await;
+    assert!(
+        matches!(
+            results,
+            (CommandResult::Backups(_), CommandResult::Rejected(_))
+        ),
+        "{results:?}"
+    );
 }

@@ -181,7 +181,8 @@ async fn cancel_reverts_drain_awaiting_operator() {
     let captain = site.captain();
     let (run, server) = start_blocked_drain(&site, IfBlocked::Wait).await;
     site.wait_until_awaiting_operator(run, &server).await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     assert!(site.pool("web").unwrap().members.contains_key(&server));
     site.assert_consistent();
@@ -207,7 +208,8 @@ async fn cancel_during_drain(known: bool) {
     while !drains(&site.run(run)) || known && site.run(run).blocked_drain(&server).is_none() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     let cancelled_at = site.sim.clock.now();
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
 
@@ -315,11 +317,15 @@ fn answer_command(
         run,
         server: server.clone(),
         reply,
-        typed: typed.map(str::to_owned),
     })
+    .typed(typed.map(str::to_owned))
 }
 
-fn force(run: RunId, server: &ServerName, typed: Option<&str>) -> CommandKind {
+fn force(
+    run: RunId,
+    server: &ServerName,
+    typed: Option<&str>,
+) -> pooldeck::store::command::Submission {
     answer_command(
         run,
         server,
@@ -537,7 +543,8 @@ async fn inapplicable_answers_are_rejected() {
         reason.contains("is not adding, draining or removing"),
         "{reason}"
     );
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     let reason = expect_rejection(&site, force(run, &server, Some("db/hold"))).await;
     assert!(
         reason.contains("is already rolling back") || reason.contains("has ended"),

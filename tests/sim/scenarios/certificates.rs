@@ -181,7 +181,8 @@ async fn cancelled_automatic_renewal_is_not_restarted_at_once() {
                 .map(pooldeck::run::Run::id)
         })
         .await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     site.expect_decision(AutoRenew, DecisionState::Waiting, "did not succeed")
         .await;
     assert_eq!(site.automatic_runs(), ["renew"]);

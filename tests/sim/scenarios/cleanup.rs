@@ -383,3 +383,15 @@ async fn returning_server_is_cleaned_before_its_removal_run_ends() {
     assert!(site.run(run).is_open(), "{}", describe_run(&site.run(run)));
     captain.abort();
 }
+
+#[tokio::test(start_paused = true)]
+async fn plain_stop_halts_an_automatic_cleanup() {
+    let site = TestSite::new(18, 3);
+    site.captain();
+    let (_, run) = start_slow_cleanup(&site).await;
+    site.submit(CommandKind::Stop { all: false }).await;
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    assert!(site.run(run).is_open());
+    site.submit(CommandKind::ClearStop).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use pooldeck::{
-    model::{Role, RunId},
+    model::{AutomationMode, PoolUpdate, Role, RunId},
     plan::{Confirmation, Request},
     sim::ApiFault,
     status::FleetStatus,
@@ -32,21 +32,20 @@ async fn unprotect_requires_typed_pool_name() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let protect = |pool: &str, on: bool, typed: Option<&str>| {
-        site.submit(CommandKind::Protect {
-            pool: pool.parse().unwrap(),
-            on,
-            typed: typed.map(str::to_owned),
-        })
+        site.submit(
+            CommandKind::SetPool(Box::new(PoolUpdate::protect(pool.parse().unwrap(), on)))
+                .typed(typed.map(str::to_owned)),
+        )
     };
     let is_protected = || site.pool("web").unwrap().protected;
     assert!(is_protected());
     assert_rejected(
         &protect("web", false, None).await,
-        "requires typing the pool name",
+        "typed confirmation required",
     );
     assert_rejected(
         &protect("web", false, Some("lab")).await,
-        "requires typing the pool name",
+        "typed confirmation required",
     );
     assert!(is_protected(), "a wrong name removed the protection");
     let done = protect("web", false, Some("web")).await;
@@ -135,9 +134,8 @@ async fn audit_log_outlives_commands() {
     });
     let spare = spare.await;
     let pool = "lab".parse().unwrap();
-    let (on, typed) = (true, None);
     let commands = [
-        CommandKind::Protect { pool, on, typed },
+        CommandKind::SetPool(Box::new(PoolUpdate::protect(pool, true))),
         CommandKind::UpdateMetadata(MetadataUpdate::Maintain {
             server: spare.clone(),
             until,
@@ -156,7 +154,7 @@ async fn audit_log_outlives_commands() {
     site.wait_for_outcome(run).await;
     let lines = audit_log(&site);
     let prefixes = [
-        "ops1@jump1 done: protect lab".to_owned(),
+        "ops1@jump1 done: change the settings of lab".to_owned(),
         format!("ops1@jump1 done: put {spare} into maintenance until 5 Jan "),
         format!("ops1@jump1 done: end the maintenance of {spare}"),
         format!("ops1@jump1 rejected: forget the machine ID of {member} (`{member}` is in pool"),
@@ -198,7 +196,7 @@ async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
     };
     let next = site.captain();
     let plan = Box::new(plan);
-    let answer = site.submit(CommandKind::Confirm { plan, typed }).await;
+    let answer = site.submit(CommandKind::Confirm(plan).typed(typed)).await;
     let CommandResult::Rejected(reason) = answer else {
         panic!("{answer:?}");
     };
@@ -207,4 +205,82 @@ async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
         "{reason}"
     );
     next.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancel_needs_the_pool_name_once_a_node_has_joined() {
+    let site = TestSite::new(18, 3);
+    site.captain();
+    let run = site
+        .start(crate::support::requests::resize("web", "+1"))
+        .await;
+    let has_joined = |it: &pooldeck::store::snapshot::Snapshot| {
+        (!it.runs[&run].nodes_lost_on_rollback().is_empty()).then_some(())
+    };
+    site.wait_until("a node has joined", has_joined).await;
+    site.submit(CommandKind::Pause(run)).await;
+    assert_rejected(
+        &site.submit(CommandKind::Cancel(run)).await,
+        "typed confirmation required",
+    );
+    assert!(site.run(run).rollback.is_none());
+    let typed = CommandKind::Cancel(run).typed(Some("web".to_owned()));
+    assert_eq!(site.submit(typed).await, CommandResult::Run(run));
+}
+
+#[tokio::test(start_paused = true)]
+async fn delayed_settings_command_keeps_a_later_change() {
+    let site = TestSite::new(18, 3);
+    let (mut renewal, now) = (
+        PoolUpdate::new("web".parse().unwrap()),
+        site.sim.clock.now(),
+    );
+    let mut heal = renewal.clone();
+    renewal.automation.renew_certs = Some(AutomationMode::Auto);
+    heal.automation.auto_heal = Some(AutomationMode::Off);
+    pooldeck::client::send(
+        &*site.store,
+        &"ops2".into(),
+        CommandKind::SetPool(Box::new(heal)),
+        now,
+    )
+    .unwrap();
+    site.captain();
+    site.submit(CommandKind::SetPool(Box::new(renewal))).await;
+    let settings = site.pool("web").unwrap().automation;
+    assert_eq!(
+        (settings.auto_heal, settings.renew_certs),
+        (AutomationMode::Off, AutomationMode::Auto)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn scoped_token_does_not_see_the_destination_of_a_move() {
+    use pooldeck::store::{Store, record::key, replica::Entry};
+    let site = TestSite::new(18, 3);
+    site.captain();
+    let (from, to) = (site.pool("web").unwrap(), site.pool("lab").unwrap());
+    let server = from.with_role(Role::Worker).next().unwrap().0.clone();
+    let request = pooldeck::ops::Move {
+        server,
+        from: from.name,
+        to: to.name.clone(),
+    };
+    let key = key::run(site.start(request.into()).await);
+    let stored = site.store.get(&key).unwrap().unwrap();
+    let entry = Entry {
+        key,
+        revision: Some(stored.revision),
+        value: stored.value.into(),
+    };
+    let token = serde_json::from_value(serde_json::json!({
+        "name": "web", "role": "operator", "pools": ["web"], "quota": {"cores": 0, "memory": 0},
+        "expires": "2100-01-01T00:00:00Z", "sha256": "",
+    }));
+    let (token, snapshot) = (token.unwrap(), site.snapshot());
+    let visible = pooldeck::commands::Visibility::new(&token, &snapshot)
+        .redact(&entry)
+        .unwrap();
+    let secret = to.pod_cidr.to_string();
+    assert!(entry.value.contains(&secret) && !visible.unwrap().value.contains(&secret));
 }

@@ -180,7 +180,8 @@ async fn cancelling_a_refused_removal_keeps_the_member() {
     let leaving = site.run(id).plan().summary.outgoing.clone();
     site.sim.power_off(&leaving[1].server);
     wait_until_paused(&site, id).await;
-    site.submit(CommandKind::Cancel(id)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(id)))
+        .await;
     assert_eq!(site.wait_for_outcome(id).await, Outcome::Cancelled);
     sleep_minutes(1).await;
     site.assert_control_planes("web", 3);

@@ -153,7 +153,8 @@ async fn cancelled_ha_create_leaves_servers_clean() {
         }
         site.wait_for_step(run, action, &control_planes[nth], &StepState::Running)
             .await;
-        site.submit(CommandKind::Cancel(run)).await;
+        site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+            .await;
         let outcome = site.wait_for_outcome(run).await;
         let details = describe_run(&site.run(run));
         assert_eq!(outcome, Outcome::Cancelled, "{nth} {action:?}: {details}");

@@ -36,7 +36,7 @@ async fn drill_reports_a_network_fault_and_leaves_nothing() {
     let run = site.run(id);
     assert_eq!(outcome, Outcome::Succeeded, "{}", describe_run(&run));
     assert_ne!(generator, target);
-    let report = run.drill.unwrap();
+    let report = pooldeck::status::drill::report(&run).unwrap();
     assert_eq!(report.failed_requests, 60, "{report:?}");
     assert_eq!(report.service_recovery_seconds, Some(3));
     assert!(report.node_recovery_seconds > Some(0), "{report:?}");

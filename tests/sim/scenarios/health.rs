@@ -137,7 +137,8 @@ async fn stale_member_never_lets_a_reboot_lose_quorum() {
         reason.summary().contains("deadbeef at 198.19.0.230"),
         "{reason}"
     );
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     site.wait_for_outcome(run).await;
 
     assert!(
@@ -161,7 +162,7 @@ async fn confirmation_inspects_etcd_again() {
     let plan = Box::new(site.plan(&request).await.unwrap());
     add_stale_member(&site);
     let typed = Some(POOL.to_owned());
-    let result = site.submit(CommandKind::Confirm { plan, typed }).await;
+    let result = site.submit(CommandKind::Confirm(plan).typed(typed)).await;
     assert!(
         matches!(&result, CommandResult::Rejected(it) if it.message.contains("lose quorum")),
         "{result:?}"
@@ -172,10 +173,12 @@ async fn confirmation_inspects_etcd_again() {
 async fn power_loss_that_ends_quorum_needs_the_name_of_the_pool() {
     let site = site(3).await;
     let server = site.control_planes(POOL)[0].clone();
-    let cycle = |typed: &str| CommandKind::Power {
-        server: server.clone(),
-        action: PowerAction::Cycle,
-        typed: Some(typed.to_owned()),
+    let cycle = |typed: &str| {
+        CommandKind::Power {
+            server: server.clone(),
+            action: PowerAction::Cycle,
+        }
+        .typed(Some(typed.to_owned()))
     };
     add_stale_member(&site);
     let result = site.submit(cycle(server.as_str())).await;

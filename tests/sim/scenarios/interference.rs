@@ -48,7 +48,8 @@ async fn step_cancelled_during_check_never_starts() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (run, leaving) = start_slow_drain_check(&site).await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     let ended = site.run(run);
     assert_eq!(
@@ -244,7 +245,8 @@ async fn run_with_rebooted_server_can_be_cancelled() {
         1,
     );
     site.wait_until_awaiting_operator(run, &server).await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     site.assert_consistent();
     captain.abort();
@@ -508,7 +510,8 @@ async fn cancel_leaves_inaccessible_server_pending_cleanup() {
         waiting.contains_key(&server).then_some(())
     })
     .await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     let outcome = site.wait_for_outcome(run).await;
     assert!(
         matches!(outcome, Outcome::Stuck(_) | Outcome::Cancelled),

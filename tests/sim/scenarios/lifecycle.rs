@@ -217,7 +217,8 @@ async fn destroy_completes_despite_rollback_once_control_plane_stopped() {
     )
     .await;
 
-    site.submit(CommandKind::Rollback(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Rollback(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     assert_eq!(site.pool("lab"), None, "a pool without a control plane");
     let cleanup = site.snapshot().records[&worker].pending_cleanup.clone();
@@ -248,7 +249,8 @@ async fn destroy_without_drain_completes_despite_cancel_once_worker_stopped() {
     let run = site.start(destroy_without_drain()).await;
     site.wait_for_step(run, Action::StopKubelet, &worker, &StepState::Verified)
         .await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     assert_eq!(site.pool("lab"), None, "{worker} has left it");
     site.assert_consistent();
@@ -286,7 +288,8 @@ async fn rollback_verifies_node_deletion() {
     }
     site.wait_for_step(run, Action::Join, &server, &StepState::Verified)
         .await;
-    site.submit(CommandKind::Rollback(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Rollback(run)))
+        .await;
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(
         outcome,

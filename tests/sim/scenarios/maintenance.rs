@@ -360,7 +360,8 @@ async fn cancelled_or_blocked_maintenance_uncordons() {
         if cancelled {
             wait_for_drain(&site, run).await;
             assert!(matches!(
-                site.submit(CommandKind::Cancel(run)).await,
+                site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+                    .await,
                 CommandResult::Run(_)
             ));
             assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
@@ -436,7 +437,9 @@ async fn cancelled_maintenance_uncordons_after_crash_at_any_commit() {
         let (server, request) = maintenance_request(&site);
         let run = site.start(request).await;
         wait_for_drain(&site, run).await;
-        let reported = site.submit(CommandKind::Cancel(run)).await;
+        let reported = site
+            .submit(site.with_pool_name(CommandKind::Cancel(run)))
+            .await;
         assert!(
             matches!(reported, CommandResult::Run(_)),
             "{context}: {reported:?}"

@@ -125,7 +125,8 @@ async fn paused_run_has_current_procedure_that_survives_crash() {
     wait_for_upload().await;
     assert_eq!(stored_procedures(&site), before);
     let captain = site.captain();
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     wait_for_upload().await;
     assert_eq!(stored_procedures(&site), []);
@@ -228,7 +229,8 @@ async fn manually_rolled_back_create_completes_without_api() {
     );
     site.wait_for_step(run, Action::AwaitReady, &worker, &StepState::Running)
         .await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     captain.abort();
     let members: Vec<ServerName> = site.pool("fresh").unwrap().members.into_keys().collect();
     wipe_manually(&site, &members);

@@ -26,12 +26,12 @@ fn member(site: &TestSite, role: Role) -> ServerName {
         .clone()
 }
 
-fn confirmed(server: &ServerName, action: PowerAction) -> CommandKind {
+fn confirmed(server: &ServerName, action: PowerAction) -> pooldeck::store::command::Submission {
     CommandKind::Power {
         server: server.clone(),
         action,
-        typed: Some(server.to_string()),
     }
+    .typed(Some(server.to_string()))
 }
 
 async fn rejection(site: &TestSite, command: CommandKind) -> Option<ErrorKind> {
@@ -68,8 +68,8 @@ async fn fencing_needs_a_fresh_reading_and_no_ssh() {
     let unconfirmed = CommandKind::Power {
         server: worker.clone(),
         action: PowerAction::Off,
-        typed: None,
-    };
+    }
+    .typed(None);
     assert_eq!(
         rejection(&site, unconfirmed).await,
         Some(ErrorKind::FailedPrecondition)
@@ -136,12 +136,11 @@ async fn bmc_of_another_server_is_reported_and_never_used() {
 async fn started_cycle_is_neither_withdrawn_nor_repeated() {
     let site = TestSite::new(12, 3);
     let (worker, captain) = (member(&site, Role::Worker), site.captain());
-    let command = Command {
-        by: "ops1".to_owned(),
-        at: site.sim.clock.now(),
-        kind: confirmed(&worker, PowerAction::Cycle),
-        result: None,
-    };
+    let command = Command::new(
+        "ops1".into(),
+        site.sim.clock.now(),
+        confirmed(&worker, PowerAction::Cycle),
+    );
     let key = command.submit(&*site.store).unwrap();
     while !site.sim.powered_off().contains(&worker) {
         assert_eq!(site.snapshot().commands[&key].result, None);

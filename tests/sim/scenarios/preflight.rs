@@ -44,9 +44,7 @@ async fn error_after_preview_rejects_plan_and_excludes_server_until_fixed() {
     let plan = Box::new(site.plan(&request).await.unwrap());
     let server = plan.summary.incoming[0].server.clone();
     break_server(&site, &server);
-    let result = site
-        .submit(CommandKind::Confirm { plan, typed: None })
-        .await;
+    let result = site.submit(CommandKind::Confirm(plan).typed(None)).await;
     let CommandResult::Rejected(error) = result else {
         panic!("{result:?}")
     };

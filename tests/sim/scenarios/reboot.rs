@@ -195,7 +195,8 @@ async fn cancel_finishes_the_current_reboot_and_starts_no_other() {
     let (before, workers) = (boot_ids(&site), members(&site, "web", Role::Worker));
     let run = site.start(reboot("web", 1, false)).await;
     wait_for_reboot(&site, run, &workers[0]).await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_ends_uncordoned(&site, run, "web", Outcome::Cancelled).await;
     let rebooted = rebooted_since(&site, &before);
     assert!(
@@ -223,7 +224,8 @@ async fn foreign_cordon_pauses_before_the_drain_and_survives_cancel() {
         StepState::Pending
     );
     assert!(outages(&site).contains(&AlertTarget::Server(worker.clone())));
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
     assert_eq!(cordoned_nodes(&site, "web"), Some(1));
     captain.abort();
@@ -247,16 +249,19 @@ async fn timed_out_drain_can_be_resolved_or_cancelled() {
             let reply = Reply::Force(overrides);
             let protected = site.pool("web").unwrap().protected;
             let typed = Some(site.run(run).force_confirmation(worker, protected));
-            site.submit(CommandKind::Decide(AnswerRequest {
-                run,
-                server: worker.clone(),
-                reply,
-                typed,
-            }))
+            site.submit(
+                CommandKind::Decide(AnswerRequest {
+                    run,
+                    server: worker.clone(),
+                    reply,
+                })
+                .typed(typed),
+            )
             .await;
             assert_ends_uncordoned(&site, run, "web", Outcome::Succeeded).await;
         } else {
-            site.submit(CommandKind::Cancel(run)).await;
+            site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+                .await;
             assert_ends_uncordoned(&site, run, "web", Outcome::Cancelled).await;
         }
         captain.abort();
@@ -303,7 +308,8 @@ async fn control_plane_outage_is_reported_only_after_its_reboot_fails() {
             outages(&site).is_empty().then_some(())
         })
         .await;
-        site.submit(CommandKind::Cancel(run)).await;
+        site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+            .await;
         assert_ends_uncordoned(&site, run, pool, Outcome::Cancelled).await;
         captain.abort();
     }

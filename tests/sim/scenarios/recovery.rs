@@ -464,10 +464,7 @@ async fn controller_of_lost_store_is_fenced() {
     // The old controller is still running and receives a request.
     let other = TestSite::with_store(&site, old_store);
     let run = other
-        .submit(CommandKind::Confirm {
-            plan: Box::new(plan),
-            typed: None,
-        })
+        .submit(CommandKind::Confirm(Box::new(plan)).typed(None))
         .await;
     tokio::time::sleep(Duration::from_mins(20)).await;
     let CommandResult::Run(run) = run else {

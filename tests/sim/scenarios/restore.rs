@@ -284,7 +284,8 @@ async fn cancelling_a_failed_restore_keeps_all_data_and_a_second_restore_finishe
     let run = it.start().await;
     it.wait_for_pause(run).await;
     let members = site.pool(POOL).unwrap().members;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
 
     assert!(

@@ -140,7 +140,8 @@ async fn cancelled_upgrade_is_finished_by_repeating_it() {
         &StepState::Running,
     )
     .await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_outcome(&site, run, Outcome::Cancelled).await;
     assert_eq!(
         upgraded(&site).into_iter().collect::<Vec<_>>(),
@@ -204,7 +205,8 @@ async fn cancelled_surge_upgrade_keeps_the_spare_and_says_how_to_return_it() {
     let first = site.start(upgrade("web", true)).await;
     let run = site.wait_until("joined", |it| it.runs[&first].next).await;
     wait_for_pause(&site, run).await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_outcome(&site, run, Outcome::Cancelled).await;
     assert_eq!(
         site.pool("web").unwrap().members.len(),
@@ -229,7 +231,8 @@ async fn cancelled_reconfigure_records_only_what_it_applied() {
     );
     let run = site.start(reconfigure("fast")).await;
     wait_for_pause(&site, run).await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     assert_outcome(&site, run, Outcome::Cancelled).await;
     let applied = Repos {
         cluster_configuration: overrides().cluster_configuration,

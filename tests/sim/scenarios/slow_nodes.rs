@@ -80,7 +80,8 @@ async fn rejected_cni_pod_pauses_early_and_cancel_rolls_back() {
         assert!(run.last_event_at < run.record.accepted + SignedDuration::from_mins(3));
         assert!(run.failure.unwrap().summary().contains("webhook"));
 
-        site.submit(CommandKind::Cancel(id)).await;
+        site.submit(site.with_pool_name(CommandKind::Cancel(id)))
+            .await;
         assert_eq!(site.wait_for_outcome(id).await, Outcome::Cancelled);
         assert!(site.run(id).reverted.is_empty());
         assert_eq!(members(), before);

@@ -96,7 +96,7 @@ async fn captain_keeps_spares_warm_and_backs_off() {
                 .snapshot()
                 .runs
                 .into_values()
-                .filter(|run| run.record.by == "captain (warm spares)");
+                .filter(|run| run.record.by.to_string() == "captain (warm spares)");
             runs.map(|run| run.plan().steps[0].target.clone())
                 .collect::<Vec<_>>()
         };
@@ -143,11 +143,13 @@ async fn move_reserves_the_server_and_both_pools_throughout() {
     let server = site.run(run).plan().summary.outgoing[0].server.clone();
     let error = Diagnostic::from(site.plan(&destroy("fast")).await.unwrap_err());
     assert_eq!(error.kind, ErrorKind::Conflict);
-    site.submit(CommandKind::Protect {
-        pool: "fast".parse().unwrap(),
-        on: false,
-        typed: Some("fast".to_owned()),
-    })
+    site.submit(
+        CommandKind::SetPool(Box::new(pooldeck::model::PoolUpdate::protect(
+            "fast".parse().unwrap(),
+            false,
+        )))
+        .typed(Some("fast".to_owned())),
+    )
     .await;
     let next = site
         .wait_until("second half", |it| {
@@ -173,7 +175,8 @@ async fn cancelled_move_releases_everything() {
             (!late || it.runs[&run].has_left(&server)).then_some(())
         })
         .await;
-        site.submit(CommandKind::Cancel(run)).await;
+        site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+            .await;
         assert_eq!(site.wait_for_outcome(run).await, Outcome::Cancelled);
         let fleet = site.snapshot().fleet;
         assert!(fleet.busy.is_empty());

@@ -59,8 +59,7 @@ fn incoming_servers(plan: &Plan) -> BTreeSet<ServerName> {
 async fn confirm(site: &TestSite, plan: Plan) -> CommandResult {
     assert_eq!(plan.summary.confirm, Confirmation::Yes);
     let plan = Box::new(plan);
-    site.submit(CommandKind::Confirm { plan, typed: None })
-        .await
+    site.submit(CommandKind::Confirm(plan).typed(None)).await
 }
 
 fn assert_names_first_fleet(reason: &str) {

@@ -95,7 +95,8 @@ async fn failed_undo_keeps_claim_until_cleanup() {
         .inject_fault(&server, "join", ScriptVerb::Undo, ScriptFault::Fails(1), 1);
     site.wait_for_step(run, Action::Join, &server, &StepState::Running)
         .await;
-    site.submit(CommandKind::Cancel(run)).await;
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
     let outcome = site.wait_for_outcome(run).await;
     assert!(matches!(outcome, Outcome::Stuck(_)), "{outcome:?}");
     let details = describe_run(&site.run(run));
@@ -134,7 +135,8 @@ async fn undo_is_verified() {
         );
         site.wait_for_step(run, Action::Prepare, &server, &StepState::Verified)
             .await;
-        site.submit(CommandKind::Cancel(run)).await;
+        site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+            .await;
         let outcome = site.wait_for_outcome(run).await;
         assert_eq!(
             outcome.label(),
@@ -240,10 +242,7 @@ async fn destroy_does_not_wait_for_reinstalled_control_plane() {
     let it = site.snapshot();
     let now = site.sim.clock.now();
     let plan = plan(&it.fleet, &it.observed, &request, now, &Place::default()).unwrap();
-    let confirmed = CommandKind::Confirm {
-        plan: Box::new(plan),
-        typed: Some("lab".to_owned()),
-    };
+    let confirmed = CommandKind::Confirm(Box::new(plan)).typed(Some("lab".to_owned()));
     let CommandResult::Run(run) = site.submit(confirmed).await else {
         panic!("{:?}", site.snapshot().commands);
     };

@@ -57,8 +57,11 @@ impl TestSite {
         self.proxmox(|it| it.changes.clone())
     }
 
-    async fn vm_command(&self, command: VmCommand) -> Result<(), Diagnostic> {
-        match self.submit(CommandKind::Vm(command)).await {
+    async fn vm_command(&self, command: VmCommand, typed: Option<&str>) -> Result<(), Diagnostic> {
+        match self
+            .submit(CommandKind::Vm(command).typed(typed.map(str::to_owned)))
+            .await
+        {
             CommandResult::Rejected(error) => Err(error),
             _ => Ok(()),
         }
@@ -69,17 +72,13 @@ impl TestSite {
             name: Some(vm01()),
             ..VmRequest::default()
         };
-        self.vm_command(VmCommand::Create(request)).await
+        self.vm_command(VmCommand::Create(request), None).await
     }
 
     async fn delete_vm(&self, forget: bool) -> Result<(), Diagnostic> {
-        let (name, typed) = (vm01(), Some("vm-01".to_owned()));
-        self.vm_command(VmCommand::Delete {
-            name,
-            forget,
-            typed,
-        })
-        .await
+        let name = vm01();
+        self.vm_command(VmCommand::Delete { name, forget }, Some("vm-01"))
+            .await
     }
 
     /// Also checks on every poll that Proxmox has no VM of ours without a record.
@@ -174,9 +173,8 @@ async fn vm_is_deleted_only_outside_pools_and_runs_and_its_name_can_be_reused() 
     let unconfirmed = VmCommand::Delete {
         name: vm01(),
         forget: false,
-        typed: None,
     };
-    assert!(site.vm_command(unconfirmed).await.is_err());
+    assert!(site.vm_command(unconfirmed, None).await.is_err());
     assert_eq!(site.vm_changes(), CREATION);
 
     site.proxmox(|it| it.unreachable = true);
@@ -348,7 +346,7 @@ async fn names_and_addresses_of_the_inventory_are_refused() {
         },
     ] {
         let error = site
-            .vm_command(VmCommand::Create(request))
+            .vm_command(VmCommand::Create(request), None)
             .await
             .unwrap_err();
         assert_eq!(error.kind, ErrorKind::Conflict, "{error}");
@@ -479,4 +477,31 @@ async fn automation_backs_off_after_a_failed_clone_and_stops_at_an_unusable_vm()
     site.expect_decision(Autoscale, Blocked, "vm-02 cannot join")
         .await;
     assert_eq!(site.snapshot().vms.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn partition_does_not_use_up_the_time_limit_of_a_starting_vm() {
+    let site = site(&[("web", 1)], |_| ());
+    site.captain();
+    site.create_vm().await.unwrap();
+    site.await_phase(VmPhase::Starting).await;
+    let cut_off = |is_off: bool| {
+        site.gateway_off
+            .store(is_off, std::sync::atomic::Ordering::SeqCst);
+        site.proxmox(|it| it.unreachable = is_off);
+        for name in site.pool("web").unwrap().members.keys() {
+            site.sim.set_connect_error(
+                name,
+                is_off.then_some(pooldeck::model::ConnectErrorKind::Unreachable),
+            );
+        }
+    };
+    cut_off(true);
+    sleep_minutes(12).await;
+    assert!(site.snapshot().captain.unwrap().partition.is_some());
+    cut_off(false);
+    let vm = site
+        .await_vm(|vm| vm.is_some_and(|it| !it.is_changing()))
+        .await;
+    assert_eq!(vm.unwrap().phase, VmPhase::Ready);
 }

@@ -18,7 +18,7 @@ use pooldeck::{
     run::{AnswerRequest, Reply, Run},
     sim::{cluster::PodController, prng::Prng},
     store::{
-        command::{CommandKind, CommandResult},
+        command::{CommandKind, CommandResult, Submission},
         metadata::MetadataUpdate,
         snapshot::Snapshot,
     },
@@ -86,7 +86,7 @@ pub async fn confirm(simulation: &Simulation, request: &Request) -> Option<RunId
     };
     let plan = Box::new(plan);
     match simulation
-        .submit(CommandKind::Confirm { plan, typed })
+        .submit(CommandKind::Confirm(plan).typed(typed))
         .await?
     {
         CommandResult::Run(run) => Some(run),
@@ -99,7 +99,7 @@ pub async fn confirm(simulation: &Simulation, request: &Request) -> Option<RunId
 
 enum RandomAction {
     Run(Box<Request>),
-    Command(Box<CommandKind>),
+    Command(Box<Submission>),
 }
 
 fn random_action(
@@ -262,7 +262,7 @@ fn random_spare_action(
             };
             (
                 "warm spares",
-                RandomAction::Command(Box::new(CommandKind::SetFleet(update))),
+                RandomAction::Command(Box::new(CommandKind::SetFleet(update).into())),
             )
         }
         1 | 2 => (
@@ -307,16 +307,15 @@ fn random_command(
             let typed = Some(pool.as_ref()?.to_string());
             (
                 "protect",
-                RandomAction::Command(Box::new(CommandKind::Protect {
-                    pool: pool?,
-                    on,
-                    typed,
-                })),
+                RandomAction::Command(Box::new(
+                    CommandKind::SetPool(Box::new(pooldeck::model::PoolUpdate::protect(pool?, on)))
+                        .typed(typed),
+                )),
             )
         }
         1 => (
             "check",
-            RandomAction::Command(Box::new(CommandKind::Check(Vec::new()))),
+            RandomAction::Command(Box::new(CommandKind::Check(Vec::new()).into())),
         ),
         _ => {
             let server = spare?;
@@ -331,7 +330,7 @@ fn random_command(
             };
             (
                 "spare maintenance",
-                RandomAction::Command(Box::new(CommandKind::UpdateMetadata(update))),
+                RandomAction::Command(Box::new(CommandKind::UpdateMetadata(update).into())),
             )
         }
     })
@@ -384,10 +383,16 @@ pub async fn interrupt_runs(simulation: &Simulation, mut prng: Prng) {
         };
         let id = run.id();
         let (label, command) = match prng.below(8) {
-            0 | 1 => ("cancel", CommandKind::Cancel(id)),
-            2 => ("rollback", CommandKind::Rollback(id)),
-            3 => ("pause", CommandKind::Pause(id)),
-            4 => ("resume", CommandKind::Resume(id)),
+            0 | 1 => (
+                "cancel",
+                simulation.site.with_pool_name(CommandKind::Cancel(id)),
+            ),
+            2 => (
+                "rollback",
+                simulation.site.with_pool_name(CommandKind::Rollback(id)),
+            ),
+            3 => ("pause", CommandKind::Pause(id).into()),
+            4 => ("resume", CommandKind::Resume(id).into()),
             _ => {
                 let targets: Vec<_> = run.plan().targets().into_iter().collect();
                 let server = targets[random_index(&mut prng, targets.len())].clone();
@@ -399,7 +404,7 @@ pub async fn interrupt_runs(simulation: &Simulation, mut prng: Prng) {
     }
 }
 
-fn random_answer(run: &Run, server: &ServerName, prng: &mut Prng) -> CommandKind {
+fn random_answer(run: &Run, server: &ServerName, prng: &mut Prng) -> Submission {
     let overrides = run
         .blocked_drain(server)
         .map_or_else(|| ["pdb:db/pg".to_owned()].into(), |it| it.overrides());
@@ -415,8 +420,8 @@ fn random_answer(run: &Run, server: &ServerName, prng: &mut Prng) -> CommandKind
         run: run.id(),
         server: server.clone(),
         reply,
-        typed,
     })
+    .typed(typed)
 }
 
 /// A run is cancelled after this many resumes or answers, so that it terminates.
@@ -455,9 +460,9 @@ pub async fn unblock_runs(simulation: &Simulation, mut prng: Prng) {
             let times = resumed.entry(id).or_default();
             *times += 1;
             let command = if refused > 4 || *times > MAX_INTERVENTIONS {
-                CommandKind::Cancel(id)
+                simulation.site.with_pool_name(CommandKind::Cancel(id))
             } else {
-                CommandKind::Resume(id)
+                CommandKind::Resume(id).into()
             };
             match simulation.submit(command).await {
                 Some(CommandResult::Rejected(_)) => refused += 1,
@@ -466,7 +471,13 @@ pub async fn unblock_runs(simulation: &Simulation, mut prng: Prng) {
         }
         for (run, server) in blocked {
             if run.answers.len() > MAX_INTERVENTIONS {
-                simulation.submit(CommandKind::Cancel(run.id())).await;
+                simulation
+                    .submit(
+                        simulation
+                            .site
+                            .with_pool_name(CommandKind::Cancel(run.id())),
+                    )
+                    .await;
             } else if prng.chance(60) {
                 simulation
                     .submit(random_answer(&run, &server, &mut prng))

@@ -17,7 +17,7 @@ use pooldeck::{
     sim::{Clock, fleet, fleet::Anomalies, populate, populate::PoolTemplate, prng::Prng},
     store::{
         Commit, Store, StoreError,
-        command::{Command, CommandKind, CommandResult},
+        command::{Command, CommandResult, Submission},
         record::key,
         snapshot::Snapshot,
     },
@@ -158,19 +158,10 @@ impl Simulation {
     }
 
     /// Queues a command and waits for its result.
-    pub async fn submit(&self, kind: CommandKind) -> Option<CommandResult> {
+    pub async fn submit(&self, submission: impl Into<Submission>) -> Option<CommandResult> {
         let number = self.next_command.fetch_add(1, Ordering::SeqCst);
-        let (name, by) = (
-            key::command(&format!("test-{number}")),
-            "ops1@jump1".to_owned(),
-        );
-        let at = self.site.sim.clock.now();
-        let command = Command {
-            by,
-            at,
-            kind,
-            result: None,
-        };
+        let name = key::command(&format!("test-{number}"));
+        let command = Command::new("ops1@jump1".into(), self.site.sim.clock.now(), submission);
         let mut commit = Commit::default();
         commit
             .writes

@@ -18,7 +18,7 @@ use pooldeck::{
     ssh::Transport,
     store::{
         Commit, Store, StoreError,
-        command::{Command, CommandKind, CommandResult},
+        command::{Command, CommandKind, CommandResult, Submission},
         host::BootTime,
         memory::MemoryStore,
         record::key,
@@ -257,10 +257,7 @@ impl TestSite {
             Confirmation::TypeName { name, .. } => Some(name.clone()),
         };
         match self
-            .submit(CommandKind::Confirm {
-                plan: Box::new(plan),
-                typed,
-            })
+            .submit(CommandKind::Confirm(Box::new(plan)).typed(typed))
             .await
         {
             CommandResult::Run(run) => Ok(run),
@@ -283,15 +280,18 @@ impl TestSite {
         panic!("the preview was stale on every attempt");
     }
 
-    /// Queues a command and waits for its result.
-    pub async fn submit(&self, kind: CommandKind) -> CommandResult {
-        let name = key::command(&format!("test-{}", self.snapshot().commands.len()));
-        let command = Command {
-            by: "ops1@jump1".to_owned(),
-            at: self.sim.clock.now(),
-            kind,
-            result: None,
+    /// Adds the pool's name to a cancel or rollback, as an operator does who accepts losing pods.
+    pub fn with_pool_name(&self, kind: CommandKind) -> Submission {
+        let (CommandKind::Cancel(run) | CommandKind::Rollback(run)) = kind else {
+            return kind.into();
         };
+        kind.typed(self.run(run).plan().request.pool().map(ToString::to_string))
+    }
+
+    /// Queues a command and waits for its result.
+    pub async fn submit(&self, submission: impl Into<Submission>) -> CommandResult {
+        let name = key::command(&format!("test-{}", self.snapshot().commands.len()));
+        let command = Command::new("ops1@jump1".into(), self.sim.clock.now(), submission);
         let mut commit = Commit::default();
         commit
             .writes

@@ -6,7 +6,7 @@ use assert_cmd::Command;
 use pooldeck::{
     api::{ApiServer, ServerOptions},
     model::{AutomationMode, token::Token},
-    store::{Store, change::Change, snapshot::Snapshot, sqlite::SqliteStore},
+    store::{Store, command::CommandKind, snapshot::Snapshot, sqlite::SqliteStore},
 };
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -132,7 +132,7 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
     let api = Api::new();
     let shop = api.token("shop --role operator --pool shop-* --quota-cores 18");
 
-    let create = json!({"operation": "create", "pool": "shop-a", "cores": 8});
+    let create = json!({"operation": "pool-create", "pool": "shop-a", "cores": 8});
     let (status, started) = api.plan_and_apply(&shop, &create);
     assert_eq!(status, 200, "{started}");
     assert_eq!(started["run"]["by"], "token:shop");
@@ -142,7 +142,7 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
     let resumed = api.follow(&shop, &started["run"]["id"], Some("0"));
     assert!(!resumed.contains("id: 0\n") && resumed.contains("id: 1\n"));
 
-    let resize = |cores| json!({"operation": "resize", "pool": "shop-a", "cores": cores});
+    let resize = |cores| json!({"operation": "pool-resize", "pool": "shop-a", "cores": cores});
     api.fleet.await_healthy("shop-a");
     let (status, refused) = api.plan_and_apply(&shop, &resize(24));
     assert_eq!(status, 403, "{refused}");
@@ -155,10 +155,10 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
     let token: Value = serde_json::from_str(&api.get(&shop, "/v1/token").1).unwrap();
     assert_eq!(token["used"]["cores"], 18);
     // The quota covers all pools in scope.
-    let second = json!({"operation": "create", "pool": "shop-b", "cores": 8});
+    let second = json!({"operation": "pool-create", "pool": "shop-b", "cores": 8});
     assert_eq!(api.plan_and_apply(&shop, &second).0, 403);
 
-    let destroy = json!({"operation": "destroy", "pool": "shop-a"});
+    let destroy = json!({"operation": "pool-destroy", "pool": "shop-a"});
     let (status, unconfirmed) = api.plan_and_apply(&shop, &destroy);
     assert_eq!(status, 409, "{unconfirmed}");
     let history = api.get(&shop, "/v1/history").1;
@@ -183,7 +183,7 @@ fn tokens_are_refused_outside_their_role_and_scope() {
     let ops = api.token("ops --role operator");
     let before = api.snapshot().fleet;
 
-    let grow = json!({"operation": "resize", "pool": "other", "cores": 16});
+    let grow = json!({"operation": "pool-resize", "pool": "other", "cores": 16});
     assert_eq!(api.post(&shop, "/v1/plans", &grow).0, 403);
     assert_eq!(api.plan_and_apply(&viewer, &grow).0, 403);
     let (_, plan) = api.post(&ops, "/v1/plans", &grow);
@@ -274,9 +274,13 @@ fn bad_requests_change_nothing() {
         ..api.snapshot().tokens["root"].clone()
     };
     let now = token.expires;
-    Change::CreateToken(token)
-        .commit(&*api.store, "test", now)
-        .unwrap();
+    pooldeck::client::send(
+        &*api.store,
+        &"test".into(),
+        CommandKind::CreateToken(token),
+        now,
+    )
+    .unwrap();
     let before = api.snapshot();
     let stored = format!("{:?}", api.store.list("").unwrap());
     assert!(!stored.contains(admin.rsplit('_').next().unwrap()));
@@ -291,15 +295,19 @@ fn bad_requests_change_nothing() {
     let oversized = format!("{}{{}}", " ".repeat(70_000));
     for (path, body, status) in [
         ("/v1/plans", "{", 400),
-        ("/v1/plans", r#"{"operation":"create","pool":"A"}"#, 400),
         (
             "/v1/plans",
-            r#"{"operation":"create","pool":"a","core":8}"#,
+            r#"{"operation":"pool-create","pool":"A"}"#,
             400,
         ),
         (
             "/v1/plans",
-            r#"{"operation":"create","pool":"a","memory":"8"}"#,
+            r#"{"operation":"pool-create","pool":"a","core":8}"#,
+            400,
+        ),
+        (
+            "/v1/plans",
+            r#"{"operation":"pool-create","pool":"a","memory":"8"}"#,
             400,
         ),
         ("/v1/plans", &oversized, 413),
@@ -401,8 +409,8 @@ fn cli_works_through_the_api_and_skips_a_standby() {
     // It knows the token, but has neither the lease nor observations.
     let dir = tempfile::tempdir().unwrap();
     let idle = SqliteStore::open(&dir.path().join("standby.db")).unwrap();
-    let token = Change::CreateToken(api.snapshot().tokens["shop"].clone());
-    token.commit(&idle, "test", jiff::Timestamp::now()).unwrap();
+    let token = CommandKind::CreateToken(api.snapshot().tokens["shop"].clone());
+    pooldeck::client::send(&idle, &"test".into(), token, jiff::Timestamp::now()).unwrap();
     let standby = serve(Arc::new(idle));
     let alone = api.cli_at(standby.url(), &shop, "pool list");
     assert!(
@@ -421,4 +429,44 @@ fn cli_works_through_the_api_and_skips_a_standby() {
         trust.stderr.contains("does not work through the API"),
         "{trust:?}"
     );
+}
+
+#[test]
+fn commands_are_previewed_confirmed_and_authorized() {
+    let api = Api::new();
+    api.create_other_pool();
+    let token = api.token("team --role operator --pool other");
+    let send = |body: Value| api.post(&token, "/v1/commands", &body);
+    let unprotect = json!({"operation": "pool-set", "pool": "other", "unprotected": true});
+    let (status, preview) = send(json!({"command": unprotect, "plan_only": true}));
+    assert_eq!(
+        (status, &preview["confirm"]),
+        (200, &json!("other")),
+        "{preview}"
+    );
+    assert_eq!(send(json!({"command": unprotect})).0, 409);
+    assert!(api.snapshot().fleet.pools["other"].protected);
+    assert_eq!(
+        send(json!({"command": unprotect, "confirm": "other"})).0,
+        200
+    );
+    assert!(!api.snapshot().fleet.pools["other"].protected);
+    for (command, expected) in [
+        (json!({"operation": "stop"}), 403),
+        (
+            json!({"operation": "pool-set", "pool": "other", "priority": 9}),
+            403,
+        ),
+        (
+            json!({"operation": "pool-set", "pool": "other", "protected": "yes"}),
+            400,
+        ),
+        (json!({"operation": "pool-reboot", "pool": "other"}), 400),
+        (
+            json!({"operation": "server-check", "servers": ["s01", "s01"]}),
+            404,
+        ),
+    ] {
+        assert_eq!(send(json!({"command": command})).0, expected, "{command}");
+    }
 }

@@ -3,14 +3,14 @@
 use jiff::Timestamp;
 use pooldeck::{
     model::{
-        Automation, AutomationMode, BackupSettings, BackupTarget,
+        Automation, AutomationMode, BackupSettings, BackupTarget, PoolUpdate,
         discovery::Discovery,
         power::PowerAction,
         vm::{VmCommand, VmRequest},
     },
     plan::{Request, Resize},
     store::{
-        command::{CommandKind, CommandResult},
+        command::CommandKind,
         decision::{AutomaticChange, Decision, DecisionState, Verdict},
         metadata::{Acknowledged, AlertId, MetadataUpdate, Severity},
     },
@@ -27,25 +27,36 @@ use super::{
 fn backup_schedule_needs_a_recipient() {
     const KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
     let mut ui = Driver::at("jj");
-    ui.choose("Schedule backups of web")
+    ui.choose("Configure backups of web")
         .send(Msg::Paste("/backups".to_owned()))
-        .press("Enter Enter Enter Enter")
+        .press("Enter Enter Enter Enter Enter")
         .shows("need a recipient")
         .wrote_nothing();
-    ui.press("Up Up")
+    ui.press("Up Up Up")
         .send(Msg::Paste(KEY.to_owned()))
-        .press("Enter Enter Enter");
-    let update = MetadataUpdate::Backups {
-        pool: "web".parse().unwrap(),
-        settings: Some(BackupSettings::new(BackupTarget {
+        .press("Enter Enter Enter Enter");
+    let mut update = PoolUpdate::new("web".parse().unwrap());
+    update.backups.backup_to = Some("/backups".parse().unwrap());
+    update.backups.backup_recipient = vec![KEY.parse().unwrap()];
+    assert_eq!(ui.submitted(), CommandKind::SetPool(Box::new(update)));
+}
+
+#[test]
+fn turning_backups_off_needs_the_pool_name() {
+    let status = fixture::changed(|it| {
+        let target = BackupTarget {
             destination: "/backups".parse().unwrap(),
-            recipients: vec![KEY.parse().unwrap()],
-        })),
-    };
-    assert_eq!(
-        ui.writes(),
-        [Effect::Submit(CommandKind::UpdateMetadata(update))]
-    );
+            recipients: Vec::new(),
+        };
+        it.fleet.pools.get_mut("web").unwrap().backups = Some(BackupSettings::new(target));
+    });
+    let mut ui = Driver::on(status, "jj");
+    ui.choose("Configure backups of web")
+        .press("Up yes Enter")
+        .shows("scheduled backups stop")
+        .press("Enter")
+        .wrote_nothing();
+    assert_eq!(ui.press("web Enter").submission().typed.unwrap(), "web");
 }
 
 #[test]
@@ -61,12 +72,12 @@ fn power_off_needs_the_server_name() {
         .press("Enter")
         .wrote_nothing();
     assert_eq!(
-        ui.press("s05 Enter").submitted(),
+        ui.press("s05 Enter").submission(),
         CommandKind::Power {
             server,
-            action: PowerAction::Off,
-            typed: Some("s05".to_owned())
+            action: PowerAction::Off
         }
+        .typed(Some("s05".to_owned()))
     );
 }
 
@@ -92,7 +103,7 @@ fn vm_is_previewed_before_it_is_created_and_needs_its_name_to_be_deleted() {
     });
     let mut ui = Driver::on(status.clone(), "jj");
     ui.choose("Create a VM")
-        .press("Enter Enter 2 Enter Enter Enter")
+        .press("Enter Enter Enter 2 Enter Enter Enter Enter")
         .shows("Size: 2 CPUs, 64 GiB memory")
         .wrote_nothing();
     let CommandKind::Vm(VmCommand::Create(request)) = ui.wait(1000).press("Y").submitted() else {
@@ -106,23 +117,28 @@ fn vm_is_previewed_before_it_is_created_and_needs_its_name_to_be_deleted() {
     let mut ui = Driver::on(status, "4 /vm-01 Enter");
     ui.choose("Delete VM vm-01").press("Enter").wrote_nothing();
     assert_eq!(
-        ui.press("vm-01 Enter").submitted(),
+        ui.press("vm-01 Enter").submission(),
         CommandKind::Vm(VmCommand::Delete {
             name: name("vm-01"),
-            forget: false,
-            typed: Some("vm-01".to_owned())
+            forget: false
         })
+        .typed(Some("vm-01".to_owned()))
     );
 }
 
 #[test]
 fn reboot_is_reviewed_first() {
     for (keys, label, input, expected) in [
-        ("jj", "Reboot web", "2 Enter", (2, false, vec![])),
+        (
+            "jj",
+            "Reboot web",
+            "2 Enter Enter Enter",
+            (2, false, vec![]),
+        ),
         (
             ":s05 Enter",
-            "Update OS and reboot s05",
-            "",
+            "Reboot s05",
+            "Tab yes Enter",
             (1, true, vec![name("s05")]),
         ),
     ] {
@@ -204,13 +220,18 @@ fn tokens_are_shown_and_revoked_after_a_preview() {
         .press("shop Enter")
         .wrote_nothing()
         .press("Y");
-    assert_eq!(ui.writes(), [Effect::RevokeToken("shop".parse().unwrap())]);
+    assert_eq!(
+        ui.submitted(),
+        CommandKind::RevokeToken("shop".parse().unwrap())
+    );
 }
 
 #[test]
 fn destroy_needs_the_pool_name() {
     let mut ui = Driver::at("j");
-    ui.choose("Destroy lab").press("Y Enter").wrote_nothing();
+    ui.choose("Destroy lab")
+        .press("Enter Y Enter")
+        .wrote_nothing();
     assert!(matches!(
         ui.press("lab Enter").submitted_plan().request,
         Request::Destroy(_)
@@ -224,14 +245,11 @@ fn unprotect_needs_the_name_typed_not_pasted() {
         .send(Msg::Paste("web".to_owned()));
     ui.press("Enter we Enter").wrote_nothing();
     assert_eq!(
-        ui.press("b Enter").submitted(),
-        CommandKind::Protect {
-            pool: "web".parse().unwrap(),
-            on: false,
-            typed: Some("web".to_owned())
-        }
+        ui.press("b Enter").submission(),
+        CommandKind::SetPool(Box::new(PoolUpdate::protect("web".parse().unwrap(), false)))
+            .typed(Some("web".to_owned()))
     );
-    ui.answer(CommandResult::Done("All done".to_owned()))
+    ui.send(Msg::Finished(Ok("All done".to_owned())))
         .shows("All done")
         .lacks("Unprotect");
 }
@@ -245,7 +263,7 @@ fn type_ahead_cannot_confirm_a_dialog() {
         .wrote_nothing();
     assert!(matches!(
         ui.press("Y").submitted(),
-        CommandKind::Protect { on: true, .. }
+        CommandKind::SetPool(it) if it.protected
     ));
 }
 
@@ -328,7 +346,7 @@ fn upgrade_and_reconfigure_are_reviewed_first() {
     for (label, input, command) in [
         (
             "Upgrade web",
-            "1.37.99 Tab 2 Tab Enter",
+            "1.37.99 Tab 2 Tab Tab Enter",
             "upgrade web --version 1.37.99 --max-unavailable 2",
         ),
         ("Reconfigure web", "Enter", "reconfigure web"),
@@ -356,17 +374,24 @@ fn sources_are_reviewed_first() {
 #[test]
 fn autoscale_dialog_rejects_a_minimum_above_the_maximum() {
     let mut ui = Driver::at("jj");
-    ui.choose("Configure autoscale")
-        .press("Backspace Backspace Backspace auto Tab 64 Tab 32 Tab Tab Tab Enter");
+    ui.choose("Configure autoscaling")
+        .press("auto Tab 64 Tab 32 Up Up Up Enter");
     ui.shows("above max-cores 32").wrote_nothing();
-    let command = ui.press("Tab Tab Tab 0 Tab Tab Tab Enter").submitted();
-    let CommandKind::UpdateMetadata(MetadataUpdate::Automation { settings, .. }) = command else {
-        panic!("{command:?}")
-    };
-    assert_eq!(
-        (settings.autoscale, settings.min.cores, settings.max.cores),
-        (AutomationMode::Auto, 64, 320)
-    );
+    // Only the given values are sent, so that a concurrent change of the others survives.
+    let mut update = PoolUpdate::new("web".parse().unwrap());
+    update.automation.autoscale = Some(AutomationMode::Auto);
+    (update.automation.min_cores, update.automation.max_cores) = (Some(64), Some(320));
+    let command = ui.press("Tab Tab Tab 0 Up Up Up Enter").submitted();
+    assert_eq!(command, CommandKind::SetPool(Box::new(update)));
+}
+
+#[test]
+fn invalid_field_gets_the_focus() {
+    let mut ui = Driver::at("jj");
+    ui.choose("Reboot web")
+        .press("x Enter Enter Enter")
+        .shows("at least 1");
+    ui.press("Backspace 2 Enter Enter Enter").shows("Review");
 }
 
 #[test]

@@ -170,10 +170,8 @@ impl Driver {
     /// Delivers the captain's result for the submitted command.
     pub fn answer(&mut self, result: CommandResult) -> &mut Self {
         let command = Command {
-            by: "me".to_owned(),
-            at: self.now,
-            kind: self.submitted(),
             result: Some(result),
+            ..Command::new("me".into(), self.now, self.submission())
         };
         self.status(fixture::changed(|it| {
             it.commands.insert(COMMAND_KEY.to_owned(), command);
@@ -211,7 +209,7 @@ impl Driver {
 
     /// Asserts that exactly one command was submitted, and returns it.
     #[track_caller]
-    pub fn submitted(&mut self) -> CommandKind {
+    pub fn submission(&mut self) -> pooldeck::store::command::Submission {
         match &self.writes()[..] {
             [Effect::Submit(command)] => command.clone(),
             other => panic!("{} writes:\n{}", other.len(), self.text()),
@@ -219,9 +217,14 @@ impl Driver {
     }
 
     #[track_caller]
+    pub fn submitted(&mut self) -> CommandKind {
+        self.submission().kind
+    }
+
+    #[track_caller]
     pub fn submitted_plan(&mut self) -> Plan {
         match self.submitted() {
-            CommandKind::Confirm { plan, .. } => *plan,
+            CommandKind::Confirm(plan) => *plan,
             other => panic!("{other:?}"),
         }
     }

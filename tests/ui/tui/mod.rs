@@ -2,7 +2,7 @@
 
 mod actions;
 mod copied_command;
-mod driver;
+pub mod driver;
 pub mod fixture;
 mod memory_leak;
 mod navigation;

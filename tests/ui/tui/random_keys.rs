@@ -64,7 +64,7 @@ fn submitted_plan_is_the_displayed_one() {
                 ui.status(fixture::without(gone));
             }
             if let [Effect::Submit(command)] = &ui.press(key).writes()[..] {
-                if let CommandKind::Confirm { plan, .. } = command {
+                if let CommandKind::Confirm(plan) = &command.kind {
                     submissions.set(submissions.get() + 1);
                     for (sign, members) in
                         [('+', &plan.summary.incoming), ('-', &plan.summary.outgoing)]

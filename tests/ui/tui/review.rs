@@ -73,8 +73,10 @@ fn destructive_change_needs_the_name_typed_not_pasted() {
         .press("Y Enter wex Y Enter")
         .wrote_nothing();
     assert!(ui.text_at(60, 16).contains("[wex"));
-    let command = ui.press("Backspace b Enter").submitted();
-    assert!(matches!(command, CommandKind::Confirm { typed: Some(name), .. } if name == "web"));
+    assert_eq!(
+        ui.press("Backspace b Enter").submission().typed.unwrap(),
+        "web"
+    );
 }
 
 #[test]

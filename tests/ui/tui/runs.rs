@@ -14,11 +14,22 @@ use super::{
 #[test]
 fn drill_report_is_shown() {
     let status = fixture::changed(|it| {
-        it.runs.get_mut(&RunId(12)).unwrap().drill = Some(DrillReport {
+        let value = serde_json::json!(DrillReport {
             requests: 200,
             failed_requests: 3,
             ..DrillReport::default()
         });
+        let action = pooldeck::steps::Action::MeasureDrill;
+        let result = pooldeck::run::StepResult {
+            action,
+            value,
+            reboot_seconds: None,
+        };
+        it.runs
+            .get_mut(&RunId(12))
+            .unwrap()
+            .results
+            .insert(action, result);
     });
     Driver::on(status, "3 Enter")
         .shows("1.50% (3 failed)")
@@ -91,9 +102,11 @@ fn blocked_drain_choices_need_confirmation() {
             run: RunId(13),
             server: name("s11"),
             reply,
-            typed,
         };
-        assert_eq!(ui.press(confirm).submitted(), CommandKind::Decide(answer));
+        assert_eq!(
+            ui.press(confirm).submission(),
+            CommandKind::Decide(answer).typed(typed)
+        );
     }
 }
 

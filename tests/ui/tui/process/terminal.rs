@@ -101,7 +101,7 @@ fn child() {
     let Ok(mode) = std::env::var("POOLDECK_TEST_CHILD") else {
         return;
     };
-    let mut options = DashboardOptions::new("me@here".to_owned());
+    let mut options = DashboardOptions::new("me@here".into());
     options.now = match mode.as_str() {
         "panic" => broken_clock,
 

@@ -1,16 +1,20 @@
 //! Decides which changes a token may make. Whatever is not listed for operators needs an admin.
 
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
 use super::visibility::Visibility;
 use crate::{
     model::{
-        Diagnostic, ErrorKind, Pool, PoolName, RunId,
+        Diagnostic, ErrorKind, Pool, PoolName, RunId, ServerName,
         addon::{AddonName, Assignment},
+        pool_update::BackupUpdate,
         token::{Token, TokenRole},
     },
     plan::Request,
     run::AnswerRequest,
     store::{
-        change::Change,
         command::{BackupQuery, CommandKind},
         metadata::MetadataUpdate,
         snapshot::Snapshot,
@@ -20,6 +24,9 @@ use crate::{
 /// Maximum number of stored commands per token; admins are exempt. The captain keeps each command
 /// for an hour, so this bounds a token's share of the store.
 const MAX_STORED_COMMANDS: usize = 300;
+
+/// Maximum number of direct commands per token and hour, which are counted in the audit log.
+const MAX_DIRECT_COMMANDS: usize = 200;
 
 /// Checks the actions of one token.
 pub struct Authorizer<'a> {
@@ -55,69 +62,69 @@ impl Authorizer<'_> {
             Request::Backup(it) if it.to.is_some() || !it.recipients.is_empty() => {
                 self.admin("choose a backup destination")
             }
-            Request::Backup(_)
-            | Request::Resize(_)
-            | Request::ResizeControlPlanes(_)
-            | Request::SetEndpoint(_)
-            | Request::Destroy(_)
-            | Request::Reboot(_)
-            | Request::Drill(_)
-            | Request::RenewCerts(_)
-            | Request::Upgrade(_)
-            | Request::Repair(_)
-            | Request::RepairPool(_)
-            | Request::Maintain(_)
-            | Request::Return(_)
-            | Request::DisableAddons(_) => Ok(()),
-            Request::SetSources(_) => self.admin("set package sources"),
-            Request::Reconfigure(_) => self.admin("apply configuration overrides"),
-            Request::Restore(_) => self.admin("restore a pool"),
-            Request::Adopt(_) => self.admin("adopt a cluster"),
-            Request::Replace(_) | Request::Prewarm(_) | Request::Clean(_) => {
-                self.admin("manage spare servers")
-            }
+            _ if request.role() == TokenRole::Admin => self.admin("run this operation"),
+            _ => Ok(()),
         }
     }
 
-    /// Checks that the token may write `change` to the store. Every change needs at least the
-    /// operator role.
-    pub fn change(&self, change: &Change) -> Verdict {
+    /// Checks that the token may submit `command`, and has not used up its hourly allowance.
+    pub fn submission(&self, command: &CommandKind, now: Timestamp) -> Verdict {
+        self.command(command)?;
+        let (
+            actor,
+            Snapshot {
+                commands,
+                audit_log,
+                ..
+            },
+        ) = (self.token.actor(), self.snapshot);
+        let (used, limit) = if command.is_direct() {
+            let recent = audit_log
+                .values()
+                .filter(|it| now.duration_since(it.at).as_hours() < 1);
+            (
+                recent.filter(|it| it.by == actor).count(),
+                MAX_DIRECT_COMMANDS,
+            )
+        } else {
+            (
+                commands.values().filter(|it| it.by == actor).count(),
+                MAX_STORED_COMMANDS,
+            )
+        };
+        if self.token.role == TokenRole::Admin || used < limit {
+            return Ok(());
+        }
+        let message = format!("the token has sent {limit} commands within an hour");
+        Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint("retry later"))
+    }
+
+    /// Checks that the token may make this change. Every change needs at least the operator role.
+    pub fn command(&self, command: &CommandKind) -> Verdict {
         self.token
             .require_role(TokenRole::Operator, "make changes")?;
-        match change {
-            Change::Enqueue(command) => self.command(command).and_then(|()| self.queue_has_room()),
-            Change::Withdraw(key) => match self.snapshot.commands.get(key) {
-                Some(command) if command.by == self.token.actor() => Ok(()),
-                _ => Err(Diagnostic::new(
-                    ErrorKind::PermissionDenied,
-                    "a token can withdraw only its own commands",
-                )),
-            },
-            Change::SetPool { pool, settings, .. } => {
-                if self.pool(pool).map(|it| &it.backups) != Some(&settings.backups) {
-                    self.token.require_pool(pool)?;
-                    self.admin("change backup settings")?;
-                }
-                self.automation(pool, settings.automation.priority)
-            }
-            Change::Stop { .. } | Change::ClearStop => self.admin("use the emergency stop"),
-            Change::SetAddons { .. } => self.admin("define add-ons"),
-            Change::CreateToken(_) | Change::RevokeToken(_) => self.admin("manage tokens"),
-        }
-    }
-
-    /// Checks that an operator or admin token may queue `command`.
-    pub fn command(&self, command: &CommandKind) -> Verdict {
         match command {
-            CommandKind::Confirm { plan, .. } => self.request(&plan.request),
+            CommandKind::Confirm(plan) => self.request(&plan.request),
             CommandKind::Pause(run)
             | CommandKind::Resume(run)
             | CommandKind::Cancel(run)
             | CommandKind::Rollback(run)
             | CommandKind::Decide(AnswerRequest { run, .. }) => self.run(*run),
-            // Probes change nothing, and the result is only a list of names.
-            CommandKind::Check(_) => Ok(()),
-            CommandKind::Protect { pool, .. } => self.token.require_pool(pool),
+            CommandKind::Check(servers) => self.probes(servers),
+            CommandKind::SetPool(update) => {
+                self.token.require_pool(&update.pool)?;
+                if update.backups != BackupUpdate::default() {
+                    self.admin("change backup settings")?;
+                }
+                // The priority decides which pool gets a spare when several need one.
+                let current = self
+                    .pool(&update.pool)
+                    .map_or(0, |it| it.automation.priority);
+                if update.automation.priority.is_some_and(|it| it != current) {
+                    self.admin("change a pool's priority")?;
+                }
+                Ok(())
+            }
             CommandKind::CollectLogs(request) => self.token.require_pool(&request.pool),
             CommandKind::ReadBackups(BackupQuery::List { pool, location })
                 if (self.pool(pool).and_then(|it| it.backups.as_ref()))
@@ -125,32 +132,28 @@ impl Authorizer<'_> {
             {
                 self.token.require_pool(pool)
             }
-            CommandKind::UpdateMetadata(MetadataUpdate::Automation { pool, settings }) => {
-                self.automation(pool, settings.priority)
-            }
             CommandKind::UpdateMetadata(
                 MetadataUpdate::Acknowledge { alert, .. } | MetadataUpdate::Unacknowledge(alert),
             ) if Visibility::new(self.token, self.snapshot).owns_alert(alert) => Ok(()),
-            CommandKind::UpdateMetadata(MetadataUpdate::Backups { .. }) => {
-                self.admin("change backup settings")
-            }
-            CommandKind::ReadBackups(_) => self.admin("read these backups"),
-            CommandKind::Vm(_) => self.admin("manage VMs"),
-            CommandKind::Power { .. } => self.admin("control power"),
-            _ => self.admin("make this change"),
+            _ => self.admin(&command.describe().unwrap_or_else(|| "read this".to_owned())),
         }
     }
 
-    /// Fails if a token that is not an admin already has [`MAX_STORED_COMMANDS`] in the store.
-    fn queue_has_room(&self) -> Verdict {
-        let (actor, commands) = (self.token.actor(), self.snapshot.commands.values());
-        if self.token.role == TokenRole::Admin
-            || commands.filter(|it| it.by == actor).count() < MAX_STORED_COMMANDS
+    /// Limits a probe to distinct servers that the token can see, which also bounds its size.
+    fn probes(&self, servers: &[ServerName]) -> Verdict {
+        let (visible, mut seen) = (Visibility::new(self.token, self.snapshot), BTreeSet::new());
+        let is_allowed = |it: &&ServerName| {
+            self.snapshot.fleet.servers.contains_key(*it) && visible.server(it.as_str())
+        };
+        match servers
+            .iter()
+            .find(|it| !is_allowed(it) || !seen.insert(*it))
         {
-            return Ok(());
+            Some(name) if self.token.role != TokenRole::Admin => {
+                Err(super::not_found("server", name))
+            }
+            _ => Ok(()),
         }
-        let message = format!("the token has sent {MAX_STORED_COMMANDS} commands within an hour");
-        Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint("retry later"))
     }
 
     /// Authorizes pausing, resuming, cancelling or resolving a run. The token must be allowed to make
@@ -165,17 +168,6 @@ impl Authorizer<'_> {
                 format!("run {id} not found"),
             )),
         }
-    }
-
-    /// Authorizes a change to a pool's automation settings. Changing `priority` requires the admin
-    /// role, because it decides which pool gets a spare server when several need one.
-    fn automation(&self, pool: &PoolName, priority: i32) -> Verdict {
-        self.token.require_pool(pool)?;
-        let current = self.pool(pool).map(|it| it.automation).unwrap_or_default();
-        if current.priority == priority {
-            return Ok(());
-        }
-        self.admin("change a pool's priority")
     }
 
     /// Requires the admin role if the request names or configures a custom add-on, because those are

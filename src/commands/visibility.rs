@@ -3,17 +3,18 @@
 //! A token with a pool scope sees its pools, their servers and runs, and the servers that are in no
 //! pool. Store keys that this module does not know are hidden from it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     model::{
-        RunId, ServerName,
+        Actor, RunId, ServerName, ServerStatus,
         token::{Token, TokenRole},
     },
-    run::Run,
-    status::{Alert, AlertTarget, HistoryEntry},
+    run::{Run, RunRecord},
+    status::{Alert, AlertTarget, HistoryEntry, HistoryKey},
     store::{
         StoreError,
+        audit::AUDIT_PREFIX,
         heartbeat::ControllerStatus,
         json,
         metadata::AlertId,
@@ -107,9 +108,9 @@ impl<'a> Visibility<'a> {
     }
 
     pub fn history(&self, entry: &HistoryEntry) -> bool {
-        match entry.key.run() {
-            Some(id) => self.run_id(id),
-            None => self.is_global() || entry.by == self.token.actor(),
+        match &entry.key {
+            HistoryKey::Run(id, _) => self.run_id(*id),
+            HistoryKey::Audit(name) => self.key(&format!("{AUDIT_PREFIX}{name}")),
         }
     }
 
@@ -119,7 +120,7 @@ impl<'a> Visibility<'a> {
         let (kind, rest) = key.split_once('/').unwrap_or((key, ""));
         let first = rest.split('/').next().unwrap_or_default();
         let is_admin = self.token.role == TokenRole::Admin;
-        let is_own = |by: Option<&String>| by.is_some_and(|it| *it == self.token.actor());
+        let is_own = |by: Option<&Actor>| by.is_some_and(|it| *it == self.token.actor());
         let is_own_command = |key: &str| is_own(self.snapshot.commands.get(key).map(|it| &it.by));
         match kind {
             "token" => is_admin || rest == self.token.name.as_str(),
@@ -138,6 +139,19 @@ impl<'a> Visibility<'a> {
         }
     }
 
+    fn hides_discovery(&self, key: &str) -> bool {
+        let name = key.strip_prefix(key::SERVERS);
+        let status = name.and_then(|it| self.snapshot.observed.servers.get(it));
+        self.token.role != TokenRole::Admin && status.is_some_and(|it| it.discovery.is_some())
+    }
+
+    /// Returns whether `key` is a run that is followed by one in a pool outside the scope.
+    fn hides_next_run(&self, key: &str) -> bool {
+        let id = key.strip_prefix(key::RUNS).and_then(|it| it.parse().ok());
+        let run = id.and_then(|id| self.snapshot.runs.get(&RunId(id)));
+        run.is_some_and(|run| run.plan().pools().any(|it| !self.pool(it.name.as_str())))
+    }
+
     /// Returns a copy of a visible entry without the parts that the token may not see, or `None` if
     /// the entry needs no redaction.
     pub fn redact(&self, entry: &Entry) -> Result<Option<Entry>, StoreError> {
@@ -146,7 +160,19 @@ impl<'a> Visibility<'a> {
                 sha256: String::new(),
                 ..decode(name, &entry.value)?
             })?,
+            // Only an admin may adopt a cluster, and so read the settings of a foreign one.
+            name if entry.revision.is_none() && self.hides_discovery(name) => {
+                json(&ServerStatus {
+                    discovery: None,
+                    ..decode(name, &entry.value)?
+                })?
+            }
             _ if self.is_global() => return Ok(None),
+            name if self.hides_next_run(name) => {
+                let mut record: RunRecord = decode(name, &entry.value)?;
+                Arc::make_mut(&mut record.plan).policy.next = None;
+                json(&record)?
+            }
             key::INVENTORY => {
                 let mut inventory = self.snapshot.inventory.clone();
                 inventory.servers.retain(|it, _| self.server(it.as_str()));

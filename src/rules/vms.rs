@@ -1,15 +1,15 @@
-//! The rules for creating and deleting VMs. Previews, automation and the captain share them.
+//! The rules for creating and deleting VMs.
 
 use std::{cmp::Reverse, collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use ipnet::Ipv4Net;
 
-use super::snapshot::Snapshot;
 use crate::model::{
-    Bytes, Diagnostic, ErrorKind, Server, ServerName,
+    Bytes, Diagnostic, ErrorKind, ServerName,
     proxmox::{Catalog, ProxmoxNode, ProxmoxSettings, StaticRange, Template},
     vm::{StaticNetwork, Vm, VmPhase, VmRequest, VmSize, VmSpec},
 };
+use crate::store::snapshot::Snapshot;
 
 const LIST_HINT: &str = "see `pooldeck vm list`";
 
@@ -53,19 +53,6 @@ impl Snapshot {
         })
     }
 
-    /// Yields the ready VMs as servers. An inventory host with the same name takes precedence,
-    /// because it may be disabled.
-    pub(super) fn vm_servers(&self) -> impl Iterator<Item = Server> {
-        self.vms
-            .values()
-            .filter(|vm| vm.phase == VmPhase::Ready)
-            .filter(|vm| !self.inventory.servers.contains_key(&vm.spec.name))
-            .filter_map(|vm| {
-                let settings = self.inventory.proxmox.as_ref()?;
-                Some(settings.server(&vm.spec, vm.connection.as_ref()?))
-            })
-    }
-
     /// Returns whether the server is in the inventory or is one of pooldeck's VMs.
     pub fn is_listed(&self, name: &ServerName) -> bool {
         self.inventory.servers.contains_key(name) || self.vms.contains_key(name)
@@ -98,20 +85,6 @@ impl Snapshot {
         let vms = self.vms.iter().filter(|(other, _)| *other != name);
         owners.extend(vms.filter_map(|(other, vm)| Some((vm.address()?, other))));
         owners
-    }
-
-    /// Checks that VMs may be created and deleted.
-    ///
-    /// # Errors
-    /// During an emergency stop, and while the inventory is invalid.
-    pub fn require_vm_changes(&self) -> Result<(), Diagnostic> {
-        if let Some(stop) = &self.stop {
-            return Err(refusal(
-                format!("changes were stopped by {}", stop.by),
-                "run `pooldeck stop --clear` to allow them again",
-            ));
-        }
-        self.inventory.blocking_error().map_or(Ok(()), Err)
     }
 
     /// Completes a request from the settings and the latest [`Self::catalog`].
@@ -248,7 +221,6 @@ impl Snapshot {
     /// Returns the VM if it may be deleted, or with `forget`, if its record may be removed.
     pub fn deletable_vm(&self, name: &ServerName, forget: bool) -> Result<&Vm, Diagnostic> {
         let vm = self.vm(name)?;
-        self.require_vm_changes()?;
         let refuse = |reason: String, hint: String| {
             Err(refusal(format!("cannot delete {name}: {reason}"), hint))
         };

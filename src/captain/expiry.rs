@@ -1,0 +1,65 @@
+//! Deletes records that have expired.
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::state::ControllerState;
+use crate::store::{
+    Commit, StoreError,
+    audit::{AUDIT_PREFIX, expired},
+    command::CommandResult,
+    metadata,
+};
+
+/// How long a result stays in the store for the client to read.
+const RESULT_RETENTION: SignedDuration = SignedDuration::from_hours(1);
+
+/// Deletes expired command results and audit entries.
+pub fn prune_commands(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+    let commands = state.snapshot.commands.iter();
+    let old = commands.filter(|(_, command)| {
+        command.result.is_some() && RESULT_RETENTION < now.duration_since(command.at)
+    });
+    let mut commit = Commit::default();
+    for (key, command) in old {
+        // Its client may have exited without taking the archive.
+        if matches!(command.result, Some(CommandResult::Logs(_)))
+            && crate::store::log_archive::delete(&*state.store, key).is_err()
+        {
+            continue;
+        }
+        commit.put(&state.snapshot, key.clone(), None);
+    }
+    let expired_entries = expired(&state.snapshot.audit_log, now).into_iter();
+    let expired_entries = expired_entries.map(|name| (format!("{AUDIT_PREFIX}{name}"), None));
+    commit.writes.extend(expired_entries);
+    if commit.writes.is_empty() {
+        return Ok(());
+    }
+    state.commit(commit)
+}
+
+/// Deletes expired acknowledgements and maintenance records. A pool member keeps its record because
+/// it stays cordoned until the operator returns it.
+pub fn prune_notes(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+    let record = state.snapshot.acknowledged.iter();
+    let expired = record.filter(|(_, record)| !record.note.is_active(now));
+    let mut keys: Vec<String> = expired
+        .map(|(id, _)| metadata::acknowledged_key(id))
+        .collect();
+    let fleet = &state.snapshot.fleet;
+    let in_maintenance = fleet.maintenance_windows.iter();
+    let expired = in_maintenance.filter(|(server, it)| {
+        !it.note.is_active(now)
+            && fleet.pool_of(server).is_none()
+            && !fleet.busy.contains_key(*server)
+    });
+    keys.extend(expired.map(|(server, _)| metadata::maintenance_key(server)));
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let mut commit = Commit::default();
+    for key in keys {
+        commit.put(&state.snapshot, key, None);
+    }
+    state.commit(commit)
+}

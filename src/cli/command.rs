@@ -1,0 +1,149 @@
+//! Runs the commands of the registry: resolves the arguments, previews, confirms and submits.
+
+use super::{
+    CliContext, CliError, CliExit, CliResult, confirm, operation, pool, power, run, server,
+    session::{self, Accepted},
+    vm,
+};
+use crate::{
+    client::OpenStore,
+    commands::{self, Arguments, Intent, Preview, Spec, State},
+    model::{Diagnostic, ErrorKind},
+    status::time_zone,
+    store::{
+        command::{CommandKind, CommandResult},
+        snapshot::{Snapshot, SnapshotReader},
+    },
+};
+
+pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments) -> CliResult {
+    let has_preview = spec.flags.contains("plan-only");
+    if !has_preview {
+        ctx.require_writable()?;
+    }
+    if spec.path == "stop" && ctx.global.api.is_none() {
+        // Fail if there is no store: a stop in a new one would halt nothing.
+        OpenStore::read_only(ctx.global.store.as_deref())?;
+    }
+    let opened = session::open(ctx)?;
+    let mut reader = if has_preview {
+        session::current_state(ctx, &opened)?
+    } else {
+        SnapshotReader::new(&*opened.store)?
+    };
+    if spec.path.starts_with("vm ") {
+        vm::prepare(ctx, &opened, spec.path == "vm create")?;
+        reader.refresh(&*opened.store)?;
+    }
+    let state = State {
+        snapshot: reader.snapshot(),
+        now: ctx.now(),
+        zone: &time_zone::local(),
+    };
+    let kind = match arguments.resolve(&state).map_err(classify)? {
+        Intent::Run(request) => return operation::run(ctx, &opened, reader, &request),
+        Intent::Command(kind) => kind,
+    };
+    match &kind {
+        CommandKind::ReadBackups(_) => match session::submit_for_result(ctx, &opened, kind)? {
+            CommandResult::Inspected(request) => {
+                reader.refresh(&*opened.store)?;
+                operation::run(ctx, &opened, reader, &(*request).into())
+            }
+            _ => Err(session::unexpected_result()),
+        },
+        CommandKind::Check(names) | CommandKind::RetrySudo(names) => {
+            server::check(ctx, names, &kind)
+        }
+        CommandKind::Power { server, action } => power::power(ctx, &opened, server, *action),
+        CommandKind::Vm(command) => vm::change(ctx, &opened, command),
+        CommandKind::Pause(id)
+        | CommandKind::Resume(id)
+        | CommandKind::Cancel(id)
+        | CommandKind::Rollback(id) => run::control(ctx, &opened, *id, &kind),
+        CommandKind::Decide(answer) => run::control(ctx, &opened, answer.run, &kind),
+        _ if ctx.flags.plan_only => {
+            ctx.done("no plan needed: this would only update the server's record")
+        }
+        _ => {
+            let accepted = submit(ctx, &opened, &kind)?;
+            if let CommandKind::SetPool(update) = &kind {
+                pool::explain_settings(ctx, &opened, &update.pool)?;
+            }
+            ctx.done(accepted.to_string())?;
+            if matches!(kind, CommandKind::Stop { .. } | CommandKind::ClearStop) {
+                explain_stop(ctx, &opened.snapshot()?)?;
+            }
+            Ok(CliExit::Success)
+        }
+    }
+}
+
+/// Previews the command, obtains its confirmation and submits it.
+pub fn submit(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    kind: &CommandKind,
+) -> CliResult<Accepted> {
+    let snapshot = opened.snapshot()?;
+    if let Some(token) = opened.rights(&snapshot) {
+        let snapshot = &snapshot;
+        commands::Authorizer { token, snapshot }.command(kind)?;
+    }
+    if !kind.is_direct() {
+        ctx.require_writable()?;
+        session::ensure_captain(ctx, opened)?;
+    }
+    let preview = commands::preview(&snapshot, kind, ctx.now()).map_err(classify)?;
+    if preview.confirm.is_some() {
+        preview.details.iter().try_for_each(|it| ctx.note(it))?;
+    }
+    preview.warnings.iter().try_for_each(|it| ctx.warn(it))?;
+    confirm_and_submit(ctx, opened, kind, &preview)
+}
+
+/// Like [`submit`], for a caller that has shown the preview in its own layout.
+pub fn confirm_and_submit(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    kind: &CommandKind,
+    preview: &Preview,
+) -> CliResult<Accepted> {
+    let typed = match preview.required_name() {
+        Some((name, reason)) => Some(confirm::name(ctx, name, reason)?),
+        None if preview.confirm.is_some() => {
+            confirm::yes(ctx, &kind.describe().unwrap_or_default())?;
+            None
+        }
+        None => None,
+    };
+    session::submit(ctx, opened, kind.clone().typed(typed))
+}
+
+/// Gives invalid input the exit code of a usage error.
+fn classify(error: Diagnostic) -> CliError {
+    if error.kind == ErrorKind::InvalidInput {
+        CliError::Usage(error)
+    } else {
+        error.into()
+    }
+}
+
+/// Lists the automatic runs that the emergency stop halts or releases.
+fn explain_stop(ctx: &mut CliContext<'_>, snapshot: &Snapshot) -> CliResult<()> {
+    let runs = snapshot.runs.values();
+    for run in
+        runs.filter(|it| it.is_open() && it.rollback.is_none() && it.record.by.is_automatic())
+    {
+        let (id, title) = (run.id(), &run.plan().summary.title);
+        ctx.note(if snapshot.stop.is_some() {
+            format!("run {id} is halted: {title}; to undo it, run `pooldeck run cancel {id}`")
+        } else {
+            format!("run {id} continues: {title}")
+        })?;
+    }
+    if snapshot.stop.is_some() {
+        ctx.hint("clear it with `pooldeck stop --clear`")?;
+    }
+    Ok(())
+}

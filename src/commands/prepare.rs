@@ -1,0 +1,194 @@
+//! Derives a command's preview and its work from the fleet's state. Changes nothing.
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    records::{self, Writer},
+    runs,
+};
+use crate::{
+    model::{Actor, Diagnostic, RunId, token::TokenRole, vm::VmCommand},
+    plan::{Confirmation, Plan, Site},
+    run::EventKind,
+    status::{
+        power::{PowerPreview, describe_bmc},
+        vms::VmPreview,
+    },
+    store::{Commit, command::CommandKind, metadata::MetadataUpdate, snapshot::Snapshot},
+};
+
+/// What a command would do.
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
+pub struct Preview {
+    /// The effect, one line each.
+    pub details: Vec<String>,
+    pub warnings: Vec<String>,
+    /// `None` if the CLI does not ask for confirmation.
+    #[serde(skip)]
+    pub confirm: Option<Confirmation>,
+    /// A reason for rejection that the captain's fresh probes may remove.
+    #[serde(skip)]
+    pub(super) blocker: Option<Diagnostic>,
+}
+
+impl Preview {
+    /// Returns the name that must be typed to confirm, and why.
+    pub fn required_name(&self) -> Option<(&str, &str)> {
+        match self.confirm.as_ref()? {
+            Confirmation::TypeName { name, reason } => Some((name, reason)),
+            Confirmation::Yes => None,
+        }
+    }
+
+    pub(super) fn explain(&mut self, text: &str) {
+        self.details.push(text.to_owned());
+    }
+
+    /// Makes the confirmation require typing `name`.
+    pub fn require_name(&mut self, name: &impl ToString, reason: &str) {
+        let (name, reason) = (name.to_string(), reason.to_owned());
+        self.confirm = Some(Confirmation::TypeName { name, reason });
+    }
+}
+
+/// What an admitted command changes.
+#[derive(Debug)]
+pub enum Work {
+    /// Starts a run.
+    Run(Box<Plan>),
+    /// Adds events to an open run.
+    Control(RunId, Vec<EventKind>),
+    /// Commits records, and reports the message.
+    Write(Commit, String),
+    /// Needs the captain to contact a server, a BMC, Proxmox or a backup destination.
+    Job,
+}
+
+pub(super) struct Context<'a> {
+    pub snapshot: &'a Snapshot,
+    pub site: &'a Site,
+    pub by: &'a Actor,
+    pub now: Timestamp,
+}
+
+pub(super) fn prepare(
+    context: &Context<'_>,
+    kind: &CommandKind,
+) -> Result<(Preview, Work), Diagnostic> {
+    let Context {
+        snapshot, by, now, ..
+    } = *context;
+    let mut preview = Preview::default();
+    let mut writer = Writer {
+        snapshot,
+        by,
+        now,
+        commit: Commit::default(),
+    };
+    let message = match kind {
+        CommandKind::Confirm(previewed) => return runs::start(context, previewed),
+        CommandKind::Pause(run) => return runs::pause(context, *run),
+        CommandKind::Resume(run) => return runs::resume(context, *run),
+        CommandKind::Cancel(run) => return runs::roll_back(context, *run, true),
+        CommandKind::Rollback(run) => return runs::roll_back(context, *run, false),
+        CommandKind::Decide(answer) => return runs::decide(context, answer),
+        CommandKind::Check(_)
+        | CommandKind::RetrySudo(_)
+        | CommandKind::Trust(_)
+        | CommandKind::Power { .. }
+        | CommandKind::Vm(_)
+        | CommandKind::ReadBackups(_)
+        | CommandKind::CollectLogs(_) => return Ok((preview_job(snapshot, kind, now)?, Work::Job)),
+        CommandKind::SetPool(update) => {
+            let pool = super::find_pool(snapshot, &update.pool)?;
+            let removes_safeguard = update.unprotected && pool.protected
+                || update.backups.no_backups && pool.backups.is_some();
+            if let Some(risk) = update.risk().filter(|_| removes_safeguard) {
+                preview.warnings.push(risk.to_owned());
+                preview.require_name(&update.pool, risk);
+            }
+            writer.set_pool(update)?
+        }
+        CommandKind::SetFleet(update) => writer.set_fleet(*update)?,
+        CommandKind::Stop { all } => writer.stop(*all)?,
+        CommandKind::ClearStop => writer.clear_stop(),
+        CommandKind::UpdateMetadata(update) => {
+            if let MetadataUpdate::EndQuarantine(server) = update
+                && snapshot
+                    .observed
+                    .servers
+                    .get(server)
+                    .is_some_and(|it| it.error.is_some())
+            {
+                let warning = "is still unreachable; pools can use it as soon as it is back";
+                preview.warnings.push(format!("{server} {warning}"));
+            }
+            writer.update_metadata(update)?
+        }
+        CommandKind::Forget(server) => {
+            preview.explain("Do this only if the server was reinstalled or replaced.");
+            preview.confirm = Some(Confirmation::Yes);
+            writer.forget(server)?
+        }
+        CommandKind::SetDefaultAddons(names, set) => {
+            writer.change_addons(|catalog, _| records::set_default_addons(catalog, names, set))?
+        }
+        CommandKind::DefineAddon(it) => {
+            writer.change_addons(|catalog, fleet| records::define_addon(catalog, fleet, it))?
+        }
+        CommandKind::RemoveAddon(it) => {
+            writer.change_addons(|catalog, fleet| records::remove_addon(catalog, fleet, it))?
+        }
+        CommandKind::CreateToken(token) => writer.create_token(token)?,
+        CommandKind::RevokeToken(name) => {
+            let token = snapshot.tokens.get(name);
+            preview.warnings.extend(token.filter(|it| it.has_quota()).map(|it| {
+                let (limit, scope) = (it.limit(), it.scope());
+                format!("its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` unless another quota applies")
+            }));
+            if token.is_some_and(|it| it.role >= TokenRole::Operator) {
+                let warning = "kubeconfigs that it downloaded stay valid, and its runs continue";
+                preview.warnings.push(warning.to_owned());
+            }
+            preview.confirm = Some(Confirmation::Yes);
+            writer.revoke_token(name)?
+        }
+    };
+    Ok((preview, Work::Write(writer.commit, message)))
+}
+
+fn preview_job(
+    snapshot: &Snapshot,
+    kind: &CommandKind,
+    now: Timestamp,
+) -> Result<Preview, Diagnostic> {
+    let of_vm = |vm: VmPreview| Preview {
+        details: (vm.fields.iter().map(|(label, it)| format!("{label}: {it}"))).collect(),
+        warnings: vm.warnings,
+        confirm: Some(Confirmation::Yes),
+        blocker: None,
+    };
+    let mut preview = Preview::default();
+    match kind {
+        CommandKind::Power { server, action } => {
+            let power = PowerPreview::new(snapshot, server, *action, now)?;
+            let bmc = describe_bmc(snapshot, server, now);
+            preview.details.extend(bmc.map(|it| format!("BMC: {it}")));
+            (preview.warnings, preview.confirm) = (power.warnings, Some(Confirmation::Yes));
+            if let Some(risk) = &power.risk {
+                preview.require_name(&power.confirm, risk);
+            }
+        }
+        CommandKind::Vm(VmCommand::Create(it)) => preview = of_vm(VmPreview::create(snapshot, it)?),
+        CommandKind::Vm(VmCommand::Delete { name, forget }) => {
+            preview = of_vm(VmPreview::delete(snapshot, name, *forget)?);
+            let reason = preview.warnings.first().cloned().unwrap_or_default();
+            preview.require_name(name, &reason);
+        }
+        CommandKind::CollectLogs(request) => request.validate()?,
+        _ => (),
+    }
+    Ok(preview)
+}

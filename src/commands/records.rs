@@ -1,0 +1,410 @@
+//! The commands that change only the store. Each method adds to one commit, and returns the message
+//! for the operator.
+
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::{
+    model::{
+        Actor, AutomationMode, ConnectErrorKind, Diagnostic, ErrorKind, Fleet, FleetSettingsUpdate,
+        Maintenance, Note, PendingCleanup, Pool, PoolUpdate, RunId, ServerName,
+        addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
+        name::TokenName,
+        token::Token,
+    },
+    plan::{addons, format},
+    store::{
+        Commit, json,
+        metadata::{self, Acknowledged, MetadataUpdate},
+        record::{EmergencyStop, ServerRecord, key},
+        snapshot::Snapshot,
+    },
+};
+
+type Message = Result<String, Diagnostic>;
+
+/// A commit in preparation. It conflicts if a record that it writes has changed since `snapshot`.
+pub(super) struct Writer<'a> {
+    pub snapshot: &'a Snapshot,
+    pub by: &'a Actor,
+    pub now: Timestamp,
+    pub commit: Commit,
+}
+
+impl Writer<'_> {
+    fn put(&mut self, key: String, value: &impl Serialize) -> Result<(), Diagnostic> {
+        self.commit.put(self.snapshot, key, Some(json(value)?));
+        Ok(())
+    }
+
+    fn delete(&mut self, key: String) {
+        self.commit.put(self.snapshot, key, None);
+    }
+
+    pub fn set_pool(&mut self, update: &PoolUpdate) -> Message {
+        let pool = update.applied_to(super::find_pool(self.snapshot, &update.pool)?.clone())?;
+        self.put(key::pool(&pool.name), &pool)?;
+        Ok(format!("set {}", pool.describe_settings()))
+    }
+
+    pub fn set_fleet(&mut self, update: FleetSettingsUpdate) -> Message {
+        let settings = update.applied_to(self.snapshot.fleet.settings);
+        self.put(key::SETTINGS.to_owned(), &settings)?;
+        Ok(format!("set {update}"))
+    }
+
+    pub fn stop(&mut self, all: bool) -> Message {
+        // A plain `stop` must not resume runs that `stop --all` paused.
+        let all = all || self.snapshot.stopped().is_some();
+        let (by, at) = (self.by.to_string(), self.now);
+        self.put(key::STOP.to_owned(), &EmergencyStop { by, at, all })?;
+        let effect = if all {
+            "open runs are paused"
+        } else {
+            "automation is halted; other open runs continue"
+        };
+        Ok(format!(
+            "emergency stop set: new runs are blocked and {effect}"
+        ))
+    }
+
+    pub fn clear_stop(&mut self) -> String {
+        if self.snapshot.stop.is_none() {
+            return "no emergency stop is set".to_owned();
+        }
+        self.delete(key::STOP.to_owned());
+        "emergency stop cleared".to_owned()
+    }
+
+    pub fn create_token(&mut self, token: &Token) -> Message {
+        token.validate()?;
+        let name = &token.name;
+        if self.snapshot.tokens.contains_key(name) {
+            let message = format!("token \"{name}\" already exists");
+            let hint = format!("choose another name, or run `pooldeck token revoke {name}` first");
+            return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
+        }
+        self.put(key::token(name), token)?;
+        Ok(format!(
+            "created {} token {name}: pools {}; quota {}; expires {}",
+            token.role,
+            token.scope(),
+            token.limit(),
+            token.expires.strftime("%F %R UTC")
+        ))
+    }
+
+    /// Deletes the token, and switches autoscaling from `auto` to `propose` in each pool that no
+    /// other quota limits. Otherwise, revoking a leaked token would let its pools take every spare.
+    pub fn revoke_token(&mut self, name: &TokenName) -> Message {
+        let Snapshot { tokens, fleet, .. } = self.snapshot;
+        let token = tokens.get(name).ok_or_else(|| {
+            Diagnostic::new(ErrorKind::NotFound, format!("token \"{name}\" not found"))
+                .with_hint("list tokens with `pooldeck token list`")
+        })?;
+        self.delete(key::token(name));
+        let mut switched = Vec::new();
+        for pool in fleet.pools.values() {
+            let limits = |token: &Token| token.has_quota() && token.covers(pool.name.as_str());
+            let is_limited = tokens.values().any(|it| it.name != *name && limits(it));
+            if pool.automation.autoscale == AutomationMode::Auto && limits(token) && !is_limited {
+                let mut pool = pool.clone();
+                pool.automation.autoscale = AutomationMode::Propose;
+                self.put(key::pool(&pool.name), &pool)?;
+                switched.push(pool.name.to_string());
+            }
+        }
+        Ok(match &*switched.join(", ") {
+            "" => format!("revoked token {name}"),
+            pools => format!("revoked token {name}; autoscaling is now `propose` in {pools}"),
+        })
+    }
+
+    pub fn update_metadata(&mut self, update: &MetadataUpdate) -> Message {
+        let (snapshot, by) = (self.snapshot, self.by.to_string());
+        // A time of day that has just passed means tomorrow, so this includes the date.
+        let expiry = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
+        match update {
+            MetadataUpdate::Acknowledge {
+                alert,
+                severity,
+                until,
+                reason,
+            } => {
+                let (severity, note) = (*severity, Note::new(&by, self.now, *until, reason)?);
+                self.put(
+                    metadata::acknowledged_key(alert),
+                    &Acknowledged { severity, note },
+                )?;
+                Ok(format!("{alert} is acknowledged until {}", expiry(until)))
+            }
+            MetadataUpdate::Unacknowledge(alert) => {
+                if !snapshot.acknowledged.contains_key(alert) {
+                    let message = format!("`{alert}` is not acknowledged");
+                    let hint = "list alerts with `pooldeck alert list`";
+                    return Err(Diagnostic::new(ErrorKind::NotFound, message).with_hint(hint));
+                }
+                self.delete(metadata::acknowledged_key(alert));
+                Ok(format!("{alert} is no longer acknowledged"))
+            }
+            MetadataUpdate::EndQuarantine(server) => {
+                if !snapshot.fleet.quarantined.contains_key(server) {
+                    let message = format!("`{server}` is not quarantined");
+                    let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
+                    return Err(error.with_hint(format!("see `pooldeck server show {server}`")));
+                }
+                self.delete(metadata::quarantine_key(server));
+                Ok(format!("{server} is no longer quarantined"))
+            }
+            MetadataUpdate::Maintain {
+                server,
+                until,
+                reason,
+            } => {
+                let run = check_start_maintenance(snapshot, server)?;
+                let note = Note::new(&by, self.now, *until, reason)?;
+                self.put(
+                    metadata::maintenance_key(server),
+                    &Maintenance { note, run },
+                )?;
+                Ok(format!(
+                    "{server} is in maintenance until {}",
+                    expiry(until)
+                ))
+            }
+            MetadataUpdate::EndMaintenance(server) => {
+                check_end_maintenance(snapshot, server)?;
+                self.delete(metadata::maintenance_key(server));
+                Ok(format!("{server} is no longer in maintenance"))
+            }
+        }
+    }
+
+    /// Unpins a name, so that another machine can use it.
+    pub fn forget(&mut self, server: &ServerName) -> Message {
+        let snapshot = self.snapshot;
+        let refuse = |kind, reason: &str, hint: &str| {
+            Err(Diagnostic::new(kind, format!("`{server}` {reason}")).with_hint(hint))
+        };
+        let pool = snapshot.fleet.pool_of(server);
+        if let Some(Pool { name, .. }) =
+            pool.filter(|it| !is_erased_control_plane(snapshot, it, server))
+        {
+            let hint = format!("remove it first: `pooldeck pool resize {name} --remove {server}`");
+            return refuse(
+                ErrorKind::FailedPrecondition,
+                &format!("is in pool `{name}`"),
+                &hint,
+            );
+        }
+        let Some(record) = snapshot.records.get(server) else {
+            let hint = "list servers with `pooldeck server list`";
+            return refuse(ErrorKind::NotFound, "has no pinned machine ID", hint);
+        };
+        if record.busy.is_some() {
+            return refuse(
+                ErrorKind::Conflict,
+                "is in use by a run",
+                "wait for the run to finish",
+            );
+        }
+        if let Some(PendingCleanup { pool, .. }) = blocking_cleanup(snapshot, server) {
+            let reason = format!("needs cleanup and may still be a node of pool `{pool}`");
+            let hint = "make it reachable for cleanup, or remove it from the inventory first";
+            return refuse(ErrorKind::FailedPrecondition, &reason, hint);
+        }
+        let fresh = ServerRecord {
+            generation: record.generation + 1,
+            ..ServerRecord::default()
+        };
+        self.put(key::server(server), &fresh)?;
+        if let Some(mut pool) = pool.cloned() {
+            pool.members.remove(server);
+            pool.generation += 1;
+            if pool.members.is_empty() {
+                self.delete(key::pool(&pool.name));
+            } else {
+                self.put(key::pool(&pool.name), &pool)?;
+            }
+        }
+        Ok(format!(
+            "forgot the machine ID of {server}; the next probe pins a new one"
+        ))
+    }
+
+    /// Stores the add-on catalog after `change` has modified it.
+    pub fn change_addons(
+        &mut self,
+        change: impl FnOnce(&mut AddonCatalog, &Fleet) -> Message,
+    ) -> Message {
+        let mut catalog = (*self.snapshot.fleet.addons).clone();
+        let message = change(&mut catalog, &self.snapshot.fleet)?;
+        self.put(key::ADDONS.to_owned(), &catalog)?;
+        Ok(message)
+    }
+}
+
+pub(super) fn set_default_addons(
+    catalog: &mut AddonCatalog,
+    names: &[AddonName],
+    set: &[Assignment],
+) -> Message {
+    for name in names {
+        if catalog.find(name)?.provides.contains(&Capability::Cni) {
+            return Err(Diagnostic::invalid_input(
+                format!("{name} is a CNI, and cannot be a default add-on"),
+                "choose it with `pooldeck pool create --cni`",
+            ));
+        }
+    }
+    let set = addons::qualify(set, names)?;
+    for Assignment { addon, key, value } in &set {
+        let addon = addon.as_ref().filter(|it| names.contains(it));
+        let spec = addon.and_then(|it| catalog.get(it)?.settings.get(key));
+        let spec = spec.ok_or_else(|| {
+            Diagnostic::invalid_input(
+                format!("`{key}` is not a setting of the named add-ons"),
+                "list the settings with `pooldeck addon show ADDON`",
+            )
+        })?;
+        spec.parse(value).map_err(|error| error.context(key))?;
+    }
+    (catalog.defaults, catalog.default_settings) = (names.to_vec(), set);
+    Ok(match names {
+        [] => "new pools get no add-ons".to_owned(),
+        _ => format!("new pools get {}", format::list(names, usize::MAX)),
+    })
+}
+
+pub(super) fn define_addon(
+    catalog: &mut AddonCatalog,
+    fleet: &Fleet,
+    definition: &AddonDefinition,
+) -> Message {
+    let (name, version) = (definition.name.clone(), definition.version.clone());
+    if catalog.get(&name).is_some() && !catalog.custom.contains_key(&name) {
+        return Err(Diagnostic::invalid_input(
+            format!("{name} is a built-in add-on"),
+            "give yours another `name`",
+        ));
+    }
+    let digest = definition.digest();
+    let installed = fleet.pools.values().filter_map(|it| it.addons.get(&name));
+    let upgrades = match installed.filter(|it| it.definition != digest).count() {
+        0 => String::new(),
+        count => format!(
+            "; `addon upgrade` applies it to {}",
+            format::count(count, "pool")
+        ),
+    };
+    catalog.custom.insert(name.clone(), definition.clone());
+    Ok(format!("defined add-on {name} {version}{upgrades}"))
+}
+
+pub(super) fn remove_addon(catalog: &mut AddonCatalog, fleet: &Fleet, name: &AddonName) -> Message {
+    catalog.find(name)?;
+    let refuse = |reason: String, hint: String| {
+        Err(Diagnostic::invalid_input(
+            format!("cannot remove {name}: {reason}"),
+            hint,
+        ))
+    };
+    if catalog.custom.remove(name).is_none() {
+        let hint = format!("to remove it from a pool, run `pooldeck addon disable POOL {name}`");
+        return refuse("it is built in".to_owned(), hint);
+    }
+    if let Some(pool) = fleet.pools.values().find(|it| it.addons.contains_key(name)) {
+        let hint = format!("run `pooldeck addon disable {} {name}` first", pool.name);
+        return refuse(format!("it is enabled in pool \"{}\"", pool.name), hint);
+    }
+    if catalog.defaults.contains(name) {
+        let hint = "change the defaults with `pooldeck addon set-defaults` first".to_owned();
+        return refuse("new pools get it".to_owned(), hint);
+    }
+    Ok(format!("removed the definition of add-on {name}"))
+}
+
+/// Checks that the server can enter maintenance without a drain. When a drained member's
+/// maintenance is extended, returns the run that drained it.
+fn check_start_maintenance(
+    snapshot: &Snapshot,
+    server: &ServerName,
+) -> Result<Option<RunId>, Diagnostic> {
+    let fleet = &snapshot.fleet;
+    let Some(listed) = fleet.servers.get(server) else {
+        return Err(
+            Diagnostic::new(ErrorKind::NotFound, format!("server `{server}` not found"))
+                .with_hint("list servers with `pooldeck server list`"),
+        );
+    };
+    if let Some(run) = fleet.busy.get(server) {
+        return Err(Diagnostic::new(
+            ErrorKind::Conflict,
+            format!("`{server}` is in use by run {run}"),
+        )
+        .with_hint(format!(
+            "wait for it to finish; see `pooldeck run show {run}`"
+        )));
+    }
+    let record = fleet.maintenance_windows.get(server);
+    match fleet.pool_of(server) {
+        Some(_) if record.is_some_and(|it| it.run.is_some()) => Ok(record.and_then(|it| it.run)),
+        Some(pool) => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!(
+                "`{server}` is in pool `{}` and must be drained first",
+                pool.name
+            ),
+        )
+        .with_hint(format!("run `pooldeck server maintain {server}`"))),
+        None if !listed.enabled => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is not enabled"),
+        )
+        .with_hint("no maintenance is needed: pooldeck never changes a disabled server")),
+        None => Ok(None),
+    }
+}
+
+fn check_end_maintenance(snapshot: &Snapshot, server: &ServerName) -> Result<(), Diagnostic> {
+    let fleet = &snapshot.fleet;
+    match fleet.maintenance_windows.get(server) {
+        None => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is not in maintenance"),
+        )
+        .with_hint(format!("see `pooldeck server show {server}`"))),
+        Some(_) if fleet.pool_of(server).is_some() => Err(Diagnostic::new(
+            ErrorKind::FailedPrecondition,
+            format!("`{server}` is still cordoned"),
+        )
+        .with_hint(format!("run `pooldeck server return {server}`"))),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Returns whether a control plane was reinstalled while its cluster is down. No run can remove it then,
+/// and a restore may need it as a spare.
+fn is_erased_control_plane(snapshot: &Snapshot, pool: &Pool, server: &ServerName) -> bool {
+    let observed = &snapshot.observed;
+    let error = observed
+        .servers
+        .get(server)
+        .and_then(|it| it.error.as_ref());
+    pool.is_control_plane(server)
+        && error.is_some_and(|it| it.kind == ConnectErrorKind::MachineIdMismatch)
+        && observed
+            .pools
+            .get(&pool.name)
+            .is_some_and(|it| it.error.is_some())
+}
+
+/// Returns the server's pending cleanup, unless the machine was replaced or removed from the inventory.
+fn blocking_cleanup<'a>(snapshot: &'a Snapshot, server: &ServerName) -> Option<&'a PendingCleanup> {
+    let fleet = &snapshot.fleet;
+    let cleanup = fleet.pending_cleanups.get(server)?;
+    let status = snapshot.observed.servers.get(server);
+    let machine = status.and_then(|status| status.facts.as_ref()?.machine.as_ref());
+    let replaced = machine.is_some_and(|machine| *machine != cleanup.machine);
+    (snapshot.is_listed(server) && !replaced).then_some(cleanup)
+}

@@ -1,0 +1,307 @@
+//! `pool set`: the settings of a pool that change without a run.
+//!
+//! An update holds only the values that change, so it cannot undo a concurrent one.
+
+use clap::{ArgGroup, Args};
+use jiff::SignedDuration;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    AutomationMode, AutomationSettings, BackupLocation, BackupSettings, BackupTarget, Bytes,
+    Capacity, Diagnostic, Pool, PoolName, Recipient,
+    automation::{parse_duration, parse_memory_limit},
+    pool_usage::parse_label_key,
+};
+
+/// A change to some of a pool's settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub struct PoolUpdate {
+    /// Pool name
+    #[arg(value_name = "NAME")]
+    pub pool: PoolName,
+    /// Tag shown next to the pool name, such as PROD; an empty value removes it
+    #[arg(long, group = "change", value_name = "TAG", value_parser = Pool::parse_env)]
+    pub env: Option<String>,
+    /// Require the pool name to confirm every server removal (the default for new pools)
+    #[arg(long, group = "change")]
+    pub protected: bool,
+    /// Allow a yes/no confirmation for removing less than a quarter of the pool
+    #[arg(long, group = "change", conflicts_with = "protected")]
+    pub unprotected: bool,
+    /// Label of pods, volume claims or namespaces for `pool usage --by label` (initially team)
+    #[arg(long, group = "change", value_name = "KEY", value_parser = parse_label_key)]
+    pub usage_label: Option<String>,
+    #[command(flatten)]
+    pub automation: AutomationUpdate,
+    #[command(flatten)]
+    pub backups: BackupUpdate,
+}
+
+impl PoolUpdate {
+    /// Returns an update that changes nothing.
+    pub fn new(pool: PoolName) -> Self {
+        Self {
+            pool,
+            env: None,
+            protected: false,
+            unprotected: false,
+            usage_label: None,
+            automation: AutomationUpdate::default(),
+            backups: BackupUpdate::default(),
+        }
+    }
+
+    /// Returns an update that turns protection on or off.
+    pub fn protect(pool: PoolName, on: bool) -> Self {
+        Self {
+            protected: on,
+            unprotected: !on,
+            ..Self::new(pool)
+        }
+    }
+
+    /// Returns `pool` with this update applied.
+    ///
+    /// # Errors
+    /// If the resulting settings are invalid.
+    pub fn applied_to(&self, mut pool: Pool) -> Result<Pool, Diagnostic> {
+        // An update from a remote client has not passed through the argument parsers.
+        let invalid = |cause: String| {
+            Diagnostic::new(super::ErrorKind::InvalidInput, "invalid pool setting")
+                .with_cause(cause)
+        };
+        if let Some(tag) = &self.env {
+            let tag = Pool::parse_env(tag).map_err(|it| invalid(it.to_owned()))?;
+            pool.env = (!tag.is_empty()).then_some(tag);
+        }
+        if let Some(label) = &self.usage_label {
+            pool.usage_label = Some(parse_label_key(label).map_err(|it| invalid(it.to_string()))?);
+        }
+        pool.protected = (pool.protected || self.protected) && !self.unprotected;
+        pool.automation = self.automation.apply(pool.automation);
+        pool.automation.validate()?;
+        pool.backups = self.backups.apply(pool.backups)?;
+        if pool.backups.is_some() {
+            pool.require_stacked_etcd()?;
+        }
+        Ok(pool)
+    }
+
+    /// Returns why the pool's name must be typed if the update changes the pool.
+    pub fn risk(&self) -> Option<&'static str> {
+        let unprotected =
+            "removing less than a quarter of the pool will no longer require its name";
+        let risks = [
+            (self.unprotected, unprotected),
+            (self.backups.no_backups, "scheduled backups stop"),
+        ];
+        risks
+            .into_iter()
+            .find_map(|(applies, risk)| applies.then_some(risk))
+    }
+}
+
+impl Pool {
+    /// Formats the pool's name and settings on one line.
+    pub fn describe_settings(&self) -> String {
+        let env = self.env.as_deref().unwrap_or("no tag");
+        let protection = if self.protected {
+            "protected"
+        } else {
+            "not protected"
+        };
+        let label = self.usage_label.as_ref();
+        let label = label.map_or_else(String::new, |it| format!("; usage label {it}"));
+        format!(
+            "{}: {env}, {protection}; {}; backups {}{label}",
+            self.name,
+            self.automation.summary(),
+            BackupSettings::describe(self.backups.as_ref())
+        )
+    }
+}
+
+/// A change to some of the [`AutomationSettings`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Args)]
+#[command(next_help_heading = "Autoscaling")]
+pub struct AutomationUpdate {
+    /// Repair or replace NotReady workers: off, propose (initially) or auto
+    #[arg(long, group = "change", value_name = "MODE")]
+    #[arg(help_heading = "Auto-heal")]
+    pub auto_heal: Option<AutomationMode>,
+    /// Grace period before a NotReady worker is healed (initially 5m)
+    #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(help_heading = "Auto-heal")]
+    pub heal_after: Option<SignedDuration>,
+    /// The pool with the higher priority gets the last spare (initially 0)
+    #[arg(
+        long,
+        group = "change",
+        value_name = "N",
+        allow_negative_numbers = true
+    )]
+    #[arg(help_heading = "Auto-heal")]
+    pub priority: Option<i32>,
+    /// Add and remove workers as pod requests change: off (initially), propose or auto
+    #[arg(long, group = "change", value_name = "MODE")]
+    pub autoscale: Option<AutomationMode>,
+    /// Fewest worker cores that autoscaling keeps
+    #[arg(long, group = "change", value_name = "N")]
+    pub min_cores: Option<u32>,
+    /// Most worker cores that autoscaling grows to; 0 is unlimited
+    #[arg(long, group = "change", value_name = "N")]
+    pub max_cores: Option<u32>,
+    /// Least worker memory that autoscaling keeps, such as 64GiB
+    #[arg(long, group = "change", value_name = "SIZE", value_parser = parse_memory_limit)]
+    pub min_memory: Option<Bytes>,
+    /// Most worker memory that autoscaling grows to; 0 is unlimited
+    #[arg(long, group = "change", value_name = "SIZE", value_parser = parse_memory_limit)]
+    pub max_memory: Option<Bytes>,
+    /// Grow to keep this share of CPU and memory unrequested (initially 0)
+    #[arg(long, group = "change", value_name = "PERCENT", value_parser = parse_percent)]
+    pub headroom: Option<u8>,
+    /// Consider removing workers whose requests are below this share (initially 50); 0 never shrinks
+    #[arg(long, group = "change", value_name = "PERCENT", value_parser = parse_percent)]
+    pub scale_down_utilization: Option<u8>,
+    /// How long a worker must be underused before it is removed (initially 10m)
+    #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
+    pub scale_down_unneeded_time: Option<SignedDuration>,
+    /// How long after adding a worker none is removed (initially 10m)
+    #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
+    pub scale_down_delay_after_add: Option<SignedDuration>,
+    /// Renew certificates 30 days before they expire: off, propose (initially) or auto
+    #[arg(long, group = "change", value_name = "MODE")]
+    #[arg(help_heading = "Certificate renewal")]
+    pub renew_certs: Option<AutomationMode>,
+}
+
+impl AutomationUpdate {
+    /// Returns the update that sets only the values in which `new` differs from `old`.
+    pub fn between(old: AutomationSettings, new: AutomationSettings) -> Self {
+        macro_rules! changed {
+            ($($field:ident).+) => {
+                (old.$($field).+ != new.$($field).+).then_some(new.$($field).+)
+            };
+        }
+        Self {
+            auto_heal: changed!(auto_heal),
+            heal_after: changed!(heal_after),
+            priority: changed!(priority),
+            autoscale: changed!(autoscale),
+            min_cores: changed!(min.cores),
+            max_cores: changed!(max.cores),
+            min_memory: changed!(min.memory),
+            max_memory: changed!(max.memory),
+            headroom: changed!(headroom),
+            scale_down_utilization: changed!(scale_down_utilization),
+            scale_down_unneeded_time: changed!(scale_down_unneeded_time),
+            scale_down_delay_after_add: changed!(scale_down_delay_after_add),
+            renew_certs: changed!(renew_certs),
+        }
+    }
+
+    fn apply(&self, old: AutomationSettings) -> AutomationSettings {
+        AutomationSettings {
+            auto_heal: self.auto_heal.unwrap_or(old.auto_heal),
+            heal_after: self.heal_after.unwrap_or(old.heal_after),
+            autoscale: self.autoscale.unwrap_or(old.autoscale),
+            min: Capacity::new(
+                self.min_cores.unwrap_or(old.min.cores),
+                self.min_memory.unwrap_or(old.min.memory),
+            ),
+            max: Capacity::new(
+                self.max_cores.unwrap_or(old.max.cores),
+                self.max_memory.unwrap_or(old.max.memory),
+            ),
+            headroom: self.headroom.unwrap_or(old.headroom),
+            scale_down_utilization: self
+                .scale_down_utilization
+                .unwrap_or(old.scale_down_utilization),
+            scale_down_unneeded_time: self
+                .scale_down_unneeded_time
+                .unwrap_or(old.scale_down_unneeded_time),
+            scale_down_delay_after_add: self
+                .scale_down_delay_after_add
+                .unwrap_or(old.scale_down_delay_after_add),
+            renew_certs: self.renew_certs.unwrap_or(old.renew_certs),
+            priority: self.priority.unwrap_or(old.priority),
+        }
+    }
+}
+
+/// A change to the backup schedule.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Args)]
+#[command(next_help_heading = "Backups")]
+pub struct BackupUpdate {
+    /// Take scheduled backups and store them in this directory or `s3://BUCKET/PREFIX`
+    #[arg(long, group = "change", value_name = "DESTINATION")]
+    #[arg(value_parser = BackupLocation::from_argument)]
+    pub backup_to: Option<BackupLocation>,
+    /// age public key that backups are encrypted to (repeatable); replaces the current keys
+    #[arg(long, group = "change", value_name = "KEY")]
+    pub backup_recipient: Vec<Recipient>,
+    /// Time between backups (initially 6h)
+    #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
+    pub backup_every: Option<SignedDuration>,
+    /// Number of backups to keep (initially 28)
+    #[arg(long, group = "change", value_name = "N")]
+    pub backup_keep: Option<u32>,
+    /// Stop taking scheduled backups; existing ones are kept
+    #[arg(long, group = "change")]
+    #[arg(conflicts_with_all = ["backup_to", "backup_recipient", "backup_every", "backup_keep"])]
+    pub no_backups: bool,
+}
+
+impl BackupUpdate {
+    /// Returns the update that replaces the whole schedule. `None` turns it off.
+    pub fn to(settings: Option<BackupSettings>) -> Self {
+        Self {
+            no_backups: settings.is_none(),
+            backup_every: settings.as_ref().map(|it| it.every),
+            backup_keep: settings.as_ref().map(|it| it.keep),
+            backup_to: settings.as_ref().map(|it| it.target.destination.clone()),
+            backup_recipient: settings.map(|it| it.target.recipients).unwrap_or_default(),
+        }
+    }
+
+    fn apply(&self, old: Option<BackupSettings>) -> Result<Option<BackupSettings>, Diagnostic> {
+        let needs_schedule = !self.backup_recipient.is_empty()
+            || self.backup_every.is_some()
+            || self.backup_keep.is_some();
+        let mut settings = match (old, &self.backup_to) {
+            _ if self.no_backups => return Ok(None),
+            (Some(old), _) => old,
+            (None, Some(destination)) => BackupSettings::new(BackupTarget {
+                destination: destination.clone(),
+                recipients: Vec::new(),
+            }),
+            (None, None) if needs_schedule => {
+                return Err(Diagnostic::invalid_input(
+                    "the pool has no backup destination",
+                    "pass `--backup-to`",
+                ));
+            }
+            (None, None) => return Ok(None),
+        };
+        if let Some(destination) = &self.backup_to {
+            settings.target.destination = destination.clone();
+        }
+        if !self.backup_recipient.is_empty() {
+            settings
+                .target
+                .recipients
+                .clone_from(&self.backup_recipient);
+        }
+        settings.every = self.backup_every.unwrap_or(settings.every);
+        settings.keep = self.backup_keep.unwrap_or(settings.keep);
+        settings.validate()?;
+        Ok(Some(settings))
+    }
+}
+
+fn parse_percent(text: &str) -> Result<u8, &'static str> {
+    text.trim_end_matches('%')
+        .parse()
+        .map_err(|_| "expected a whole percentage, such as 20")
+}

@@ -1,0 +1,160 @@
+//! Every command is offered by the CLI, the API and the dashboard with the same options.
+
+use std::collections::BTreeSet;
+
+use pooldeck::{
+    cli::Cli,
+    commands::{Spec, Values, registry},
+};
+
+use crate::tui::driver::Driver;
+
+const READS: &str = "only reads; the API and the dashboard have views instead";
+const LOCAL: &str = "uses the files, SSH keys or terminal of the host that it runs on";
+const SECRET: &str = "issues a secret, which must not pass through the store";
+
+/// The CLI's commands that are not in the registry, with the reason.
+#[rustfmt::skip]
+const EXEMPT: [(&str, &[&str]); 3] = [
+    (READS, &[
+        "addon list", "addon show", "addon sources", "alert list", "completions", "diff", "doctor", "fleet show",
+        "pool backups", "pool export", "pool list", "pool show", "pool usage", "run history", "run list", "run logs",
+        "run manual", "run show", "schema", "server list", "server show", "store status", "token list", "usage",
+        "vm list", "wall",
+    ]),
+    (LOCAL, &[
+        "addon add", "apply", "captain", "demo", "init", "inventory check", "inventory enable", "inventory export",
+        "inventory import-host-keys", "man", "notify test", "pool logs", "recover", "server trust", "store forget",
+        "store migrate",
+    ]),
+    (SECRET, &["pool kubeconfig", "token create"]),
+];
+
+fn leaves(command: &clap::Command, path: &str) -> Vec<(String, clap::Command)> {
+    if !command.has_subcommands() {
+        return vec![(path.trim().to_owned(), command.clone())];
+    }
+    let children = command.get_subcommands();
+    children
+        .flat_map(|it| leaves(it, &format!("{path} {}", it.get_name())))
+        .collect()
+}
+
+fn ids(spec: &Spec) -> BTreeSet<String> {
+    spec.fields().into_iter().map(|it| it.id).collect()
+}
+
+#[test]
+fn cli_has_only_registered_and_exempt_commands() {
+    let (mut registered, mut others) = (0, BTreeSet::new());
+    for (path, command) in leaves(&Cli::command(), "") {
+        let Some(spec) = pooldeck::commands::find(&path) else {
+            others.insert(path);
+            continue;
+        };
+        let is_shared = |id: &str| id == "output" || spec.flags.split(' ').any(|it| it == id);
+        let own = command.get_arguments().map(|it| it.get_id().to_string());
+        assert_eq!(
+            own.filter(|it| !is_shared(it)).collect::<BTreeSet<_>>(),
+            ids(spec),
+            "{path}"
+        );
+        registered += 1;
+    }
+    assert_eq!(registered, registry().len());
+    let exempt = EXEMPT.iter().flat_map(|it| it.1).map(|it| (*it).to_owned());
+    assert_eq!(others, exempt.collect());
+}
+
+#[test]
+fn api_offers_every_command_and_option() {
+    let document = pooldeck::api::openapi();
+    let variants = document["components"]["schemas"]["Command"]["oneOf"]
+        .as_array()
+        .unwrap();
+    assert_eq!(variants.len(), registry().len());
+    for (spec, variant) in registry().iter().zip(variants) {
+        let mut properties = variant["properties"].as_object().unwrap().clone();
+        assert_eq!(
+            properties.remove("operation").unwrap()["const"],
+            spec.operation()
+        );
+        assert_eq!(
+            properties.keys().cloned().collect::<BTreeSet<_>>(),
+            ids(spec)
+        );
+    }
+}
+
+#[test]
+fn dashboard_offers_every_command_and_option() {
+    for (index, spec) in registry().iter().enumerate() {
+        let mut ui = Driver::at("jj");
+        ui.choose("All commands")
+            .press(&"Down ".repeat(index))
+            .press("Enter")
+            .shows(spec.path);
+        for field in spec.fields() {
+            let label = field.id.replace('_', " ");
+            let text = ui.text_at(80, 24).to_lowercase();
+            assert!(text.contains(&format!("│ {label} ")), "{label}:\n{text}");
+            ui.press("Tab");
+        }
+    }
+}
+
+#[test]
+fn invalid_values_name_their_field_and_are_not_quoted() {
+    for (path, values, field, message) in [
+        (
+            "pool upgrade",
+            "version=1.37",
+            Some("pool"),
+            "`pool` is required",
+        ),
+        (
+            "pool upgrade",
+            "pool=web version=1 max_unavailable=canary",
+            Some("max_unavailable"),
+            "at least 1",
+        ),
+        (
+            "pool backup",
+            "pool=web recipients=AGE-SECRET-KEY-canary",
+            Some("recipients"),
+            "invalid value",
+        ),
+        ("pool resize", "pool=web", None, "no change requested"),
+        (
+            "pool resize",
+            "pool=web cores=8 control_planes=3",
+            Some("cores"),
+            "cannot be used with",
+        ),
+        (
+            "server power",
+            "server=s01 action=canary",
+            Some("action"),
+            "expected status",
+        ),
+        (
+            "server forget",
+            "server=--help",
+            Some("server"),
+            "invalid value",
+        ),
+        ("fleet set", "", None, "no change requested"),
+    ] {
+        let pairs = values.split(' ').filter_map(|it| it.split_once('='));
+        let values: Values = pairs
+            .map(|(id, it)| (id.to_owned(), vec![it.to_owned()]))
+            .collect();
+        let invalid = pooldeck::commands::find(path)
+            .unwrap()
+            .parse(&values)
+            .unwrap_err();
+        let text = invalid.error.to_string();
+        assert!(text.contains(message) && !text.contains("canary"), "{text}");
+        assert_eq!(invalid.id.as_deref(), field, "{text}");
+    }
+}
