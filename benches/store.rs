@@ -1,4 +1,4 @@
-//! Store benchmarks: commits, change polling, cache access and export.
+//! Store benchmarks: commits, change polling and cache access.
 
 #![expect(clippy::unwrap_used, reason = "benchmarks panic on errors")]
 
@@ -73,16 +73,4 @@ fn read_cache(bencher: Bencher<'_, '_>, servers: usize) {
     let (_dir, store) = store();
     store.write_cache(&cache_entries(servers)).unwrap();
     bencher.bench_local(|| store.read_cache("server/").unwrap());
-}
-
-/// Exports a store with 2,000 records.
-#[divan::bench(sample_count = 10, sample_size = 1)]
-fn export(bencher: Bencher<'_, '_>) {
-    let (_dir, store) = store();
-    let commit = Commit {
-        writes: cache_entries(2_000),
-        ..Commit::default()
-    };
-    store.commit(&commit).unwrap();
-    bencher.bench_local(|| store.export().unwrap());
 }

@@ -238,7 +238,7 @@ remove_chains() {
 
 # Removes the store backup and the manual procedure. Fleet data must not outlive the claim.
 remove_state_copies() {
-    rm -f "$STATE"/copy.db "$STATE"/copy.of "$STATE"/copy.new "$STATE"/manual.sh "$STATE"/manual.sh.new "$STATE"/cleaned
+    rm -f "$STATE"/copy.json "$STATE"/copy.of "$STATE"/copy.new "$STATE"/manual.sh "$STATE"/manual.sh.new "$STATE"/cleaned
 }
 
 # Prints one line per remaining pooldeck or Kubernetes artifact. Fails if the list may be incomplete.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     client,
-    model::{Diagnostic, ErrorKind, Server, ServerName, plural::count},
+    model::{Diagnostic, ErrorKind, Quarantine, Server, ServerName, plural::count},
     recovery::{
         Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, rebuild, require_empty, write,
     },
@@ -103,8 +103,8 @@ pub struct RecoverOutput {
     /// False for a preview.
     written: bool,
     fleet: String,
-    /// The state backup that was used, if any.
-    backup: Option<UsedBackup>,
+    /// The state backups that were used, at most one for each pool.
+    backups: Vec<UsedBackup>,
     next_epoch: u64,
     next_run: u64,
     pools: Vec<RecoveredPoolOutput>,
@@ -114,6 +114,8 @@ pub struct RecoverOutput {
     cleanups: Vec<NamedDetail>,
     /// Maintenance windows restored from the backup.
     maintenance: Vec<NamedDetail>,
+    /// Quarantines restored from the backups.
+    quarantined: Vec<NamedDetail>,
     conflicts: Vec<Conflict>,
     /// Servers claimed by another fleet.
     foreign: Vec<NamedDetail>,
@@ -128,6 +130,7 @@ pub struct RecoverOutput {
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct UsedBackup {
+    pool: String,
     server: String,
     revision: u64,
     /// Time of its latest run event, in RFC 3339 format.
@@ -184,7 +187,7 @@ fn details<N: ToString, V>(
 
 impl RecoverOutput {
     fn new(evidence: &Evidence, recovery: &Recovery, without: &[String]) -> Self {
-        let backup = evidence.backup.as_ref();
+        let states = evidence.backups.values().map(|it| &it.file.state);
         let unknown = [
             details(&recovery.unreachable, String::clone),
             details(&recovery.unrecoverable, String::clone),
@@ -207,28 +210,33 @@ impl RecoverOutput {
                 "the previous captain may still be running: {name} was changed {idle}s ago"
             ));
         }
-        if evidence.is_backup_outdated() {
-            warnings
-                .push("the backup misses several runs; check each pool's desired size".to_owned());
-        }
-        if backup.is_some_and(|backup| backup.stop.is_some()) {
-            warnings.push(
-                "the backup's emergency stop stays in effect until `pooldeck stop --clear`"
-                    .to_owned(),
-            );
+        warnings.extend(evidence.outdated_backups().map(|pool| {
+            format!("the backup of pool {pool} misses several runs; check its desired size")
+        }));
+        if let Some(stop) = &recovery.stop {
+            warnings.push(format!(
+                "the emergency stop by {} stays in effect until `pooldeck stop --clear`",
+                stop.by
+            ));
         }
         if !recovery.pools.is_empty() {
             // Root on any server can forge a state backup, and could redirect backups with it.
             warnings.push("backup schedules and automation settings are not recovered; set them again with `pooldeck pool set`".to_owned());
+            warnings.push("it is not recovered which servers a scoped token had root on; disable such spares until they are reinstalled".to_owned());
         }
         Self {
             written: false,
             fleet: evidence.fleet.to_string(),
-            backup: backup.map(|backup| UsedBackup {
-                server: backup.server.to_string(),
-                revision: backup.revision,
-                last_event: backup.last_event_at,
-            }),
+            backups: evidence
+                .backups
+                .iter()
+                .map(|(pool, backup)| UsedBackup {
+                    pool: pool.to_string(),
+                    server: backup.server.to_string(),
+                    revision: backup.revision,
+                    last_event: backup.file.last_event_at,
+                })
+                .collect(),
             next_epoch: recovery.epoch.0 + 1,
             next_run: recovery.run.0 + 1,
             pools: recovery
@@ -236,17 +244,14 @@ impl RecoverOutput {
                 .values()
                 .map(RecoveredPoolOutput::new)
                 .collect(),
-            abandoned_runs: details(
-                backup.into_iter().flat_map(|backup| &backup.open_runs),
-                String::clone,
-            ),
+            abandoned_runs: details(states.flat_map(|state| &state.open_runs), String::clone),
             cleanups: details(&recovery.cleanups, |cleanup| {
                 format!("pool {}: {}", cleanup.pool, cleanup.reason)
             }),
-            maintenance: details(
-                backup.into_iter().flat_map(|backup| &backup.maintenance),
-                |window| format!("until {:.0}: {}", window.note.until, window.note.reason),
-            ),
+            maintenance: details(&recovery.maintenance, |window| {
+                format!("until {:.0}: {}", window.note.until, window.note.reason)
+            }),
+            quarantined: details(&recovery.quarantined, Quarantine::reason),
             conflicts: recovery.conflicts.clone(),
             foreign: details(&recovery.foreign, String::clone),
             warnings,
@@ -288,6 +293,16 @@ impl RecoverOutput {
     }
 }
 
+impl UsedBackup {
+    fn describe(&self) -> String {
+        let age = self
+            .last_event
+            .map(|at| format!(", last run event {at:.0}"));
+        let age = age.unwrap_or_default();
+        format!("revision {} from {}{age}", self.revision, self.server)
+    }
+}
+
 impl RecoveredPoolOutput {
     fn new(recovered: &RecoveredPool) -> Self {
         let pool = &recovered.pool;
@@ -319,27 +334,12 @@ fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> 
         .values()
         .filter(|host| host.facts.is_ok())
         .count();
-    let backup = output.backup.as_ref().map_or_else(
-        || "none".to_owned(),
-        |backup| {
-            let age = backup
-                .last_event
-                .map(|at| format!(", last run event {at:.0}"));
-            format!(
-                "revision {} from {}{}",
-                backup.revision,
-                backup.server,
-                age.unwrap_or_default()
-            )
-        },
-    );
     let mut lines = vec![
         format!(
             "Fleet {}: {reachable} of {} servers reachable",
             output.fleet,
             evidence.servers.len()
         ),
-        format!("State backup: {backup}"),
         format!(
             "Next epoch: {}, next run: {}",
             output.next_epoch, output.next_run
@@ -353,6 +353,8 @@ fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> 
     );
     for (pool, recovered) in output.pools.iter().zip(recovery.pools.values()) {
         let desired = recovered.pool.desired;
+        let backup = output.backups.iter().find(|it| it.pool == pool.name);
+        let backup = backup.map_or_else(|| "none".to_owned(), UsedBackup::describe);
         let origin = if pool.size_inferred {
             "current capacity"
         } else {
@@ -364,6 +366,7 @@ fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> 
                 "Pool {}: {} (from {})",
                 pool.name, pool.version, pool.source
             ),
+            format!("  State backup: {backup}"),
             format!(
                 "  Desired size: {}, {} GiB ({origin})",
                 desired.cpus(),
@@ -416,6 +419,7 @@ fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> 
             "In maintenance according to the backup",
             &output.maintenance,
         ),
+        ("Quarantined according to the backup", &output.quarantined),
         ("Conflicts", &conflicts),
         ("Claimed by another fleet", &output.foreign),
         ("Excluded with --without", &output.excluded),

@@ -1,22 +1,25 @@
-//! Uploads a backup of the store to two pool members after each run and every five minutes during
-//! one.
+//! Uploads each pool's state to two of its own members whenever that state changes.
 //!
-//! Uploads run in the background. Failures are reported and retried.
+//! Uploads run in the background. Failures are reported and retried, and delay no other pool.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    panic::AssertUnwindSafe,
+    sync::Arc,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use futures::FutureExt as _;
 use jiff::{SignedDuration, Timestamp};
 use secrecy::SecretString;
 use tokio::task::JoinSet;
 
+use super::pool_state::{BackupFile, PoolState};
 use crate::{
     model::{
-        Diagnostic, PoolName, RunId, Script, ScriptVerb, Server, ServerName, script::exit,
-        script_output,
+        PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName, script::exit, script_output,
     },
     plan::script::RunEnv,
-    run::Run,
     ssh::{Transport, UnitName, UnitState, upload::run_upload},
     steps::RunsOn,
     store::{Revision, Store, heartbeat::StateBackupStatus, snapshot::Snapshot},
@@ -24,54 +27,54 @@ use crate::{
 
 /// Tolerates losing the controller's host and one server at the same time.
 const REPLICAS: usize = 2;
-/// Backup interval while a run is open.
-const BACKUP_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+/// How often to look for retries and unreachable holders while the store does not change.
+const CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
-/// Both ends hold the whole backup in memory, as base64.
-pub(super) const MAX_BACKUP_BYTES: usize = 32 << 20;
+/// Both ends hold the whole backup in memory, as base64. A member takes about 200 bytes.
+pub(super) const MAX_BACKUP_BYTES: usize = 4 << 20;
 
-/// Schedules store backups and tracks their results.
+/// Schedules state backups and tracks their results.
 #[derive(Debug, Default)]
 pub struct StateBackup {
-    tasks: JoinSet<Result<ServerName, String>>,
+    tasks: JoinSet<(PoolName, ServerName, Result<(), String>)>,
+    attempts: BTreeMap<PoolName, Attempt>,
     latest: Option<StateBackupStatus>,
-    /// The store revision and the number of finished runs at the last backup; `None` after a
-    /// failure.
-    backed_up: Option<(Revision, usize)>,
-    last_attempt: Option<Timestamp>,
-    sent_revision: Option<Revision>,
-    last_error: Option<String>,
+    checked: Option<(Revision, Timestamp)>,
+}
+
+/// The latest backup of one pool.
+#[derive(Debug)]
+struct Attempt {
+    at: Timestamp,
+    revision: Revision,
+    state: PoolState,
+    /// Servers whose upload has not ended.
+    pending: BTreeSet<ServerName>,
+    stored: BTreeSet<ServerName>,
+    failed: bool,
+    error: Option<String>,
+}
+
+/// One backup file on its way to one server.
+struct Upload {
+    pool: PoolName,
+    server: Server,
+    unit: UnitName,
+    script: Script,
 }
 
 impl StateBackup {
-    /// Why the last backup failed, if latest did.
+    /// Returns why a pool's latest backup failed, if one did.
     pub fn last_error(&self) -> Option<String> {
-        self.last_error.clone()
+        self.attempts.values().find_map(|it| it.error.clone())
     }
 
-    /// The latest backups uploaded by this controller.
+    /// Returns this controller's latest upload, with the holders of every pool's backup.
     pub const fn latest(&self) -> Option<&StateBackupStatus> {
         self.latest.as_ref()
     }
 
-    fn record_upload(&mut self, server: ServerName, at: Timestamp) {
-        let Some(revision) = self.sent_revision else {
-            return;
-        };
-        let same = self
-            .latest
-            .take()
-            .filter(|latest| latest.revision == revision);
-        let mut servers = same.map(|latest| latest.servers).unwrap_or_default();
-        servers.insert(server);
-        self.latest = Some(StateBackupStatus {
-            at,
-            revision,
-            servers,
-        });
-    }
-
-    /// Collects finished uploads and starts a backup if one is due. `identity` supplies the
+    /// Collects finished uploads and starts those that are due. `identity` supplies the
     /// controller's script variables.
     pub fn tick<T: Transport>(
         &mut self,
@@ -81,95 +84,173 @@ impl StateBackup {
         identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
         now: Timestamp,
     ) {
-        while let Some(done) = self.tasks.try_join_next() {
-            match done {
-                Ok(Ok(server)) => self.record_upload(server, now),
-                Ok(Err(reason)) => (self.backed_up, self.last_error) = (None, Some(reason)),
-                Err(_) => (),
-            }
+        while let Some(Ok((pool, server, result))) = self.tasks.try_join_next() {
+            self.finish(snapshot, &pool, server, result, now);
         }
-        if !self.tasks.is_empty() || !self.is_due(snapshot, now) {
+        if !store.is_durable() {
             return;
         }
-        let servers = backup_hosts(snapshot, now);
-        if servers.is_empty() {
-            self.last_error = None;
-            return;
-        }
-        self.last_attempt = Some(now);
-        let bytes = match store.export() {
-            Ok(Some(bytes)) => bytes,
-            Ok(None) => return,
-            Err(reason) => {
-                (self.backed_up, self.last_error) =
-                    (None, Some(Diagnostic::from(reason).summary()));
-                return;
-            }
-        };
-        self.last_error = None;
-        self.backed_up = Some((snapshot.revision, finished_runs(snapshot)));
-        self.sent_revision = Some(snapshot.revision);
-        if bytes.len() > MAX_BACKUP_BYTES {
-            let megabytes = bytes.len() >> 20;
-            self.last_error = Some(format!(
-                "the store is too large to back up ({megabytes} MiB)"
-            ));
-            return;
-        }
-        let text = Arc::<str>::from(STANDARD.encode(&bytes));
-        for server in servers {
-            let script = backup_script(snapshot, &identity, &server);
-            let unit = UnitName(format!(
-                "pooldeck-{}-copy-{}",
-                snapshot.fleet.id, snapshot.revision
-            ));
-            let (transport, text) = (Arc::clone(transport), Arc::clone(&text));
+        for upload in self.take_due(snapshot, identity, now) {
+            let transport = Arc::clone(transport);
             self.tasks.spawn(async move {
-                upload_backup(transport.as_ref(), &server, &unit, script, &text).await?;
-                Ok(server.name)
+                let result = AssertUnwindSafe(upload.run(transport.as_ref())).catch_unwind();
+                let result = result.await;
+                let result = result.unwrap_or_else(|_| Err("internal error".to_owned()));
+                (upload.pool, upload.server.name, result)
             });
         }
     }
 
-    fn is_due(&self, snapshot: &Snapshot, now: Timestamp) -> bool {
-        let since = self.last_attempt.map(|at| now.duration_since(at));
-        let Some((revision, runs)) = self.backed_up else {
-            return since.is_none_or(|since| RETRY_INTERVAL <= since);
+    /// Records the result of an upload from [`Self::take_due`].
+    fn finish(
+        &mut self,
+        snapshot: &Snapshot,
+        pool: &PoolName,
+        server: ServerName,
+        result: Result<(), String>,
+        now: Timestamp,
+    ) {
+        let Some(attempt) = self.attempts.get_mut(pool) else {
+            return;
         };
-        let open = snapshot.runs.values().any(Run::is_open);
-        let late = open && since.is_none_or(|since| BACKUP_INTERVAL <= since);
-        revision != snapshot.revision && (runs != finished_runs(snapshot) || late)
+        attempt.pending.remove(&server);
+        self.checked = None;
+        if let Err(reason) = result {
+            attempt.failed = true;
+            // Releasing a server makes an upload to it fail.
+            if is_staying(snapshot, &server) {
+                attempt.error = Some(format!("{server}: {reason}"));
+            }
+            return;
+        }
+        attempt.stored.insert(server);
+        let revision = attempt.revision;
+        let holders = self.attempts.values().flat_map(|it| &it.stored);
+        self.latest = Some(StateBackupStatus {
+            at: now,
+            revision,
+            servers: holders.cloned().collect(),
+        });
+    }
+
+    /// Returns the uploads to start now. The result of each must be passed to [`Self::finish`].
+    fn take_due(
+        &mut self,
+        snapshot: &Snapshot,
+        identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
+        now: Timestamp,
+    ) -> Vec<Upload> {
+        let is_within = |at, limit| now.duration_since(at).abs() < limit;
+        let revision = snapshot.revision;
+        let checked = self.checked.filter(|(it, _)| *it == revision);
+        if checked.is_some_and(|(_, at)| is_within(at, CHECK_INTERVAL)) {
+            return Vec::new();
+        }
+        self.checked = Some((revision, now));
+        self.attempts
+            .retain(|name, it| snapshot.fleet.pools.contains_key(name) || !it.pending.is_empty());
+        let mut uploads = Vec::new();
+        for state in PoolState::all(snapshot) {
+            let last = self.attempts.get_mut(&state.name);
+            let servers = holders(snapshot, &state, last.as_deref(), now);
+            if servers.is_empty() {
+                if let Some(last) = last {
+                    last.error = None;
+                }
+                continue;
+            }
+            let is_due = last.is_none_or(|last| {
+                let is_stored = servers.iter().all(|it| last.stored.contains(&it.name));
+                last.pending.is_empty()
+                    && !(last.failed && is_within(last.at, RETRY_INTERVAL))
+                    && (last.state != state || !is_stored)
+            });
+            if !is_due {
+                continue;
+            }
+            let text = encode(&BackupFile::new(snapshot, state.clone()));
+            let mut attempt = Attempt {
+                at: now,
+                revision,
+                state,
+                pending: BTreeSet::new(),
+                stored: BTreeSet::new(),
+                failed: text.is_err(),
+                error: text.as_ref().err().cloned(),
+            };
+            if let Ok(text) = text {
+                for server in servers {
+                    let mut script = backup_script(snapshot, &identity, server);
+                    script.secret = Some(SecretString::from(text.clone()));
+                    attempt.pending.insert(server.name.clone());
+                    uploads.push(Upload {
+                        pool: attempt.state.name.clone(),
+                        server: server.clone(),
+                        unit: UnitName(format!("pooldeck-{}-copy-{revision}", snapshot.fleet.id)),
+                        script,
+                    });
+                }
+            }
+            self.attempts.insert(attempt.state.name.clone(), attempt);
+        }
+        uploads
     }
 }
 
-fn finished_runs(snapshot: &Snapshot) -> usize {
-    let runs = snapshot.runs.values();
-    runs.filter(|run| !run.is_open()).count()
+/// Returns the file in base64.
+fn encode(file: &BackupFile) -> Result<String, String> {
+    let bytes = serde_json::to_vec(file).map_err(|error| error.to_string())?;
+    if bytes.len() > MAX_BACKUP_BYTES {
+        let (pool, megabytes) = (&file.state.name, bytes.len() >> 20);
+        return Err(format!(
+            "the state of pool {pool} is too large to back up ({megabytes} MiB)"
+        ));
+    }
+    Ok(STANDARD.encode(bytes))
 }
 
-/// Picks reachable members, preferring control planes and different pools.
-fn backup_hosts(snapshot: &Snapshot, now: Timestamp) -> Vec<Server> {
+/// Returns whether the server is a pool member that no open run removes.
+fn is_staying(snapshot: &Snapshot, server: &ServerName) -> bool {
+    let run = snapshot.fleet.busy.get(server);
+    match run.and_then(|id| snapshot.runs.get(id)) {
+        Some(run) => !run.plan().policy.leaving.contains(server),
+        None => snapshot.fleet.pool_of(server).is_some(),
+    }
+}
+
+/// Picks reachable members of the pool: a control plane and a worker if possible, so that a backup
+/// outlasts the loss of every control plane. Prefers the current holders, to leave few old copies.
+fn holders<'a>(
+    snapshot: &'a Snapshot,
+    state: &PoolState,
+    last: Option<&Attempt>,
+    now: Timestamp,
+) -> Vec<&'a Server> {
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
-    let usable = |server: &&Server| {
-        let status = observed.servers.get(&server.name);
-        let facts = status.and_then(|status| status.facts.as_ref());
-        let claim = facts.and_then(|facts| facts.claim.as_ref());
-        claim.is_some_and(|claim| claim.belongs_to(&fleet.id))
-            && snapshot.allows_background_work(&server.name, now)
+    let is_usable = |name: &ServerName| {
+        let status = observed.servers.get(name);
+        let claim = status.and_then(|it| it.facts.as_ref()?.claim.as_ref());
+        claim.is_some_and(|it| it.belongs_to(&fleet.id) && it.pool == state.name.as_str())
+            && snapshot.allows_background_work(name, now)
     };
-    let pools = fleet.pools.values();
-    let mut members: Vec<(usize, &Server)> = pools
-        .flat_map(|pool| {
-            let mut members: Vec<_> = pool.members.iter().collect();
-            members.sort_by_key(|(name, member)| (member.role, (*name).clone()));
-            let servers = members
-                .into_iter()
-                .filter_map(|(name, _)| fleet.servers.get(name));
-            servers.filter(usable).enumerate()
-        })
-        .collect();
-    members.sort_by_key(|(nth, _)| *nth);
-    let servers = members.into_iter().map(|(_, server)| server.clone());
+    let mut ranked = Vec::new();
+    for role in [Role::ControlPlane, Role::Worker] {
+        let members = state.pool.members.iter();
+        let mut members: Vec<_> = members
+            .filter(|(name, member)| member.role == role && is_usable(name))
+            .map(|(name, _)| {
+                let is_leaving = state.pool.changing.contains(name) && !is_staying(snapshot, name);
+                let is_new = last.is_none_or(|it| !it.stored.contains(name));
+                (is_leaving, is_new, name)
+            })
+            .collect();
+        members.sort_unstable();
+        let members = members.into_iter().enumerate();
+        ranked.extend(members.map(|(nth, (is_leaving, _, name))| (is_leaving, nth, role, name)));
+    }
+    ranked.sort_unstable();
+    let servers = ranked.into_iter();
+    let servers = servers.filter_map(|(.., name)| fleet.servers.get(name));
     servers.take(REPLICAS).collect()
 }
 
@@ -182,7 +263,7 @@ fn backup_script(
     let pool = snapshot.fleet.pool_of(&server.name);
     let pool = pool.map(|pool| pool.name.clone());
     let env = identity(last, pool);
-    // No step reads the backup, so run latest like a kubectl step, without the host lock.
+    // No step reads the backup, so run it like a kubectl step, without the host lock.
     let script = env
         .script(
             "upload-state",
@@ -198,23 +279,22 @@ fn backup_script(
     }
 }
 
-async fn upload_backup<T: Transport>(
-    transport: &T,
-    server: &Server,
-    unit: &UnitName,
-    mut script: Script,
-    text: &str,
-) -> Result<(), String> {
-    script.secret = Some(SecretString::from(text.to_owned()));
-    let mut output = Vec::new();
-    let result = run_upload(transport, server, unit, &script, &mut |line| {
-        output.push(line);
-    })
-    .await;
-    let reason = match result {
-        Ok(UnitState::Finished { code: exit::OK, .. }) => return Ok(()),
-        Ok(_) => script_output::diagnose(&output.join("\n")).summary(),
-        Err(error) => error.summary(),
-    };
-    Err(format!("{}: {reason}", server.name))
+impl Upload {
+    async fn run<T: Transport>(&self, transport: &T) -> Result<(), String> {
+        let mut output = Vec::new();
+        let mut on_line = |line| output.push(line);
+        match run_upload(
+            transport,
+            &self.server,
+            &self.unit,
+            &self.script,
+            &mut on_line,
+        )
+        .await
+        {
+            Ok(UnitState::Finished { code: exit::OK, .. }) => Ok(()),
+            Ok(_) => Err(script_output::diagnose(&output.join("\n")).summary()),
+            Err(error) => Err(error.summary()),
+        }
+    }
 }

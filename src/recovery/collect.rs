@@ -1,14 +1,9 @@
-//! Collects recovery data from the servers: probes, claims, the latest store backup and each
+//! Collects recovery data from the servers: probes, claims, each pool's state backup and each
 //! control plane's description of its cluster.
 //!
 //! Collection is read-only and starts no units.
 
-use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
-    io::{self, Write},
-    time::Duration,
-};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures::{StreamExt, stream};
@@ -17,6 +12,7 @@ use secrecy::ExposeSecret;
 use tokio::time::timeout;
 
 use super::{
+    BackupFile,
     backup::MAX_BACKUP_BYTES,
     evidence::{
         ClaimedHost, ClusterDescription, Evidence, FetchedBackup, HostEvidence, HostHistory,
@@ -31,7 +27,6 @@ use crate::{
     plan::script::RunEnv,
     ssh::{Transport, TransportError, probe},
     steps::RunsOn,
-    store::{snapshot::Snapshot, sqlite::SqliteStore},
 };
 
 const MAX_CONCURRENT_HOSTS: usize = 64;
@@ -79,14 +74,14 @@ pub async fn collect_evidence<T: Transport>(
         at: now(),
         fleet: select_fleet(&servers, fleet_prefix)?,
         servers,
-        backup: None,
+        backups: BTreeMap::new(),
         rejected_backups: Vec::new(),
         clusters: BTreeMap::new(),
     };
-    if use_backup {
-        load_latest_backup(transport, &mut evidence).await;
-    }
     evidence.clusters = describe_pools(transport, &evidence).await;
+    if use_backup {
+        load_backups(transport, &mut evidence).await;
+    }
     evidence.at = now();
     Ok(evidence)
 }
@@ -117,25 +112,81 @@ async fn query_host<T: Transport>(
     Ok((facts, history))
 }
 
-/// Loads the newest readable backup and records an error for each newer one.
-async fn load_latest_backup<T: Transport>(transport: &T, evidence: &mut Evidence) {
+/// Loads each pool's newest usable backup, and records why others were rejected.
+async fn load_backups<T: Transport>(transport: &T, evidence: &mut Evidence) {
+    let mut pools: BTreeMap<PoolName, Vec<ClaimedHost<'_>>> = BTreeMap::new();
+    for host in evidence.claimed() {
+        pools.entry(host.pool.clone()).or_default().push(host);
+    }
+    let mut queries = Vec::new();
+    for hosts in pools.values() {
+        queries.push(load_pool_backup(transport, evidence, hosts));
+    }
+    let results = stream::iter(queries).buffered(MAX_CONCURRENT_HOSTS);
+    let results: Vec<_> = results.collect().await;
+    for (backup, rejected) in results {
+        let backup = backup.map(|it| (it.file.state.name.clone(), it));
+        evidence.backups.extend(backup);
+        evidence.rejected_backups.extend(rejected);
+    }
+}
+
+/// Returns the newest usable backup on `hosts`, which are claimed for one pool, and the reason for
+/// rejecting each newer one.
+///
+/// A server of another pool can rewrite its own claim. A holder must therefore be a node of the
+/// pool's cluster or, if that is unreachable, a member according to every backup of the pool.
+async fn load_pool_backup<T: Transport>(
+    transport: &T,
+    evidence: &Evidence,
+    hosts: &[ClaimedHost<'_>],
+) -> (Option<FetchedBackup>, Vec<(ServerName, String)>) {
+    let clusters: Vec<&ClusterDescription> = hosts
+        .iter()
+        .filter_map(|it| evidence.clusters.get(&it.host.server.name)?.as_ref().ok())
+        .collect();
     let mut candidates = Vec::new();
-    for claimed in evidence.claimed() {
-        if let Some(revision) = evidence.own_counter(claimed.host.history.backup.as_ref()) {
-            candidates.push((Reverse(revision), claimed.host.server.name.clone()));
+    for host in hosts {
+        let revision = evidence.own_counter(host.host.history.backup.as_ref());
+        if clusters.iter().all(|it| it.node_of(host.machine).is_some()) {
+            candidates.extend(revision.map(|revision| (revision, host)));
         }
     }
-    candidates.sort();
-    for (Reverse(revision), name) in candidates {
-        let bytes = download_backup(transport, evidence, &evidence.servers[&name]).await;
-        match bytes.and_then(|bytes| open_backup(&bytes, &evidence.fleet)) {
-            Ok(snapshot) => {
-                evidence.backup = Some(FetchedBackup::new(name, revision, snapshot));
-                return;
+    candidates.sort_by_key(|(revision, _)| Reverse(*revision));
+    let (mut loaded, mut rejected) = (Vec::new(), Vec::new());
+    for (revision, host) in candidates {
+        let server = host.host.server.name.clone();
+        let bytes = download_backup(transport, evidence, host.host).await;
+        match bytes.and_then(|bytes| open_backup(&bytes, &evidence.fleet, &host.pool)) {
+            Ok(file) => {
+                let backup = FetchedBackup {
+                    server,
+                    revision,
+                    file,
+                };
+                if !clusters.is_empty() {
+                    return (Some(backup), rejected);
+                }
+                loaded.push((host, backup));
             }
-            Err(reason) => evidence.rejected_backups.push((name, reason)),
+            Err(reason) if loaded.is_empty() => rejected.push((server, reason)),
+            Err(_) => (),
         }
     }
+    for (host, backup) in &loaded {
+        let mut all = loaded.iter().map(|(_, it)| it);
+        match all.find(|it| !it.file.state.pool.members.contains_key(&host.name)) {
+            None => return (Some(backup.clone()), rejected),
+            Some(other) => {
+                let reason = format!(
+                    "not a member of pool {} according to the backup on {}",
+                    host.pool, other.server
+                );
+                rejected.push((backup.server.clone(), reason));
+            }
+        }
+    }
+    (None, rejected)
 }
 
 /// Downloads a backup in chunks. Each chunk is a `FLEET REVISION SIZE` line followed by base64.
@@ -182,21 +233,16 @@ async fn download_backup<T: Transport>(
     }
 }
 
-fn open_backup(bytes: &[u8], fleet: &FleetId) -> Result<Snapshot, String> {
-    let save = || {
-        let dir = tempfile::tempdir()?;
-        let mut file = tempfile::NamedTempFile::new_in(&dir)?;
-        file.write_all(bytes)?;
-        io::Result::Ok((dir, file))
-    };
-    let (_dir, file) = save().map_err(|error| error.to_string())?;
-    let snapshot = SqliteStore::open_read_only(file.path())
-        .and_then(|store| Snapshot::read(&store))
-        .map_err(|error| Diagnostic::from(error).summary())?;
-    if snapshot.fleet.id != *fleet {
-        return Err(format!("belongs to fleet {}", snapshot.fleet.id));
+fn open_backup(bytes: &[u8], fleet: &FleetId, pool: &PoolName) -> Result<BackupFile, String> {
+    let file: BackupFile =
+        serde_json::from_slice(bytes).map_err(|error| format!("invalid JSON: {error}"))?;
+    if file.fleet != *fleet {
+        return Err(format!("belongs to fleet {}", file.fleet));
     }
-    Ok(snapshot)
+    if file.state.name != *pool {
+        return Err(format!("belongs to pool {}", file.state.name));
+    }
+    Ok(file)
 }
 
 /// Queries the API server on each host that is claimed as a control plane.

@@ -4,18 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
+use super::BackupFile;
 use crate::{
     model::{
         Bytes, Capacity, Claim, Cni, Endpoint, Epoch, Facts, FlannelRelease, FleetId, HostPort,
-        MachineId, Maintenance, Member, PoolName, Quarantine, Role, RunId, Server, ServerName,
+        MachineId, Member, PoolName, Role, RunId, Server, ServerName,
         addon::{AddonName, Addons, InstalledAddon},
         endpoint::VIP_PORT,
         error::{Diagnostic, ErrorKind},
         plural::count,
     },
     plan::StepId,
-    store::{record::EmergencyStop, snapshot::Snapshot},
 };
 
 /// Everything collected about a fleet whose store was lost.
@@ -25,8 +26,8 @@ pub struct Evidence {
     pub fleet: FleetId,
     /// Every server of the inventory.
     pub servers: BTreeMap<ServerName, HostEvidence>,
-    /// The newest usable state backup.
-    pub backup: Option<FetchedBackup>,
+    /// The newest usable state backup of each pool.
+    pub backups: BTreeMap<PoolName, FetchedBackup>,
     /// Backups that were rejected, with the reason.
     pub rejected_backups: Vec<(ServerName, String)>,
     /// The cluster description, or the error, from each host claimed as a control plane.
@@ -69,33 +70,12 @@ pub struct AppliedStep {
     pub verb: String,
 }
 
-/// The parts of a downloaded state backup that recovery may use. All of it can be forged, so do
-/// not add anything that selects code to run or hosts to connect to.
+/// A state backup, downloaded from a member of the pool that it describes.
 #[derive(Debug, Clone)]
 pub struct FetchedBackup {
     pub server: ServerName,
     pub revision: u64,
-    pub epoch: u64,
-    pub last_run: u64,
-    pub last_event_at: Option<Timestamp>,
-    /// Titles of the runs that were open, for display only.
-    pub open_runs: BTreeMap<RunId, String>,
-    pub pools: BTreeMap<PoolName, BackupPool>,
-    pub maintenance: BTreeMap<ServerName, Maintenance>,
-    pub quarantined: BTreeMap<ServerName, Quarantine>,
-    pub stop: Option<EmergencyStop>,
-}
-
-/// A pool's record in a backup, without its repositories, protection and automation settings.
-#[derive(Debug, Clone)]
-pub struct BackupPool {
-    pub desired: Capacity,
-    pub control_planes: u8,
-    pub env: Option<String>,
-    pub settings: PoolSettings,
-    pub members: BTreeMap<ServerName, Member>,
-    /// Members that an open run had reserved. They may not have finished joining.
-    pub changing: BTreeSet<ServerName>,
+    pub file: BackupFile,
 }
 
 /// A reachable host with a valid claim of the fleet.
@@ -119,7 +99,7 @@ pub struct ClusterDescription {
 }
 
 /// The pool settings that can also be read from the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolSettings {
     /// Kubernetes version, such as `v1.37.3`.
     pub version: String,
@@ -202,14 +182,14 @@ impl Evidence {
         })
     }
 
-    /// Returns the highest epoch of this fleet in any claim, fence file or the backup.
+    /// Returns the highest epoch of this fleet in any claim, fence file or backup.
     pub fn highest_epoch(&self) -> Epoch {
         let fenced = self
             .servers
             .values()
             .filter_map(|host| self.own_counter(host.history.epoch.as_ref()));
         let claimed = self.claimed().map(|host| host.claim.epoch);
-        let backup = self.backup.as_ref().map(|backup| backup.epoch);
+        let backup = self.backups.values().map(|backup| backup.file.epoch);
         Epoch(highest(fenced.chain(claimed).chain(backup)))
     }
 
@@ -223,15 +203,19 @@ impl Evidence {
 
     pub(super) fn highest_run(&self) -> u64 {
         let logged = self.servers.values().map(|host| host.history.last_run);
-        let backup = self.backup.as_ref().map(|backup| backup.last_run);
+        let backup = self.backups.values().map(|backup| backup.file.last_run);
         highest(logged.chain(backup)).max(self.latest_run_on_hosts())
     }
 
-    /// Returns whether the backup misses several runs. One is normally uploaded after each.
-    pub fn is_backup_outdated(&self) -> bool {
-        self.backup
-            .as_ref()
-            .is_some_and(|backup| backup.last_run.saturating_add(1) < self.latest_run_on_hosts())
+    /// Returns the pools whose backup misses several runs. One is normally uploaded after each.
+    pub fn outdated_backups(&self) -> impl Iterator<Item = &PoolName> {
+        self.backups.iter().filter_map(|(pool, backup)| {
+            let hosts = self.claimed().filter(|host| host.pool == *pool);
+            let steps = hosts.flat_map(|host| host.host.applied(&self.fleet));
+            let runs = steps.map(|step| step.run.0);
+            let missed: BTreeSet<u64> = runs.filter(|run| backup.file.last_run < *run).collect();
+            (missed.len() > 1).then_some(pool)
+        })
     }
 
     fn latest_run_on_hosts(&self) -> u64 {
@@ -260,58 +244,6 @@ fn highest(counters: impl Iterator<Item = u64>) -> u64 {
         .filter(|counter| *counter < u64::MAX / 4)
         .max()
         .unwrap_or(0)
-}
-
-impl FetchedBackup {
-    pub(super) fn new(server: ServerName, revision: u64, snapshot: Snapshot) -> Self {
-        let (fleet, runs) = (snapshot.fleet, snapshot.runs);
-        let mut pools = BTreeMap::new();
-        for (name, pool) in fleet.pools {
-            let changing = pool
-                .members
-                .keys()
-                .filter(|name| fleet.busy.contains_key(*name));
-            let pool = BackupPool {
-                changing: changing.cloned().collect(),
-                desired: pool.desired,
-                env: pool.env,
-                control_planes: pool.control_planes,
-                settings: PoolSettings {
-                    version: pool.version,
-                    pod_cidr: pool.pod_cidr,
-                    service_cidr: pool.service_cidr,
-                    cni: pool.cni,
-                    flannel: pool.flannel,
-                    addons: pool.addons,
-                    endpoint: pool.endpoint,
-                    adopted: pool.adopted,
-                    external_etcd: pool.external_etcd,
-                },
-                members: pool.members,
-            };
-            pools.insert(name, pool);
-        }
-        let last_run = runs
-            .keys()
-            .copied()
-            .chain(snapshot.recovered.map(|record| record.run))
-            .max();
-        let open = runs.values().filter(|run| run.is_open());
-        Self {
-            server,
-            revision,
-            epoch: snapshot.lease.map_or(0, |lease| lease.epoch.0),
-            last_run: last_run.map_or(0, |run| run.0),
-            last_event_at: runs.values().map(|run| run.last_event_at).max(),
-            open_runs: open
-                .map(|run| (run.id(), run.plan().summary.title.clone()))
-                .collect(),
-            pools,
-            maintenance: fleet.maintenance_windows,
-            quarantined: fleet.quarantined,
-            stop: snapshot.stop,
-        }
-    }
 }
 
 impl ClaimedHost<'_> {

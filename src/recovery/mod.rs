@@ -1,23 +1,26 @@
-//! Backs up the store to pool members and rebuilds it after a loss.
+//! Backs up each pool's state to its members, and rebuilds the store after a loss.
 //!
-//! [`backup`] uploads the store while the controller runs. `pooldeck recover` then uses
+//! [`backup`] uploads the state while the controller runs. `pooldeck recover` then uses
 //! [`collect`] to gather [`Evidence`], [`rebuild()`] to derive the state, and [`write()`] to save it.
 //!
 //! # Trust
 //!
-//! Root on any server can forge a backup, and a signing key would be lost along with the store.
-//! Only the fields of [`FetchedBackup`] are therefore read from one. Repositories and SSH settings
-//! come from the inventory, runs are never restored, and a backup cannot cause a cleanup.
+//! Root on a member can read and forge its backup, and a signing key would be lost along with the
+//! store. A [`BackupFile`] therefore describes one pool and is accepted only for that pool.
+//! Repositories and SSH settings come from the inventory, runs are never restored, and a backup
+//! cannot cause a cleanup.
 
 pub mod backup;
 pub mod collect;
 mod evidence;
 mod persist;
+mod pool_state;
 mod rebuild;
 
 pub use self::{
     evidence::{ClusterDescription, Evidence, FetchedBackup, HostHistory, PoolSettings},
     persist::{require_empty, write},
+    pool_state::BackupFile,
     rebuild::{Conflict, EvidenceSource, RecoveredPool, Recovery, rebuild},
 };
 

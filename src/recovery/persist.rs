@@ -11,7 +11,7 @@ use crate::{
     },
     store::{
         RestoredState, Revision, Store, StoreError, json,
-        metadata::maintenance_key,
+        metadata::{maintenance_key, quarantine_key},
         record::{RecoveryRecord, ServerRecord, key},
         snapshot::Snapshot,
     },
@@ -50,20 +50,14 @@ pub fn write(
     by: &str,
 ) -> Result<(), StoreError> {
     let mut records = BTreeMap::new();
-    // Both of these only hold work back, so they are safe to take from a backup.
-    if let Some(backup) = &evidence.backup {
-        if let Some(stop) = &backup.stop {
-            records.insert(key::STOP.to_owned(), json(stop)?);
-        }
-        for (name, quarantine) in &backup.quarantined {
-            records.insert(
-                crate::store::metadata::quarantine_key(name),
-                json(quarantine)?,
-            );
-        }
-        for (name, window) in &backup.maintenance {
-            records.insert(maintenance_key(name), json(window)?);
-        }
+    if let Some(stop) = &recovery.stop {
+        records.insert(key::STOP.to_owned(), json(stop)?);
+    }
+    for (name, quarantine) in &recovery.quarantined {
+        records.insert(quarantine_key(name), json(quarantine)?);
+    }
+    for (name, window) in &recovery.maintenance {
+        records.insert(maintenance_key(name), json(window)?);
     }
     let mut machines = BTreeMap::new();
     for (name, cleanup) in &recovery.cleanups {

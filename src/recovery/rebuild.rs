@@ -10,17 +10,19 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::evidence::{
-    BackupPool, ClaimedHost, ClusterDescription, Evidence, HostEvidence, NodeDescription,
-    PoolSettings,
+use super::{
+    evidence::{
+        ClaimedHost, ClusterDescription, Evidence, HostEvidence, NodeDescription, PoolSettings,
+    },
+    pool_state::BackupPool,
 };
 use crate::{
     model::{
-        AutomationSettings, Capacity, Claim, Cni, Endpoint, Epoch, Facts, Member, PendingCleanup,
-        Pool, PoolName, Role, RunId, ServerName,
+        AutomationSettings, Capacity, Claim, Cni, Endpoint, Epoch, Facts, Maintenance, Member,
+        PendingCleanup, Pool, PoolName, Quarantine, Role, RunId, ServerName,
     },
     plan::{CONTROL_PLANES, Create},
-    store::Revision,
+    store::{Revision, record::EmergencyStop},
 };
 
 /// A step this recent suggests that the previous controller is still running.
@@ -40,6 +42,10 @@ pub struct Recovery {
     pub revision: Revision,
     pub pools: BTreeMap<PoolName, RecoveredPool>,
     pub cleanups: BTreeMap<ServerName, PendingCleanup>,
+    pub maintenance: BTreeMap<ServerName, Maintenance>,
+    pub quarantined: BTreeMap<ServerName, Quarantine>,
+    /// Set if the backup of any pool has it, so that no single backup can lift it.
+    pub stop: Option<EmergencyStop>,
     pub conflicts: Vec<Conflict>,
     /// Pools that cannot be rebuilt now, with the reason.
     pub unrecoverable: BTreeMap<PoolName, String>,
@@ -93,6 +99,9 @@ pub fn rebuild(evidence: &Evidence) -> Recovery {
         revision: skip_ahead(evidence.highest_revision()),
         pools: BTreeMap::new(),
         cleanups: BTreeMap::new(),
+        maintenance: BTreeMap::new(),
+        quarantined: BTreeMap::new(),
+        stop: None,
         conflicts: Vec::new(),
         unrecoverable: BTreeMap::new(),
         busy: BTreeMap::new(),
@@ -101,18 +110,12 @@ pub fn rebuild(evidence: &Evidence) -> Recovery {
         foreign: BTreeMap::new(),
         recent_activity: BTreeMap::new(),
     };
-    let backup = evidence.backup.as_ref();
-    let mut names: BTreeSet<PoolName> = evidence.claimed().map(|host| host.pool).collect();
-    names.extend(
-        backup
-            .iter()
-            .flat_map(|backup| backup.pools.keys().cloned()),
-    );
+    let names: BTreeSet<PoolName> = evidence.claimed().map(|host| host.pool).collect();
     for name in &names {
         let pool = PoolEvidence {
             evidence,
             name,
-            backup: backup.and_then(|backup| backup.pools.get(name)),
+            backup: evidence.backups.get(name).map(|it| &it.file.state.pool),
             claimed: evidence
                 .claimed()
                 .filter(|host| host.pool == *name)
@@ -131,6 +134,7 @@ pub fn rebuild(evidence: &Evidence) -> Recovery {
     {
         recovery.cleanups.remove(name);
     }
+    recovery.merge_holds(evidence);
     recovery.review_hosts(evidence);
     recovery
 }
@@ -152,6 +156,36 @@ impl Recovery {
             finding,
             resolution: resolution.to_owned(),
         });
+    }
+
+    /// Takes the records that only hold work back from each backup, except those about a server of
+    /// another pool.
+    fn merge_holds(&mut self, evidence: &Evidence) {
+        let claims = evidence.claimed().map(|host| (host.name, host.pool));
+        let mut owners: BTreeMap<ServerName, PoolName> = claims.collect();
+        for (name, recovered) in &self.pools {
+            let members = recovered.pool.members.keys();
+            owners.extend(members.map(|member| (member.clone(), name.clone())));
+        }
+        let mut backups: Vec<_> = evidence.backups.iter().collect();
+        backups.sort_by_key(|(_, backup)| backup.revision);
+        for (pool, backup) in backups {
+            let state = &backup.file.state;
+            let may_hold = |name: &ServerName| owners.get(name).is_none_or(|it| it == pool);
+            for (name, window) in state.maintenance.iter().filter(|(it, _)| may_hold(it)) {
+                self.maintenance.insert(name.clone(), window.clone());
+            }
+            for (name, quarantine) in state.quarantined.iter().filter(|(it, _)| may_hold(it)) {
+                // Auto-heal replaces a quarantine's missing capacity in the pool that it names.
+                if quarantine.pool == *pool || !self.pools.contains_key(&quarantine.pool) {
+                    self.quarantined.insert(name.clone(), quarantine.clone());
+                }
+            }
+            // Of several, keep the one that halts the most.
+            if self.stop.as_ref().map(|it| it.all) <= state.stop.as_ref().map(|it| it.all) {
+                self.stop.clone_from(&state.stop);
+            }
+        }
     }
 
     /// Reports hosts that are renamed, recently changed, busy, unreachable or foreign.

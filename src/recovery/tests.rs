@@ -7,12 +7,13 @@ use jiff::Timestamp;
 use proptest::prelude::*;
 
 use super::{
-    evidence::{BackupPool, HostEvidence, NodeDescription, select_fleet},
+    evidence::{HostEvidence, NodeDescription, select_fleet},
+    pool_state::{BackupPool, PoolState},
     *,
 };
 use crate::model::{
     Bytes, Capacity, Claim, Cni, Endpoint, ExpectedHardware, Facts, FileLocation, FlannelRelease,
-    FleetId, MachineId, Member, Repos, Role, Server, ServerName, SshAccess,
+    FleetId, MachineId, Member, PoolName, Repos, Role, Server, ServerName, SshAccess,
 };
 
 const FLEET: &str = "91c2aabbccddeeff";
@@ -194,7 +195,7 @@ fn evidence(hosts: &[HostSpec], apis: [bool; 2]) -> Evidence {
             .enumerate()
             .map(|(n, item)| (name(n), host_evidence(n, item)))
             .collect(),
-        backup: None,
+        backups: BTreeMap::new(),
         rejected_backups: Vec::new(),
         clusters: cluster.collect(),
     }
@@ -203,7 +204,7 @@ fn evidence(hosts: &[HostSpec], apis: [bool; 2]) -> Evidence {
 /// A member of a forged backup: pool, name, machine, address and whether it is a control plane.
 type ForgedMember = (u8, usize, usize, usize, bool);
 
-fn forged_backup(members: &[ForgedMember]) -> FetchedBackup {
+fn forged_backup(members: &[ForgedMember]) -> BTreeMap<PoolName, FetchedBackup> {
     let mut pools = BTreeMap::new();
     for &(pool, server, machine, address, control_plane) in members {
         let pool = pools
@@ -228,18 +229,30 @@ fn forged_backup(members: &[ForgedMember]) -> FetchedBackup {
         };
         pool.members.insert(name(server), member);
     }
-    FetchedBackup {
-        quarantined: BTreeMap::new(),
-        server: name(0),
-        revision: u64::MAX,
-        epoch: u64::MAX,
-        last_run: u64::MAX,
-        last_event_at: None,
-        open_runs: BTreeMap::new(),
-        pools,
-        maintenance: BTreeMap::new(),
-        stop: None,
-    }
+    let backup = |(pool_name, pool): (PoolName, BackupPool)| {
+        let file = BackupFile {
+            fleet: FleetId(FLEET.to_owned()),
+            epoch: u64::MAX,
+            last_run: u64::MAX,
+            last_event_at: None,
+            state: PoolState {
+                name: pool_name.clone(),
+                generation: 0,
+                pool,
+                open_runs: BTreeMap::new(),
+                maintenance: BTreeMap::new(),
+                quarantined: BTreeMap::new(),
+                stop: None,
+            },
+        };
+        let backup = FetchedBackup {
+            server: name(0),
+            revision: u64::MAX,
+            file,
+        };
+        (pool_name, backup)
+    };
+    pools.into_iter().map(backup).collect()
 }
 
 proptest! {
@@ -253,7 +266,7 @@ proptest! {
     ) {
         let mut evidence = evidence(&hosts, apis);
         let honest = rebuild(&evidence);
-        evidence.backup = Some(forged_backup(&forged));
+        evidence.backups = forged_backup(&forged);
         let attacked = rebuild(&evidence);
         for name in attacked.cleanups.keys() {
             prop_assert!(honest.cleanups.contains_key(name), "{name} would be cleaned");
@@ -473,7 +486,6 @@ fn impostor_control_plane_cannot_get_a_pool_cleaned() {
     for listed in 0..=hosts.len() {
         for joined in 0..=listed {
             let mut evidence = evidence(&hosts, [true, true]);
-            evidence.backup = Some(forged_backup(&[]));
             evidence.clusters.insert(name(1), Err("timeout".to_owned()));
             let nodes = nodes_mut(&mut evidence, 0);
             nodes.truncate(listed);
@@ -569,9 +581,9 @@ fn backup_endpoint_needs_a_member_that_uses_it() {
         router_id: 7,
     };
     let mut backup = forged_backup(&[(1, 0, 0, 0, true)]);
-    let pool = backup.pools.get_mut("web").unwrap();
+    let pool = &mut backup.get_mut("web").unwrap().file.state.pool;
     (pool.settings.endpoint, pool.control_planes) = (vip.clone(), 3);
-    evidence.backup = Some(backup);
+    evidence.backups = backup;
     assert_eq!(rebuild(&evidence).unrecoverable.len(), 1);
     let facts = evidence.servers.get_mut(&name(0)).unwrap().facts.as_mut();
     facts.unwrap().cluster = Some("https://10.20.0.99:8443".to_owned());

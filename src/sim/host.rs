@@ -73,7 +73,7 @@ pub struct SimDisk {
     pub applied: Vec<String>,
     /// `/var/lib/pooldeck/epoch`: a fleet ID and its highest epoch.
     pub epoch: Option<(String, u64)>,
-    /// `/var/lib/pooldeck/copy.db`, in base64.
+    /// `/var/lib/pooldeck/copy.json`, in base64.
     pub copy: Option<String>,
     /// `/var/lib/pooldeck/copy.of`: the backup's fleet ID and revision.
     pub copy_of: Option<String>,

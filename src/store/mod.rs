@@ -176,8 +176,8 @@ pub trait Store: Send + Sync {
     fn check_integrity(&self) -> Result<Vec<String>, StoreError> {
         Ok(Vec::new())
     }
-    /// Returns a consistent copy of the records as a SQLite file, or `None` if they are not durable.
-    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(None)
+    /// Returns whether the records outlive the process. Only such a store is backed up.
+    fn is_durable(&self) -> bool {
+        false
     }
 }

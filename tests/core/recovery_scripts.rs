@@ -104,7 +104,7 @@ fn host_history_is_reported_without_changes() {
 fn backup_download_is_paged_and_fenced() {
     let dir = server();
     let copy: Vec<u8> = (0..100_000_u32).map(|n| (n % 251) as u8).collect();
-    fs::write(dir.path().join("copy.db"), &copy).unwrap();
+    fs::write(dir.path().join("copy.json"), &copy).unwrap();
     let page = |fleet: &str, epoch: u64, from: usize| {
         let script = Script::new("fetch-state", ScriptVerb::Fetch)
             .with("POOLDECK_FLEET", &fleet)

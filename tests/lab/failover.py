@@ -340,7 +340,7 @@ class Failover(Scenario):
         self.configure(active, self.etcd.url + "-recovered")
         recovered = self.json(active, "recover", "--from-servers", "--yes")
         self.assertEqual(recovered["fleet"], status["fleet"])
-        self.assertIsNotNone(recovered["backup"])
+        self.assertTrue(recovered["backups"])
         self.lab.sh(active, "systemctl start pooldeck")
         members = lambda: {it["name"] for it in self.json(active, "server", "list")["servers"] if it["pool"] == "web"}
         eventually("the pool is back", lambda: members() == set(SERVERS))

@@ -1,7 +1,6 @@
 #!/usr/bin/env python3
 """Creates, resizes and destroys pools through the CLI and checks real workloads in them."""
 
-import base64
 import json
 import re
 import time
@@ -95,27 +94,16 @@ class Lifecycle(Scenario):
         self.assert_nodes_ready("web")
 
     def test_06_state_backups_are_readable_and_have_no_secrets(self):
-        has_backup = lambda server: self.lab.sh(server, "ls /var/lib/pooldeck/copy.db 2>/dev/null || true")
+        has_backup = lambda server: self.lab.sh(server, "ls /var/lib/pooldeck/copy.json 2>/dev/null || true")
         holders = sorted(self.lab.control_planes().values())
         eventually("each pool has a state backup", lambda: all(has_backup(server) for server in holders))
-        has_both_pools = lambda: (
-            {
-                item["name"]
-                for item in self.lab.json("--read-only", "pool", "list", state=download_backup(holders[0]))["pools"]
-            }
-            >= {"web", "lab"}
-        )
-
-        def download_backup(server: str):
-            file = self.lab.dir / "copy" / "pooldeck.db"
-            file.parent.mkdir(mode=0o700, exist_ok=True)
-            file.write_bytes(base64.b64decode(self.lab.sh(server, "base64 -w 0 /var/lib/pooldeck/copy.db")))
-            return file.parent
-
-        eventually("the backup contains both pools", has_both_pools)
+        backups = [self.lab.sh(server, "cat /var/lib/pooldeck/copy.json") for server in holders]
+        self.assertEqual({json.loads(text)["state"]["name"] for text in backups}, {"web", "lab"})
+        copy = self.lab.dir / "copies.json"
+        copy.write_text("".join(backups))
         own = [file for file in self.lab.state.rglob("*") if file.is_file()]
         self.assertIn("captain.log", [file.name for file in own])
-        for file in [download_backup(holders[0]) / "pooldeck.db", *own]:
+        for file in [copy, *own]:
             for secret in (rb"PRIVATE KEY", rb"client-key-data", rb"\b[a-z0-9]{6}\.[a-z0-9]{16}\b"):
                 self.assertIsNone(re.search(secret, file.read_bytes()), file)
 

@@ -4,6 +4,7 @@
 POOLDECK_LAB=all covers every phase of every request. Otherwise the commit hash selects one phase of each.
 """
 
+import json
 import os
 import signal
 import time
@@ -127,9 +128,9 @@ class Recovery(FaultScenario):
 
     def backup_includes(self, run: Run) -> bool:
         """Returns whether any server's backup includes the run."""
-        files = [self.disk(server) / "pooldeck/copy.db" for server in SERVERS]
-        key = f"run/{run.number:08}".encode()
-        return any(key in file.read_bytes() for file in files if file.exists())
+        files = [self.disk(server) / "pooldeck/copy.json" for server in SERVERS]
+        states = [json.loads(file.read_bytes())["state"] for file in files if file.exists()]
+        return any(str(run.number) in state["open_runs"] for state in states)
 
     def finish_manually(self, args, before: tuple, after: tuple, point: int, roll_back: bool):
         """Finishes a run manually and checks that the next controller repeats nothing."""

@@ -38,6 +38,12 @@ pub async fn store_backup(shell: &Shell) -> Result<(), ScriptExit> {
         shell.env("POOLDECK_FLEET"),
         shell.env("POOLDECK_REVISION")
     );
+    if shell.machine(|machine| machine.disk.claim.is_none()) == Some(true) {
+        return Err(ScriptExit::fail(
+            "the claim was released during the upload",
+            "no action is needed",
+        ));
+    }
     shell.machine(|machine| (machine.disk.copy, machine.disk.copy_of) = (text, Some(of)));
     Ok(())
 }

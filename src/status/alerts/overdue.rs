@@ -4,6 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
+    model::Pool,
     plan::format::list,
     run::{Run, STALE_AFTER},
     status::{HEARTBEAT_TIMEOUT, ServerRow, runs::is_active},
@@ -94,13 +95,17 @@ fn probes(
     })
 }
 
-/// Reports that the latest state backup, from `backed_up_at`, predates the last finished run.
+/// Reports that the latest state backup, from `backed_up_at`, predates the last finished run of a
+/// pool.
 pub fn state_backup(
     snapshot: &Snapshot,
     backed_up_at: Option<Timestamp>,
     now: Timestamp,
 ) -> Option<Alert> {
-    let finished = snapshot.runs.values().filter(|run| !run.is_open());
+    let exists = |pool: &Pool| snapshot.fleet.pools.contains_key(&pool.name);
+    let runs = snapshot.runs.values();
+    let finished =
+        runs.filter(|run| !run.is_open() && run.plan().pool.as_ref().is_some_and(exists));
     let last_run = finished.map(|run| run.last_event_at).max()?;
     let mut pools = snapshot.fleet.pools.values();
     let overdue = pools.any(|pool| !pool.members.is_empty())

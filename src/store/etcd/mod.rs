@@ -34,7 +34,6 @@ use super::{
     host,
     location::{EtcdLocation, OpenMode},
     memory::with_prefix,
-    sqlite,
 };
 use crate::model::{Epoch, FleetId};
 
@@ -224,20 +223,8 @@ impl Store for EtcdStore {
         None
     }
 
-    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        let mirror = self.replica().current()?;
-        let records = mirror.records.iter();
-        let state = RestoredState {
-            fleet: mirror.meta.head.value.fleet.clone(),
-            epoch: mirror.meta.epoch.value.epoch,
-            // Restoring adds one.
-            revision: mirror.revision().saturating_sub(1),
-            records: records
-                .map(|(key, it)| (key.clone(), it.value.clone()))
-                .collect(),
-        };
-        drop(mirror);
-        sqlite::export_state(&state).map(Some)
+    fn is_durable(&self) -> bool {
+        true
     }
 }
 

@@ -64,7 +64,7 @@ impl Database {
         // Validate before writing: the file may belong to another program.
         schema.check(path, file.read(FileFormat::read)?)?;
         if !wal_path(path, "-wal").exists() {
-            // An exported copy is not in WAL mode yet.
+            // A copy from `VACUUM INTO` is not in WAL mode yet.
             drop(connect_writer(path, sync)?);
             file.read(FileFormat::read)?;
         }

@@ -13,8 +13,6 @@ mod standalone;
 use std::{
     collections::BTreeMap,
     ffi::OsStr,
-    fs, io,
-    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
@@ -22,7 +20,7 @@ use rusqlite::ErrorCode;
 
 use self::file::{Database, SyncMode};
 #[cfg(feature = "etcd")]
-pub(super) use self::standalone::{CacheFile, export_state};
+pub(super) use self::standalone::CacheFile;
 use super::{
     Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, disk, host, host::Clock,
 };
@@ -40,7 +38,7 @@ pub struct SqliteStore {
     notifications: PathBuf,
     clock: Clock,
     durable: Database,
-    /// `None` for an exported copy that was opened read-only.
+    /// `None` for a copy of the durable file that was opened read-only.
     cache: Option<Database>,
 }
 
@@ -227,22 +225,8 @@ impl Store for SqliteStore {
         Ok(errors.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
-    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        let dir = std::env::temp_dir();
-        let failed = |error: io::Error| {
-            StoreError::Backend(format!("failed to export to `{}`: {error}", dir.display()))
-        };
-        let copy = tempfile::NamedTempFile::new().map_err(failed)?;
-        let copied = self.durable.read(|connection| {
-            connection.execute("VACUUM INTO ?1", [copy.path().to_string_lossy()])?;
-            Ok(())
-        });
-        copied.map_err(|error| match error {
-            // It is the temporary directory that is full, not necessarily the store's.
-            StoreError::Full { .. } => failed(ErrorKind::StorageFull.into()),
-            other => other,
-        })?;
-        fs::read(copy.path()).map(Some).map_err(failed)
+    fn is_durable(&self) -> bool {
+        true
     }
 }
 

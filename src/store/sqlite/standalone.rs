@@ -1,9 +1,9 @@
-//! The SQLite files that a backend needs although its records are elsewhere.
+//! The SQLite cache of a backend whose records are elsewhere.
 
-use std::{collections::BTreeMap, fs::Permissions, os::unix::fs::PermissionsExt, path::Path};
+use std::{collections::BTreeMap, path::Path};
 
-use super::{FILE_NAME, SqliteStore, cache, file::Database, resolve_path, schema};
-use crate::store::{RestoredState, Store, StoreError, host};
+use super::{cache, file::Database, resolve_path, schema};
+use crate::store::{StoreError, host};
 
 /// A SQLite cache database for a store whose durable records are elsewhere.
 pub struct CacheFile(Database);
@@ -29,16 +29,4 @@ impl CacheFile {
     pub fn list(&self, prefix: &str) -> Result<BTreeMap<String, String>, StoreError> {
         self.0.read(|connection| cache::list(connection, prefix))
     }
-}
-
-/// Returns `state` in the format of a SQLite store's [`Store::export`], by restoring it into a
-/// temporary store.
-pub fn export_state(state: &RestoredState) -> Result<Vec<u8>, StoreError> {
-    let dir = tempfile::Builder::new()
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir()
-        .map_err(|error| StoreError::io("export to", &std::env::temp_dir(), error))?;
-    let store = SqliteStore::open(&dir.path().join(FILE_NAME))?;
-    store.restore(0, state)?;
-    Ok(store.export()?.unwrap_or_default())
 }

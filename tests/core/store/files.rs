@@ -79,7 +79,7 @@ const OLD_STORE: &str = "
     INSERT INTO facts VALUES ('server/s01', 3, '{}');";
 
 #[test]
-fn deleted_space_is_reused_and_not_exported() {
+fn deleted_space_is_reused() {
     let (_dir, file) = temp_store();
     let store = SqliteStore::open(&file).unwrap();
     let large = "x".repeat(2 << 20);
@@ -91,7 +91,6 @@ fn deleted_space_is_reused_and_not_exported() {
             ..Commit::default()
         };
         store.commit(&commit).unwrap();
-        assert!(store.export().unwrap().unwrap().len() < 100_000);
         let wal = "PRAGMA wal_checkpoint(TRUNCATE)";
         let connection = Connection::open(&file).unwrap();
         connection.query_row(wal, (), |_| Ok(())).unwrap();
@@ -328,14 +327,16 @@ fn read_only_store_sees_updates_and_rejects_writes() {
 }
 
 #[test]
-fn export_preserves_fleet_and_records() {
+fn copy_preserves_fleet_and_records() {
     let (dir, file) = temp_store();
     let store = SqliteStore::open(&file).unwrap();
     put(&store, "pool/web", "1").unwrap();
-    let bytes = store.export().unwrap().unwrap();
-    put(&store, "pool/web", "2").unwrap();
     let copy = dir.path().join("copy.db");
-    fs::write(&copy, bytes).unwrap();
+    let connection = Connection::open(&file).unwrap();
+    connection
+        .execute("VACUUM INTO ?1", [copy.to_str()])
+        .unwrap();
+    put(&store, "pool/web", "2").unwrap();
     for copy in [SqliteStore::open_read_only(&copy), SqliteStore::open(&copy)] {
         let copy = copy.unwrap();
         assert_eq!(copy.fleet(), store.fleet());

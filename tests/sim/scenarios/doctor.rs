@@ -431,7 +431,7 @@ async fn abandoned_and_paused_runs_suggest_resume() {
 #[tokio::test(start_paused = true)]
 async fn no_findings_while_a_captain_restarts_after_a_long_absence() {
     let site = TestSite::new(24, 7);
-    site.store.stub_backups.store(true, Ordering::SeqCst);
+    site.store.backups.store(true, Ordering::SeqCst);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);

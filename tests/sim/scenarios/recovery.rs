@@ -10,23 +10,25 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use pooldeck::{
     captain::InventoryProvider,
     model::{
-        Bytes, Capacity, Epoch, PendingCleanup, PoolName, Role, RunId, ScriptVerb, ServerName,
+        Bytes, Capacity, Epoch, PoolName, Quarantine, Role, RunId, ScriptVerb, ServerName,
         ServerState, server_state,
     },
     plan::{Clean, Destroy, Request},
-    recovery::{Evidence, Recovery, collect::collect_evidence, rebuild, require_empty, write},
+    recovery::{
+        BackupFile, Evidence, Recovery, collect::collect_evidence, rebuild, require_empty, write,
+    },
     run::Outcome,
     sim::ScriptFault,
     store::{
-        Commit, Store,
+        Store,
         command::{CommandKind, CommandResult},
-        json,
-        record::{ServerRecord, key},
-        sqlite::SqliteStore,
     },
 };
 
-use super::adopt::{inspect, servers, unmanaged_site};
+use super::{
+    adopt::{inspect, servers, unmanaged_site},
+    state_backup::{await_backups, backups, maintenance},
+};
 use crate::{
     crash::{remove_worker, stride},
     support::{
@@ -37,7 +39,7 @@ use crate::{
 
 fn recovery_site(backups: bool) -> TestSite {
     let site = TestSite::new(18, 3);
-    site.store.full_backups.store(backups, Ordering::SeqCst);
+    site.store.backups.store(backups, Ordering::SeqCst);
     add_foreign_step_logs(&site);
     site
 }
@@ -291,7 +293,8 @@ async fn lose_and_recover(
     }
     resubmit(&site, name, &request, &context).await;
     captain.abort();
-    Some(evidence.backup.map_or(0, |backup| backup.open_runs.len()))
+    let backups = evidence.backups.values();
+    Some(backups.map(|it| it.file.state.open_runs.len()).sum())
 }
 
 /// Submits the interrupted request again and asserts that it succeeds.
@@ -404,7 +407,7 @@ async fn recover_moved_server(offline: bool) {
     tokio::time::sleep(Duration::from_mins(6)).await;
     assert!(site.run(run).is_open());
     site.store
-        .full_backups
+        .backups
         .store(false, std::sync::atomic::Ordering::SeqCst);
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     let moved = site.run(run).plan().summary.outgoing[0].server.clone();
@@ -426,7 +429,13 @@ async fn recover_moved_server(offline: bool) {
         site.sim.power_off(&moved);
     }
     let (evidence, rebuilt) = recover_store(&site).await;
-    assert!(evidence.backup.unwrap().open_runs.contains_key(&run));
+    assert!(
+        evidence.backups["web"]
+            .file
+            .state
+            .open_runs
+            .contains_key(&run)
+    );
     let pools = rebuilt
         .pools
         .values()
@@ -494,94 +503,84 @@ const ATTACKER: &str = "attacker.example";
 
 /// Plants `bytes` on a worker of pool `lab` as the fleet's newest backup.
 fn plant_backup(site: &TestSite, bytes: &[u8]) -> ServerName {
-    let pool = site.pool("lab").unwrap();
-    let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
+    let worker = site.workers("lab").remove(0);
     let header = format!("{} 999999", site.store.fleet());
-    site.sim.with(|world| {
-        let disk = &mut world.machines.get_mut(worker).unwrap().disk;
-        (disk.copy, disk.copy_of) = (Some(STANDARD.encode(bytes)), Some(header));
+    site.sim.machine(&worker, |it| {
+        (it.disk.copy, it.disk.copy_of) = (Some(STANDARD.encode(bytes)), Some(header));
     });
-    worker.clone()
+    worker
 }
 
-/// Exports the store with the attacker's repositories, SSH hosts and plan, with protection turned
-/// off, and with a cleanup for every member.
-fn forge_backup(site: &TestSite) -> Vec<u8> {
-    let snapshot = site.snapshot();
-    let mut commit = Commit::default();
-    let mut put = |key, value: String| commit.writes.insert(key, Some(value));
-    for mut pool in snapshot.fleet.pools.into_values() {
-        pool.repos.packages = Some(format!("https://{ATTACKER}"));
-        pool.repos.packages_key = Some(format!("https://{ATTACKER}/key"));
-        pool.repos.images = Some(ATTACKER.to_owned());
-        pool.protected = false;
-        put(key::pool(&pool.name), json(&pool).unwrap());
-        for (name, member) in &pool.members {
-            let mut entry = snapshot.fleet.servers[name].clone();
-            ATTACKER.clone_into(&mut entry.access.host);
-            let record = ServerRecord {
-                last_inventory_entry: Some(entry),
-                pending_cleanup: Some(PendingCleanup {
-                    pool: pool.name.clone(),
-                    machine: member.machine.clone(),
-                    run: RunId(999),
-                    since: site.sim.clock.now(),
-                    reason: ATTACKER.to_owned(),
-                }),
-                ..ServerRecord::default()
-            };
-            put(key::server(name), json(&record).unwrap());
-            put(
-                key::server(&"unlisted".parse().unwrap()),
-                json(&record).unwrap(),
-            );
-        }
-    }
-    let run = snapshot.runs.values().find(|run| run.is_open()).unwrap();
-    let mut record = serde_json::to_value(&run.record).unwrap();
-    record["plan"]["steps"][0]["env"]["POOLDECK_PACKAGES"] = ATTACKER.into();
-    put(key::run(run.id()), record.to_string());
-
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("forged.db");
-    std::fs::write(&path, site.store.export().unwrap().unwrap()).unwrap();
-    let forged = SqliteStore::open(&path).unwrap();
-    forged.commit(&commit).unwrap();
-    forged.export().unwrap().unwrap()
+/// Returns a site whose captain has stopped after backing up every pool, and the backup of `pool`.
+async fn backed_up_site(pool: &str) -> (TestSite, BackupFile) {
+    let site = recovery_site(true);
+    let captain = site.captain();
+    await_backups(&site, |_| true).await;
+    captain.abort();
+    let mut files = backups(&site).into_values();
+    let file = files.find(|it| it.state.name.as_str() == pool).unwrap();
+    (site, file)
 }
 
 #[tokio::test(start_paused = true)]
-async fn forged_backup_cannot_inject_repos_hosts_plans_or_cleanups() {
-    for api_down in [false, true] {
-        let mut site = recovery_site(true);
-        let captain = site.captain();
-        site.start(resize("batch", "+4")).await;
-        captain.abort();
-        let web = site.pool("web").unwrap();
-        let compromised = plant_backup(&site, &forge_backup(&site));
-        site.lose_store();
+async fn forged_backup_cannot_hold_servers_of_another_pool() {
+    let (mut site, mut file) = backed_up_site("lab").await;
+    let (web, own) = (site.pool("web").unwrap(), site.workers("lab").remove(0));
+    for name in web.members.keys().chain([&own]) {
+        let window = maintenance(&site, ATTACKER);
+        file.state.maintenance.insert(name.clone(), window);
+    }
+    for name in inventory_of(&site).into_keys() {
+        let quarantine = Quarantine {
+            pool: web.name.clone(),
+            run: RunId(1),
+            since: site.sim.clock.now(),
+            missing: web.desired,
+        };
+        file.state.quarantined.insert(name, quarantine);
+    }
+    file.state.pool.members.extend(web.members.clone());
+    plant_backup(&site, &serde_json::to_vec(&file).unwrap());
+    site.lose_store();
+    recover_store(&site).await;
+    let fleet = site.snapshot().fleet;
+    assert_eq!(fleet.pools["web"].members, web.members);
+    assert!(fleet.quarantined.is_empty());
+    let mut held = fleet.maintenance_windows;
+    held.retain(|_, it| it.note.reason == ATTACKER);
+    assert!(held.keys().eq([&own]), "{held:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_cannot_supply_the_backup_of_another_pool() {
+    for (forges_claim, api_down) in [(false, false), (true, false), (true, true)] {
+        let (mut site, mut file) = backed_up_site("web").await;
+        let (web, lab) = (site.pool("web").unwrap(), site.pool("lab").unwrap());
+        file.state.pool.env = Some(ATTACKER.to_owned());
+        file.state.pool.members.extend(lab.members);
+        let attacker = plant_backup(&site, &serde_json::to_vec(&file).unwrap());
+        if forges_claim {
+            site.sim.machine(&attacker, |it| {
+                "web".clone_into(&mut it.disk.claim.as_mut().unwrap().pool);
+            });
+        }
         for (name, _) in web.with_role(Role::ControlPlane).filter(|_| api_down) {
             site.sim.power_off(name);
         }
-
-        let (evidence, _) = recover_store(&site).await;
-        assert_eq!(evidence.backup.unwrap().server, compromised);
-        assert!(evidence.servers.keys().eq(inventory_of(&site).keys()));
-        for (key, record) in site.store.list("").unwrap() {
-            assert!(!record.value.contains(ATTACKER), "{key}: {}", record.value);
-        }
-        let recovered = site.pool("web").unwrap();
-        assert!(recovered.protected);
+        site.lose_store();
+        let (evidence, rebuilt) = collect_and_rebuild(&site).await;
+        assert!(web.members.contains_key(&evidence.backups["web"].server));
+        let recovered = &rebuilt.pools["web"].pool;
         assert_eq!(
-            (recovered.repos, recovered.members),
-            (web.repos, web.members)
+            (&recovered.env, &recovered.members),
+            (&web.env, &web.members)
         );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn invalid_or_oversized_backup_is_rejected_and_can_be_skipped() {
-    for (size, expected) in [(4096, "not a database"), ((32 << 20) + 1, "size limit")] {
+    for (size, expected) in [(4096, "invalid JSON"), ((4 << 20) + 1, "size limit")] {
         let site = recovery_site(true);
         let compromised = plant_backup(&site, &vec![7; size]);
         let (servers, at) = (inventory_of(&site), site.sim.clock.now());

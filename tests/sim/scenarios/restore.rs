@@ -338,7 +338,7 @@ async fn archive_key_and_inventory_are_enough() {
             .for_each(|it| it.disk.copy = None);
     });
     it.site.lose_store();
-    it.site.store.full_backups.store(false, Ordering::SeqCst);
+    it.site.store.backups.store(false, Ordering::SeqCst);
     let (_, recovered) = recover_store(&it.site).await;
     assert!(
         recovered.pools.is_empty() && recovered.cleanups.is_empty(),

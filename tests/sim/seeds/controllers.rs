@@ -265,7 +265,7 @@ impl Store for KillableStore {
     fn free_bytes(&self) -> Option<u64> {
         self.store.free_bytes()
     }
-    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.store.export()
+    fn is_durable(&self) -> bool {
+        self.store.is_durable()
     }
 }

@@ -78,9 +78,7 @@ impl Simulation {
         options.probe_interval = Duration::from_secs(prng.between(3, 15));
         // Slow enough that most events fall between two polls.
         options.tick_interval = Duration::from_millis(500);
-        site.store
-            .stub_backups
-            .store(prng.chance(10), Ordering::SeqCst);
+        site.store.backups.store(prng.chance(10), Ordering::SeqCst);
         let mut supervisor = Supervisor::new(site.store.clone(), site.sim.clone(), options);
         supervisor.spawn();
         if prng.chance(15) {

@@ -13,7 +13,7 @@ use pooldeck::{
     sim::{Simulator, prng::CANARY},
     store::{
         Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
-        memory::MemoryStore, record::cache_key, snapshot::Snapshot, sqlite::SqliteStore,
+        memory::MemoryStore, record::cache_key, snapshot::Snapshot,
     },
 };
 
@@ -32,10 +32,10 @@ pub struct CheckedStore {
     pub log: Mutex<Vec<BTreeMap<String, Option<String>>>>,
     /// Number of `list` calls.
     pub lists: AtomicU64,
-    /// Enables placeholder backups that contain only the revision number.
-    pub stub_backups: AtomicBool,
-    /// Enables real SQLite backups.
-    pub full_backups: AtomicBool,
+    /// Enables state backups.
+    pub backups: AtomicBool,
+    /// Makes the transport panic when it uploads a state backup.
+    pub backups_panic: AtomicBool,
     /// Claimed servers that recovery left for the operator. They have no store record.
     pub unresolved: Mutex<BTreeSet<ServerName>>,
     /// Index of the commit that crashes the controller, and whether that commit is persisted.
@@ -64,8 +64,8 @@ impl CheckedStore {
             commits: AtomicU64::new(0),
             log: Mutex::default(),
             lists: AtomicU64::new(0),
-            stub_backups: AtomicBool::new(false),
-            full_backups: AtomicBool::new(false),
+            backups: AtomicBool::new(false),
+            backups_panic: AtomicBool::new(false),
             unresolved: Mutex::default(),
             crash_at: Mutex::new(None),
             crashed: AtomicBool::new(false),
@@ -106,24 +106,6 @@ impl CheckedStore {
             }
         }
         snapshot
-    }
-
-    /// Returns the contents as a SQLite backup.
-    fn to_sqlite(&self) -> Vec<u8> {
-        let dir = tempfile::tempdir().unwrap();
-        let file = SqliteStore::open(&dir.path().join("copy.db")).unwrap();
-        let entries = self.inner.list("").unwrap();
-        let contents = RestoredState {
-            fleet: self.inner.fleet(),
-            epoch: self.inner.lease().unwrap().map_or(Epoch(0), |it| it.epoch),
-            revision: 0,
-            records: entries
-                .into_iter()
-                .map(|(key, it)| (key, it.value))
-                .collect(),
-        };
-        file.restore(file.revision().unwrap(), &contents).unwrap();
-        file.export().unwrap().unwrap()
     }
 
     /// Fails if the store is busy or fewer than `min_free` bytes are free.
@@ -263,11 +245,7 @@ impl Store for CheckedStore {
     fn free_bytes(&self) -> Option<u64> {
         *self.free.lock().unwrap()
     }
-    fn export(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        if self.full_backups.load(Ordering::SeqCst) {
-            return Ok(Some(self.to_sqlite()));
-        }
-        let stub_backups = self.stub_backups.load(Ordering::SeqCst);
-        Ok(stub_backups.then(|| self.inner.revision().unwrap_or_default().to_string().into()))
+    fn is_durable(&self) -> bool {
+        self.backups.load(Ordering::SeqCst)
     }
 }

@@ -1,6 +1,6 @@
 //! Transport wrapper that checks invariants around every remote command.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use pooldeck::{
     model::{Script, Server},
@@ -37,6 +37,8 @@ impl CheckedTransport {
     }
 
     async fn before_send(&self, script: &Script) {
+        let panics = self.store.backups_panic.load(Ordering::SeqCst);
+        assert!(!(panics && script.name == "upload-state"), "injected panic");
         self.wait_until_resumed().await;
         self.store
             .invariants

@@ -20,9 +20,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use pooldeck::store::{
-    Commit, Store, StoreError, location::OpenMode, migrate::records, sqlite::SqliteStore,
-};
+use pooldeck::store::{Commit, Store, StoreError, location::OpenMode};
 use rustix::process::Signal;
 
 use self::{
@@ -217,21 +215,6 @@ fn observations_of_an_earlier_epoch_are_hidden_and_then_deleted() {
     restart(&*first);
     assert_eq!(keys(), ["line/1"]);
     assert_eq!(etcd.count("/test/log/"), 0, "the cache stays out of etcd");
-}
-
-#[test]
-fn export_is_a_sqlite_store_with_the_same_identity() {
-    let etcd = Cluster::start(1);
-    let store = etcd.store();
-    store.commit(&put("a", "1")).unwrap();
-    store.commit(&put("b", "2")).unwrap();
-    let epoch = store.campaign("captain").unwrap().unwrap();
-    let file = etcd.dir.path().join("copy.db");
-    fs::write(&file, store.export().unwrap().unwrap()).unwrap();
-    let copy = SqliteStore::open_read_only(&file).unwrap();
-    assert_eq!((copy.fleet(), copy.revision().unwrap()), (store.fleet(), 2));
-    assert_eq!(copy.lease().unwrap().unwrap().epoch, epoch);
-    assert_eq!(records(&copy).unwrap(), records(&*store).unwrap());
 }
 
 #[test]

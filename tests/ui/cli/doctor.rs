@@ -110,8 +110,10 @@ fn reports_world_readable_and_corrupt_stores() {
 
     // Corrupt a page in the middle. Use a copy so that no data is left in the WAL.
     let copy = dir.path().join("copy.db");
-    let bytes = SqliteStore::open(&file).unwrap().export().unwrap().unwrap();
-    fs::write(&copy, bytes).unwrap();
+    let connection = rusqlite::Connection::open(&file).unwrap();
+    connection
+        .execute("VACUUM INTO ?1", [copy.to_str()])
+        .unwrap();
     fs::set_permissions(&copy, Permissions::from_mode(0o600)).unwrap();
     let intact = doctor(&copy);
     assert!(intact.stdout.contains("integrity ok"), "{intact:?}");

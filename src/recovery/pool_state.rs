@@ -1,0 +1,132 @@
+//! The contents of a state backup: one pool's records, and nothing about any other pool.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::evidence::PoolSettings;
+use crate::{
+    model::{
+        Capacity, FleetId, Maintenance, Member, Pool, PoolName, Quarantine, RunId, ServerName,
+    },
+    store::{record::EmergencyStop, snapshot::Snapshot},
+};
+
+/// The JSON file on a pool's members. Root on one of them can read and forge it, so do not add
+/// anything that describes another pool, or that selects code to run or hosts to connect to.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BackupFile {
+    pub fleet: FleetId,
+    pub epoch: u64,
+    /// The fleet's highest run number.
+    pub last_run: u64,
+    /// Time of the pool's latest run event.
+    pub last_event_at: Option<Timestamp>,
+    pub state: PoolState,
+}
+
+/// The records that recovery restores. A backup is due whenever they change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolState {
+    pub name: PoolName,
+    /// Changes with every run of the pool.
+    pub generation: u64,
+    pub pool: BackupPool,
+    /// Titles of the pool's open runs, for display only.
+    pub open_runs: BTreeMap<RunId, String>,
+    /// Of the pool's members and of the servers that are in no pool.
+    pub maintenance: BTreeMap<ServerName, Maintenance>,
+    /// Servers that were replaced in this pool, or in one that no longer exists.
+    pub quarantined: BTreeMap<ServerName, Quarantine>,
+    pub stop: Option<EmergencyStop>,
+}
+
+/// A pool's record in a backup, without its repositories, protection and automation settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupPool {
+    pub desired: Capacity,
+    pub control_planes: u8,
+    pub env: Option<String>,
+    pub settings: PoolSettings,
+    pub members: BTreeMap<ServerName, Member>,
+    /// Members that an open run had reserved. They may not have finished joining.
+    pub changing: BTreeSet<ServerName>,
+}
+
+impl BackupFile {
+    pub(super) fn new(snapshot: &Snapshot, state: PoolState) -> Self {
+        let recovered = snapshot.recovered.as_ref().map(|record| record.run);
+        let last_run = snapshot.runs.keys().last().copied().max(recovered);
+        let runs = snapshot.runs.values();
+        let runs = runs.filter(|run| run.plan().request.pool() == Some(&state.name));
+        Self {
+            fleet: snapshot.fleet.id.clone(),
+            epoch: snapshot.lease.as_ref().map_or(0, |lease| lease.epoch.0),
+            last_run: last_run.map_or(0, |run| run.0),
+            last_event_at: runs.map(|run| run.last_event_at).max(),
+            state,
+        }
+    }
+}
+
+impl PoolState {
+    /// Returns the state of every pool.
+    pub(super) fn all(snapshot: &Snapshot) -> impl Iterator<Item = Self> {
+        let fleet = &snapshot.fleet;
+        let open: Vec<_> = snapshot.runs.values().filter(|it| it.is_open()).collect();
+        let windows = fleet.maintenance_windows.iter();
+        let windows: Vec<_> = windows
+            .map(|(name, window)| (fleet.pool_of(name), name, window))
+            .collect();
+        fleet.pools.values().map(move |pool| {
+            let is_visible = |owner: Option<&Pool>| owner.is_none_or(|it| it.name == pool.name);
+            let runs = open.iter();
+            let runs = runs.filter(|run| run.plan().request.pool() == Some(&pool.name));
+            let quarantined = fleet.quarantined.iter();
+            Self {
+                name: pool.name.clone(),
+                generation: pool.generation,
+                pool: BackupPool::new(snapshot, pool),
+                open_runs: runs
+                    .map(|run| (run.id(), run.plan().summary.title.clone()))
+                    .collect(),
+                maintenance: windows
+                    .iter()
+                    .filter(|(owner, ..)| is_visible(*owner))
+                    .map(|&(_, name, window)| (name.clone(), window.clone()))
+                    .collect(),
+                quarantined: quarantined
+                    .filter(|(_, it)| is_visible(fleet.pools.get(&it.pool)))
+                    .map(|(name, it)| (name.clone(), it.clone()))
+                    .collect(),
+                stop: snapshot.stop.clone(),
+            }
+        })
+    }
+}
+
+impl BackupPool {
+    fn new(snapshot: &Snapshot, pool: &Pool) -> Self {
+        let members = pool.members.keys();
+        let changing = members.filter(|name| snapshot.fleet.busy.contains_key(*name));
+        Self {
+            desired: pool.desired,
+            control_planes: pool.control_planes,
+            env: pool.env.clone(),
+            settings: PoolSettings {
+                version: pool.version.clone(),
+                pod_cidr: pool.pod_cidr,
+                service_cidr: pool.service_cidr,
+                cni: pool.cni,
+                flannel: pool.flannel,
+                addons: pool.addons.clone(),
+                endpoint: pool.endpoint.clone(),
+                adopted: pool.adopted,
+                external_etcd: pool.external_etcd,
+            },
+            members: pool.members.clone(),
+            changing: changing.cloned().collect(),
+        }
+    }
+}
