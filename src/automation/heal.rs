@@ -393,7 +393,7 @@ impl<'a> Failure<'_, 'a> {
             Some("it is cordoned".to_owned())
         } else if self.may_run_pods_twice() {
             Some("it has local volumes or may still run application pods".to_owned())
-        } else if let Some(limit) = self.scan.repair_limit(self.name) {
+        } else if let Some(limit) = self.scan.repair_limit(self.pool, self.name) {
             Some(limit)
         } else if self.failed_replacements().count() >= MAX_FAILED_REPLACEMENTS {
             Some(format!("{MAX_FAILED_REPLACEMENTS} attempts failed"))

@@ -107,7 +107,7 @@ pub(super) fn nodes<'a>(
             .or_else(|| is_cordoned.then(|| "it is cordoned".to_owned()))
             .or_else(|| (remedy == NodeRemedy::Rejoin).then(|| RESETS_NODE.to_owned()))
             .or_else(|| has_tried(scan, pool, |it| it.heal_target() == Some(name)))
-            .or_else(|| scan.repair_limit(name))
+            .or_else(|| scan.repair_limit(pool, name))
             .or_else(|| scan.cancellation(pool, Automation::AutoHeal));
         let verdict = match scan.await_run(pool, cluster) {
             Err(wait) => wait,

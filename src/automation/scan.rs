@@ -175,7 +175,7 @@ impl<'a> Scan<'a> {
             return Some(format!("{down} of {total} workers are NotReady"));
         }
 
-        let (mut down, mut total) = (0, 0);
+        let (mut down, mut total) = (Vec::new(), 0);
         for (name, status) in &observed.servers {
             if !counts(&name) || status.last_seen.is_none() || !self.snapshot.is_enabled(name) {
                 continue;
@@ -190,9 +190,16 @@ impl<'a> Scan<'a> {
             let since = offline.map(|it| it.since).or(not_ready);
             if since.is_none_or(|since| first_failure.duration_since(since) < UNRELATED_OUTAGE) {
                 total += 1;
-                down += usize::from(since.is_some() && !fleet.busy.contains_key(name));
+                down.extend((since.is_some() && !fleet.busy.contains_key(name)).then_some(name));
             }
         }
+        // A tenant must not be able to stop the repairs of others by stopping its own servers.
+        let (own, others): (Vec<_>, Vec<_>) = down
+            .into_iter()
+            .partition(|it| pool.members.contains_key(*it));
+        let scope = fleet.common_scope(&others);
+        let is_foreign = scope.is_some_and(|it| !it.covers(&pool.name));
+        let down = own.len() + if is_foreign { 0 } else { others.len() };
         if is_mass(down, total) {
             return Some(format!("{down} of {total} servers in the fleet are down"));
         }
@@ -249,10 +256,11 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Describes the fleet's hourly limit if it forbids healing another server.
-    pub fn repair_limit(&self, server: &ServerName) -> Option<String> {
+    /// Describes the pool's hourly limit if it forbids healing another server.
+    pub fn repair_limit(&self, pool: &Pool, server: &ServerName) -> Option<String> {
         let automatic = self
             .recent_runs()
+            .filter(|run| run.plan().request.pool() == Some(&pool.name))
             .filter(|run| run.automation() == Some(Automation::AutoHeal));
         let healed: BTreeSet<_> = automatic
             .filter_map(|run| run.plan().request.heal_target())

@@ -331,9 +331,11 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         // Servers in maintenance may be powered off, which is no sign of a partition.
         let listed = fleet.servers.keys();
         let listed = listed.filter(|name| fleet.maintenance(name, now).is_none());
-        let statuses = listed.filter_map(|name| snapshot.observed.servers.get(name));
+        let statuses = listed.filter_map(|name| snapshot.observed.servers.get_key_value(name));
         self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
-        self.partition = detect_partition(statuses, self.gateway.as_ref(), now);
+        let is_confined = |servers: &[&ServerName]| fleet.is_confined(servers);
+        self.partition = detect_partition(statuses, is_confined, self.gateway.as_ref(), now);
+        self.state.sync_tenancies()?;
         self.poll_inventory(now)?;
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);

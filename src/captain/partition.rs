@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{
-    model::ServerStatus,
+    model::{ServerName, ServerStatus},
     store::heartbeat::{GatewayStatus, SuspectedPartition},
 };
 
@@ -19,26 +19,34 @@ const MAX_DURATION: SignedDuration = SignedDuration::from_mins(15);
 
 /// Returns the suspected partition, if any. It depends only on stored observations, so a restarted
 /// controller reaches the same result.
+///
+/// `is_confined` returns whether servers all belong to one pool or one token's scope. Their failure
+/// says nothing about the controller's network while another server responds, and must not let one
+/// tenant halt the others.
 pub fn detect_partition<'a>(
-    servers: impl Iterator<Item = &'a ServerStatus>,
+    servers: impl Iterator<Item = (&'a ServerName, &'a ServerStatus)>,
+    is_confined: impl Fn(&[&ServerName]) -> bool,
     gateway: Option<&GatewayStatus>,
     now: Timestamp,
 ) -> Option<SuspectedPartition> {
-    let known: Vec<&ServerStatus> = servers
-        .filter(|status| status.last_seen.is_some())
+    let known: Vec<_> = servers
+        .filter(|(_, status)| status.last_seen.is_some())
         .collect();
-    let mut failures: Vec<Timestamp> = known
+    let mut failures: Vec<(Timestamp, &ServerName)> = known
         .iter()
-        .filter_map(|status| unreachable_since(status))
+        .filter_map(|&(name, status)| Some((unreachable_since(status)?, name)))
         .collect();
     let reachable = known.len() - failures.len();
     // Ignore servers that went down long ago, unless no server at all is reachable.
     let counts = |since: &Timestamp| reachable == 0 || now.duration_since(*since) < MAX_DURATION;
-    failures.retain(counts);
+    failures.retain(|(since, _)| counts(since));
     failures.sort_unstable();
     let total = reachable + failures.len();
-    let burst = largest_burst(&failures)
-        .filter(|(_, count)| total * MIN_FRACTION.0 < count * MIN_FRACTION.1);
+    let (times, names): (Vec<_>, Vec<_>) = failures.into_iter().unzip();
+    let burst = largest_burst(&times)
+        .filter(|(_, count)| total * MIN_FRACTION.0 < count * MIN_FRACTION.1)
+        .filter(|&(from, count)| reachable == 0 || !is_confined(&names[from..from + count]))
+        .map(|(from, count)| (times[from], count));
     let gateway_down =
         gateway.and_then(|it| Some((it.address, it.unreachable_since().filter(counts)?)));
     let servers =
@@ -60,12 +68,13 @@ pub fn detect_partition<'a>(
     Some(SuspectedPartition { since, reason })
 }
 
-/// The start and size of the largest group of failures within [`WINDOW`]. The input must be sorted.
-fn largest_burst(failures: &[Timestamp]) -> Option<(Timestamp, usize)> {
+/// Returns the first index and the size of the largest group of failures within [`WINDOW`]. The
+/// input must be sorted.
+fn largest_burst(failures: &[Timestamp]) -> Option<(usize, usize)> {
     let burst_at = |from: usize| {
         let within = failures[from..].iter();
         let within = within.take_while(|since| since.duration_since(failures[from]) < WINDOW);
-        (failures[from], within.count())
+        (from, within.count())
     };
     let bursts = (0..failures.len()).map(burst_at);
     // On a tie, prefer the earliest window.
@@ -89,6 +98,16 @@ mod tests {
         Timestamp::from_second(1_800_000_000 + second).unwrap()
     }
 
+    fn detect(
+        all: &[ServerStatus],
+        gateway: Option<&GatewayStatus>,
+        now: i64,
+    ) -> Option<SuspectedPartition> {
+        let name: ServerName = "s01".parse().unwrap();
+        let servers = all.iter().map(|status| (&name, status));
+        detect_partition(servers, |_| false, gateway, at(now))
+    }
+
     /// The partition message for `total` servers, given `(server number, failure time)` pairs.
     fn partition_message(failures: &[(u32, i64)], total: u32, now: i64) -> Option<String> {
         let server = |number: u32| {
@@ -106,7 +125,7 @@ mod tests {
             }
         };
         let all: Vec<ServerStatus> = (1..=total).map(server).collect();
-        detect_partition(all.iter(), None, at(now)).map(|it| it.reason)
+        detect(&all, None, now).map(|it| it.reason)
     }
 
     const FOUR: [(u32, i64); 4] = [(1, 0), (2, 1), (3, 2), (4, 3)];
@@ -171,7 +190,7 @@ mod tests {
             .chain(reachable)
             .map(server)
             .collect();
-        let since = detect_partition(all.iter(), Some(&gateway), at(now))?.since;
+        let since = detect(&all, Some(&gateway), now)?.since;
         Some(since.as_second() - at(0).as_second())
     }
 

@@ -159,13 +159,19 @@ impl ControllerState {
         self.write_record(server, &record)
     }
 
-    /// Remembers the DMI identity from a successful probe. Returns whether it has changed.
+    /// Pins the DMI identity from a successful probe if none is known, and returns whether it did.
+    ///
+    /// A server that could change it could make the BMC of another server look unverified.
     pub(super) fn sync_hardware(&mut self, server: &ServerName) -> Result<bool, StoreError> {
         match (
             self.snapshot.records.get(server),
             self.probed_hardware(server),
         ) {
-            (Some(record), Some(probed)) if record.hardware != *probed => {
+            (Some(record), Some(probed))
+                if record.hardware != *probed
+                    && record.hardware == HardwareId::default()
+                    && record.tenancy.is_none() =>
+            {
                 let record = ServerRecord {
                     hardware: probed.clone(),
                     ..record.clone()
@@ -174,6 +180,27 @@ impl ControllerState {
             }
             _ => Ok(false),
         }
+    }
+
+    /// Records on each member which scoped tokens have root on it.
+    pub(super) fn sync_tenancies(&mut self) -> Result<(), StoreError> {
+        let mut commit = Commit::default();
+        for (name, tenancy) in self.snapshot.fleet.unrecorded_tenancies() {
+            let record = ServerRecord {
+                tenancy: Some(tenancy),
+                ..self
+                    .snapshot
+                    .records
+                    .get(&name)
+                    .cloned()
+                    .unwrap_or_default()
+            };
+            commit.put(&self.snapshot, key::server(&name), Some(json(&record)?));
+        }
+        if commit.writes.is_empty() {
+            return Ok(());
+        }
+        self.commit(commit)
     }
 
     fn probed_hardware(&self, server: &ServerName) -> Option<&HardwareId> {
@@ -229,6 +256,9 @@ impl ControllerState {
         }
         let fresh = ServerRecord {
             generation: record.generation + 1,
+            // Root can change the machine ID without a reinstallation.
+            previous_pool: record.previous_pool.clone(),
+            tenancy: record.tenancy.clone(),
             ..ServerRecord::default()
         };
         let mut commit = Commit::default();
@@ -423,7 +453,8 @@ impl ControllerState {
     }
 
     /// Returns a confirmed next plan with its pool's current settings, or `None` if one of its servers
-    /// has been disabled. The pool's members cannot have changed, because it was reserved.
+    /// has been disabled or restricted. The pool's members cannot have changed, because it was
+    /// reserved.
     fn refresh_next_plan(&self, next: &Plan) -> Option<Plan> {
         let planned = next.pool.clone()?;
         let current = self.snapshot.fleet.pools.get(&planned.name)?.clone();
@@ -433,12 +464,17 @@ impl ControllerState {
             members: planned.members,
             ..current
         };
-        next.must_be_enabled()
-            .all(|name| self.snapshot.is_enabled(name))
-            .then(|| Plan {
-                pool: Some(pool),
-                ..next.clone()
-            })
+        let tenancies = &self.snapshot.fleet.tenancies;
+        let mut joining = next.policy.joining.iter();
+        let is_allowed = joining.all(|it| tenancies.get(it).is_none_or(|it| it.allows(&pool.name)));
+        (is_allowed
+            && next
+                .must_be_enabled()
+                .all(|name| self.snapshot.is_enabled(name)))
+        .then(|| Plan {
+            pool: Some(pool),
+            ..next.clone()
+        })
     }
 
     /// Suggests another server to remove after a reverted drain, if the operator asked for one. The
@@ -498,6 +534,11 @@ impl ControllerState {
             };
             let record = records.entry(name).or_insert_with(|| stored(name));
             (record.pending_cleanup, record.released_at) = (cleanup, Some(now));
+            if let Some(pool) = self.snapshot.fleet.pool_of(name)
+                && (!run.plan().policy.joining.contains(name) || run.has_joined(name))
+            {
+                record.previous_pool = Some(pool.name.clone());
+            }
             let next = run.plan().policy.next.as_ref();
             if next.is_none_or(|next| !next.reserved().contains(name)) {
                 record.busy = None;

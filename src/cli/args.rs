@@ -591,7 +591,7 @@ pub enum SettingsCommand {
         /// Spares that autoscaling leaves for healing
         #[arg(long, group = "change", value_name = "N")]
         reserve_spares: Option<u32>,
-        /// Servers that auto-heal may act on per hour; with 0 it only proposes
+        /// Servers that auto-heal may act on per pool and hour; with 0 it only proposes
         #[arg(long, group = "change", value_name = "N")]
         max_repairs_per_hour: Option<u32>,
         /// How long to wait for a node whose pods are still starting (initially 15m)

@@ -41,7 +41,10 @@ pub fn plan_lines(
 ) -> Vec<StyledLine> {
     let mut lines = vec![vec![
         (Tone::Bold, plan.summary.title.clone()),
-        (Tone::Dim, format!("  plan {}", plan.id.short())),
+        (
+            Tone::Dim,
+            format!("  fleet {}, plan {}", plan.summary.fleet, plan.id.short()),
+        ),
     ]];
     lines.extend(body(ctx, plan, review, style));
     for (next, review) in review.following(plan) {
@@ -147,12 +150,17 @@ fn item(style: OutputStyle, tone: Tone, mut symbol: &str, text: &str) -> Vec<Sty
     style.wrap(text, 2).into_iter().map(line).collect()
 }
 
-/// Describes servers, grouping those with the same role and size.
+/// Describes servers, grouping those with the same role, size and previous pool.
 fn members(changes: &[MemberChange]) -> Vec<String> {
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
     for it in changes {
         let cores = count(it.capacity.cores as usize, "core");
-        let kind = format!("{}, {cores}, {}", it.role, it.capacity.memory);
+        let kind = format!(
+            "{}, {cores}, {}{}",
+            it.role,
+            it.capacity.memory,
+            it.origin_suffix()
+        );
         match groups.iter_mut().find(|(other, _)| *other == kind) {
             Some((_, names)) => names.push(it.server.as_str()),
             None => groups.push((kind, vec![it.server.as_str()])),

@@ -186,6 +186,14 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
             field("Remedy", &finding.remedy),
         ]);
     }
+    lines.extend(
+        fleet
+            .previous_pools
+            .get(name)
+            .map(|it| field("Last pool", it)),
+    );
+    let tenancy = fleet.tenancies.get(name);
+    lines.extend(tenancy.map(|it| field("Restricted", it.describe(name))));
     if let Some(quarantine) = fleet.quarantined.get(name) {
         lines.push(field(
             "Quarantine",

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 macro_rules! text_id {
@@ -40,6 +41,33 @@ impl FleetId {
     /// Returns the first four digits, for display.
     pub fn short(&self) -> &str {
         self.0.get(..4).unwrap_or(&self.0)
+    }
+}
+
+/// Identifies a fleet to the operator. Displays as `prod (91c2)`, or `91c2` without a name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FleetLabel {
+    pub id: String,
+    /// Derived from the path of the inventory.
+    pub name: Option<String>,
+}
+
+impl FleetLabel {
+    pub fn new(id: &FleetId, name: Option<&str>) -> Self {
+        Self {
+            id: id.0.clone(),
+            name: name.map(str::to_owned),
+        }
+    }
+}
+
+impl fmt::Display for FleetLabel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let id = FleetId(self.id.clone());
+        match &self.name {
+            Some(name) => write!(f, "{name} ({})", id.short()),
+            None => f.write_str(id.short()),
+        }
     }
 }
 

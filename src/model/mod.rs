@@ -50,6 +50,7 @@ pub mod serving_request;
 pub mod settings;
 mod ssh_option;
 mod sudo_password;
+pub mod tenancy;
 pub mod token;
 pub mod usage;
 pub mod vm;
@@ -76,7 +77,7 @@ pub use self::{
     connect::{ConnectError, ConnectErrorKind, SudoBlock},
     endpoint::{Endpoint, HostPort},
     error::{Diagnostic, ErrorKind},
-    id::{BootId, Epoch, FleetId, MachineId, PlanId, RunId},
+    id::{BootId, Epoch, FleetId, FleetLabel, MachineId, PlanId, RunId},
     name::{PoolName, ServerName},
     note::{Maintenance, Note},
     observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
@@ -101,6 +102,8 @@ const MIN_STALE_AGE: SignedDuration = SignedDuration::from_mins(3);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
     pub id: FleetId,
+    /// Derived from the path of the inventory, for display.
+    pub name: Option<String>,
     pub settings: FleetSettings,
     #[serde(default)]
     pub addons: Arc<addon::AddonCatalog>,
@@ -125,12 +128,19 @@ pub struct Fleet {
     /// Maintenance windows, including expired ones. See [`Fleet::maintenance`].
     #[serde(default)]
     pub maintenance_windows: BTreeMap<ServerName, Maintenance>,
+    /// The pool that each server last left.
+    pub previous_pools: BTreeMap<ServerName, PoolName>,
+    /// Servers that a scoped token has had root on.
+    pub tenancies: BTreeMap<ServerName, tenancy::Tenancy>,
+    /// The scopes of the stored operator tokens, including expired ones.
+    pub scopes: BTreeSet<tenancy::Scope>,
 }
 
 impl Fleet {
     pub fn empty(id: FleetId) -> Self {
         Self {
             id,
+            name: None,
             settings: FleetSettings::default(),
             addons: Arc::default(),
             servers: BTreeMap::new(),
@@ -143,7 +153,14 @@ impl Fleet {
             duplicates: BTreeMap::new(),
             released_at: BTreeMap::new(),
             maintenance_windows: BTreeMap::new(),
+            previous_pools: BTreeMap::new(),
+            tenancies: BTreeMap::new(),
+            scopes: BTreeSet::new(),
         }
+    }
+
+    pub fn label(&self) -> FleetLabel {
+        FleetLabel::new(&self.id, self.name.as_deref())
     }
 
     /// Returns the pool that `server` is a member of.

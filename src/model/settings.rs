@@ -16,7 +16,7 @@ pub struct FleetSettings {
     pub warm_spares: u32,
     /// Spares that autoscaling leaves for healing.
     pub reserve_spares: u32,
-    /// Servers that auto-heal may act on per hour.
+    /// Servers that auto-heal may act on per hour in each pool.
     pub max_repairs_per_hour: u32,
     #[serde(rename = "ready_timeout_seconds")]
     #[schemars(with = "u32")]

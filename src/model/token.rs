@@ -211,10 +211,12 @@ impl Token {
             .with_hint(format!("use a pool that matches {}", self.scope())))
     }
 
-    /// Returns the total hardware of the pools in scope, including servers that are still joining
-    /// or leaving.
+    /// Returns the total hardware of the pools in scope, including servers that are still joining,
+    /// leaving or pending cleanup.
     pub fn usage(&self, fleet: &Fleet) -> Capacity {
-        self.members(fleet.pools.values()).into_values().sum()
+        self.charges(fleet, fleet.pools.values())
+            .into_values()
+            .sum()
     }
 
     /// Returns the unused part of the quota. An unlimited component is close to its type's maximum.
@@ -229,8 +231,8 @@ impl Token {
         fleet: &'a Fleet,
         planned: impl IntoIterator<Item = &'a Pool>,
     ) -> Result<(), Diagnostic> {
-        let before = self.members(fleet.pools.values());
-        let during = self.members(fleet.pools.values().chain(planned));
+        let before = self.charges(fleet, fleet.pools.values());
+        let during = self.charges(fleet, fleet.pools.values().chain(planned));
         let total: Capacity = during.values().copied().sum();
         if during.len() == before.len() || self.upper_limit().covers(total) {
             return Ok(());
@@ -251,15 +253,22 @@ impl Token {
         Capacity::new(cores.unwrap_or(u32::MAX), memory.unwrap_or(Bytes(u64::MAX)))
     }
 
-    /// Returns the capacity of each member of those `pools` that are in scope.
-    fn members<'a>(
+    /// Returns what each member of `pools` and each pending cleanup counts for, if it is in scope.
+    fn charges<'a>(
         &self,
+        fleet: &'a Fleet,
         pools: impl Iterator<Item = &'a Pool>,
     ) -> BTreeMap<&'a ServerName, Capacity> {
-        pools
+        let members = pools
             .filter(|pool| self.covers(pool.name.as_str()))
             .flat_map(|pool| &pool.members)
-            .map(|(name, member)| (name, member.capacity))
+            .map(|(name, member)| (name, member.capacity));
+        let cleanups = fleet.pending_cleanups.iter();
+        cleanups
+            .filter(|(_, cleanup)| self.covers(cleanup.pool.as_str()))
+            .map(|(name, _)| (name, Capacity::default()))
+            .chain(members)
+            .map(|(name, reported)| (name, fleet.charged_capacity(name, reported)))
             .collect()
     }
 }

@@ -78,6 +78,7 @@ impl Operation for Adopt {
             role: member.role,
             capacity: member.capacity,
             reason: "node of the cluster".to_owned(),
+            previous_pool: None,
         });
         summary.incoming = members.collect();
         summary.cautions = limitations(context, &pool, cluster, &repos);
@@ -165,6 +166,16 @@ impl Adopt {
         let Some(facts) = status.and_then(|it| it.facts.as_ref()) else {
             return reject(&context.hint(name, "restore SSH access"));
         };
+        let tenancy = fleet.tenancies.get(name);
+        if let Some(tenancy) = tenancy.filter(|it| !it.allows(&self.pool)) {
+            let hint = "choose a pool name within that scope, or release the server";
+            return Err(PlanError::cannot(
+                "adopt",
+                name,
+                tenancy.describe(name),
+                hint,
+            ));
+        }
         // An adoption that could not be rolled back completely may be repeated.
         let is_repeated = facts.claim.as_ref().is_some_and(|claim| {
             claim.belongs_to(&fleet.id) && claim.is_adopted() && claim.pool == self.pool.as_str()

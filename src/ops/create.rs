@@ -145,6 +145,7 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
         ));
     }
     let mut survey = context.survey();
+    placement::retain_trusted(context, &request.pool, &mut survey);
     for name in named.union(&request.servers) {
         context.require_spare(&survey, name)?;
     }

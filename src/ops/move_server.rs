@@ -62,6 +62,9 @@ impl Move {
     fn plan_addition(&self, context: &PlanContext<'_>) -> Result<Plan, PlanError> {
         let (mut fleet, mut observed) = (context.fleet.clone(), context.observed.clone());
         fleet.released_at.remove(&self.server);
+        fleet
+            .previous_pools
+            .insert(self.server.clone(), self.from.clone());
         if let Some(pool) = fleet.pools.get_mut(&self.from) {
             pool.members.remove(&self.server);
             if let Some(status) = observed.servers.get_mut(&self.server)

@@ -79,6 +79,20 @@ pub(crate) struct Survey<'a> {
     pub disabled: usize,
 }
 
+impl Survey<'_> {
+    /// Excludes each candidate for which `objection` returns a reason.
+    pub fn exclude(&mut self, objection: impl Fn(&Candidate<'_>) -> Option<String>) {
+        self.candidates.retain(|candidate| {
+            let Some(reason) = objection(candidate) else {
+                return true;
+            };
+            self.excluded
+                .push(Exclusion::ineligible(candidate.name(), reason));
+            false
+        });
+    }
+}
+
 /// Classifies every server in the fleet.
 pub(crate) fn survey<'a>(
     fleet: &'a Fleet,

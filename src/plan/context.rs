@@ -256,6 +256,9 @@ impl<'a> PlanContext<'a> {
         let server = self.server(name)?;
         let state =
             candidates::classify(self.fleet, self.observed, server, self.now, self.site).err();
+        // A spare is missing from the candidates only if this request excludes it.
+        let exclusion = survey.excluded.iter().find(|it| it.server == *name);
+        let state = state.or_else(|| exclusion.map(|it| it.state.clone()));
         let is_fixable = matches!(
             state,
             Some(ServerState::Ineligible(_) | ServerState::InUse(_))

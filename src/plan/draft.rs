@@ -69,6 +69,7 @@ impl Draft {
                     role: member.role,
                     capacity: member.capacity,
                     reason: reason(name, member.role),
+                    previous_pool: None,
                 })
             })
             .collect()
@@ -282,9 +283,30 @@ impl Draft {
         }
     }
 
+    /// Names the previous pool of each joining server, and cautions if a scoped token could then read
+    /// what a pool outside its scope left on the disks.
+    fn note_previous_pools(&mut self, fleet: &Fleet) {
+        let Some(pool) = &self.pool else { return };
+        let scopes = fleet.scopes_of(&pool.name);
+        for change in &mut self.summary.incoming {
+            let Some(previous) = fleet.previous_pools.get(&change.server) else {
+                continue;
+            };
+            change.previous_pool = Some(previous.clone());
+            if let Some(scope) = scopes.iter().find(|it| !it.covers(previous)) {
+                self.summary.cautions.push(format!(
+                    "a token for {scope} can read any data that pool {previous} left on the disks of {}",
+                    change.server
+                ));
+            }
+        }
+    }
+
     /// Applies the fleet's settings, records the current generations and computes the plan ID.
     pub fn finish(mut self, fleet: &Fleet) -> Plan {
         self.apply_ready_timeout(fleet.settings.ready_timeout);
+        self.note_previous_pools(fleet);
+        self.summary.fleet = fleet.label();
         let pool = self.pool.as_ref();
         let generations = Generations {
             pool: pool.map_or(0, |pool| pool.generation),

@@ -21,7 +21,7 @@ use super::{
     workers,
     workers::WorkerQuery,
 };
-use crate::model::{Bytes, Capacity, Pool, Repos, Role, ServerName, release};
+use crate::model::{Bytes, Capacity, Pool, PoolName, Repos, Role, ServerName, release};
 
 /// What all members of a pool share: architecture and repositories.
 pub(crate) type PlacementGroup<'a> = (&'a str, &'a Repos);
@@ -79,9 +79,18 @@ pub(crate) fn describe_mismatch(first: &Candidate<'_>, other: &Candidate<'_>) ->
     }
 }
 
-/// Excludes candidates whose architecture, network or runtime is incompatible with an existing
-/// pool.
+/// Excludes candidates that `pool` may not use because a scoped token had root on them.
+pub(crate) fn retain_trusted(context: &PlanContext<'_>, pool: &PoolName, survey: &mut Survey<'_>) {
+    survey.exclude(|it| {
+        let tenancy = context.fleet.tenancies.get(it.name())?;
+        tenancy.objection(it.name(), it.capacity, pool)
+    });
+}
+
+/// Excludes candidates that an existing pool may not use, or whose architecture, network or runtime
+/// is incompatible with it.
 pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: &mut Survey<'_>) {
+    retain_trusted(context, &pool.name, survey);
     // A pool that is being restored may have only workers.
     let control_plane = pool.with_role(Role::ControlPlane).next();
     let Some((name, _)) = control_plane.or(pool.members.first_key_value()) else {
@@ -113,15 +122,7 @@ pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: 
             .and_then(|version| repos::incompatibility(version, &pool.repos, candidate.facts))
             .map(|reason| format!("{reason} and run `pooldeck pool set-sources {}`", pool.name))
     };
-    let all = std::mem::take(&mut survey.candidates);
-    for candidate in all {
-        match incompatibility(&candidate) {
-            None => survey.candidates.push(candidate),
-            Some(reason) => survey
-                .excluded
-                .push(Exclusion::ineligible(candidate.name(), reason)),
-        }
-    }
+    survey.exclude(incompatibility);
 }
 
 /// kubeadm's minimum: 2 CPUs and 1700 MB, which is what the kernel leaves of 2 GiB.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::pods::PodImpact;
-use crate::model::{Capacity, Role, ServerName, error::Diagnostic};
+use crate::model::{Capacity, FleetLabel, PoolName, Role, ServerName, error::Diagnostic};
 
 /// What the operator reviews before confirming. The captain checks it again at confirmation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,6 +11,7 @@ use crate::model::{Capacity, Role, ServerName, error::Diagnostic};
 pub struct PlanSummary {
     /// Verb, object and count: `grow web by 2 servers`.
     pub title: String,
+    pub fleet: FleetLabel,
     /// Servers that join the pool.
     pub incoming: Vec<MemberChange>,
     /// Servers that leave the pool.
@@ -130,6 +131,17 @@ pub struct MemberChange {
     pub capacity: Capacity,
     /// Why this server was selected.
     pub reason: String,
+    /// The pool that a joining server last left.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_pool: Option<PoolName>,
+}
+
+impl MemberChange {
+    /// Returns `, previously in web`, or nothing without a previous pool.
+    pub fn origin_suffix(&self) -> String {
+        let pool = self.previous_pool.as_ref();
+        pool.map_or_else(String::new, |pool| format!(", previously in {pool}"))
+    }
 }
 
 /// A server that could not be selected.

@@ -16,10 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Commit, StoreError, snapshot::Snapshot};
 use crate::model::{
-    MachineId, PendingCleanup, RunId, Server, ServerName,
+    MachineId, PendingCleanup, PoolName, RunId, Server, ServerName,
     error::{Diagnostic, ErrorKind},
     hardware_id::HardwareId,
     proxmox::ProxmoxSettings,
+    tenancy::Tenancy,
 };
 
 /// Keys of durable records.
@@ -158,11 +159,22 @@ pub struct InventoryRecord {
 }
 
 impl InventoryRecord {
-    /// Returns the inventory's file stem as the fleet's display name, unless it is a generic one.
+    /// Returns the fleet's display name: the inventory's file stem or, if that is a generic one,
+    /// the name of its directory.
     pub fn name(&self) -> Option<&str> {
-        let name = Path::new(&self.path).file_stem()?.to_str()?;
-        (!["inventory", "hosts", "ansible", ".ansible", "simulated"].contains(&name))
-            .then_some(name)
+        const GENERIC: [&str; 8] = [
+            "inventory",
+            "hosts",
+            "ansible",
+            ".ansible",
+            "simulated",
+            "pooldeck",
+            ".config",
+            "etc",
+        ];
+        let paths = Path::new(&self.path).ancestors().take(3);
+        let mut names = paths.map_while(|it| it.file_stem()?.to_str());
+        names.find(|name| !GENERIC.contains(name))
     }
 
     /// Disables the servers in this newly loaded inventory that only a change of captain would
@@ -203,7 +215,7 @@ impl InventoryRecord {
 pub struct ServerRecord {
     /// The machine ID first seen under this name.
     pub machine: Option<MachineId>,
-    /// From the latest successful probe. Identifies the BMC while the server is down.
+    /// Pinned together with the machine ID. Identifies the BMC while the server is down.
     pub hardware: HardwareId,
     /// Incremented by every accepted run that involves the server.
     pub generation: u64,
@@ -214,6 +226,20 @@ pub struct ServerRecord {
     pub released_at: Option<Timestamp>,
     /// Keeps a pool member reachable after it is removed from the inventory.
     pub last_inventory_entry: Option<Server>,
+    /// The pool that the server last left.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_pool: Option<PoolName>,
+    /// Set once a scoped token has had root on the server.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenancy: Option<Tenancy>,
+}
+
+impl ServerRecord {
+    /// Lets any pool use the server again, and returns whether it was restricted. The captain
+    /// restricts a member of a scoped pool again at once.
+    pub fn release(&mut self) -> bool {
+        self.tenancy.take().is_some()
+    }
 }
 
 /// Blocks new work until cleared, including across controller restarts.

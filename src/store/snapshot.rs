@@ -22,6 +22,7 @@ use crate::{
         automation::WARM_SPARES,
         name::TokenName,
         power::{Bmc, PowerAction},
+        tenancy::Scope,
         token::Token,
         vm::Vm,
     },
@@ -125,7 +126,7 @@ impl Snapshot {
         let affects_fleet = |name: &String| {
             name == key::INVENTORY
                 || name == key::FAILOVER
-                || [key::SERVERS, key::POOLS, key::VMS]
+                || [key::SERVERS, key::POOLS, key::VMS, key::TOKENS]
                     .iter()
                     .any(|prefix| name.starts_with(prefix))
         };
@@ -283,6 +284,10 @@ impl Snapshot {
         fleet.pending_cleanups.clear();
         fleet.busy.clear();
         fleet.released_at.clear();
+        fleet.previous_pools.clear();
+        fleet.tenancies.clear();
+        fleet.scopes = self.tokens.values().filter_map(Scope::of).collect();
+        fleet.name = self.inventory.name().map(str::to_owned);
         let listed = self.inventory.servers.keys().chain(self.vms.keys());
         let reserved: Vec<_> = listed
             .filter(|name| self.host_role(name).is_some())
@@ -300,6 +305,12 @@ impl Snapshot {
                 self.fleet
                     .pending_cleanups
                     .insert(name.clone(), cleanup.clone());
+            }
+            if let Some(pool) = &record.previous_pool {
+                self.fleet.previous_pools.insert(name.clone(), pool.clone());
+            }
+            if let Some(tenancy) = &record.tenancy {
+                self.fleet.tenancies.insert(name.clone(), tenancy.clone());
             }
             if let Some(run) = record.busy {
                 self.fleet.busy.insert(name.clone(), run);

@@ -54,16 +54,22 @@ pub fn header(ctx: &Context, tab: usize, path: &[String], width: u16) -> Vec<Lin
     let theme = ctx.theme();
     let right = indicators(ctx, width);
     let space = usize::from(width).saturating_sub(right.width());
+    let fleet = &ctx.status.snapshot.fleet;
+    let name = fleet.name.as_deref().unwrap_or("fleet");
+    let name = theme.bold(format!(
+        " {} {} ",
+        format::short(name, 16),
+        fleet.id.short()
+    ));
+    let short = theme.bold(format!(" {} ", fleet.id.short()));
+    let rest = space.saturating_sub(short.width());
     let mut line = if path.is_empty() {
-        tab_bar(ctx, tab, space)
+        tab_bar(ctx, tab, rest)
     } else {
-        breadcrumb(ctx, tab, path, space)
+        breadcrumb(ctx, tab, path, rest)
     };
-    let name = ctx.status.snapshot.inventory.name().unwrap_or("pooldeck");
-    let name = theme.bold(format!(" {} ", format::short(name, 16)));
-    if line.width() + name.width() <= space {
-        line.spans.insert(0, name);
-    }
+    let fits = line.width() + name.width() <= space;
+    line.spans.insert(0, if fits { name } else { short });
     let mut line = truncate(line, space);
     line.push_span(" ".repeat(space - line.width()));
     line.extend(right);

@@ -551,6 +551,7 @@ impl InvariantChecker {
             limit(settings.auto_heal == AutomationMode::Auto, "wrong mode");
             let healed: BTreeSet<_> = runs_within(SignedDuration::from_hours(1))
                 .filter(|it| it.automation().is_some())
+                .filter(|it| it.plan().request.pool() == plan.request.pool())
                 .filter_map(|it| it.plan().request.heal_target())
                 .collect();
             limit(

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::{CapacityJson, DesiredJson};
 use crate::{
-    model::{Diagnostic, Role, pods::Resources},
+    model::{Diagnostic, FleetLabel, Role, pods::Resources},
     plan::{
         Action, Confirmation, ExcludedServer, MemberChange, NearMatch, Phase, Plan, Step,
         pods::{AffectedPod, PoolLoad, Rescheduling, WorkloadImpact, WorkloadResult},
@@ -17,6 +17,7 @@ use crate::{
 pub struct PlanJson {
     /// The value for `--plan`.
     id: String,
+    fleet: FleetLabel,
     /// The request as a command line.
     request: String,
     pool: Option<String>,
@@ -60,6 +61,7 @@ impl From<&Plan> for PlanJson {
         let summary = &plan.summary;
         Self {
             id: plan.id.0.clone(),
+            fleet: summary.fleet.clone(),
             request: plan.request.to_string(),
             pool: plan.request.pool().map(ToString::to_string),
             title: summary.title.clone(),
@@ -148,6 +150,8 @@ struct MemberChangeJson {
     role: Role,
     capacity: CapacityJson,
     reason: String,
+    /// The pool that a joining server last left.
+    previous_pool: Option<String>,
 }
 
 impl From<&MemberChange> for MemberChangeJson {
@@ -157,6 +161,7 @@ impl From<&MemberChange> for MemberChangeJson {
             role: change.role,
             capacity: change.capacity.into(),
             reason: change.reason.clone(),
+            previous_pool: change.previous_pool.as_ref().map(ToString::to_string),
         }
     }
 }

@@ -127,6 +127,11 @@ pub struct ServerDetailJson {
     pending_cleanup: Option<CleanupJson>,
     /// Set from the server's replacement until `server return`.
     quarantined_since: Option<Timestamp>,
+    /// The pool that it last left.
+    previous_pool: Option<String>,
+    /// Scopes of the tokens that have had root on it. Until `server release`, it can join only a pool
+    /// that all of them cover.
+    restricted_to: Vec<String>,
     /// Suggested operator actions.
     next_steps: Vec<String>,
     /// IDs of the runs that involve this server, newest first.
@@ -143,6 +148,8 @@ impl ServerDetailJson {
             .pool
             .as_ref()
             .and_then(|pool| snapshot.observed.pools.get(pool));
+        let tenancy = snapshot.fleet.tenancies.get(name);
+        let scopes = tenancy.into_iter().flat_map(|it| &it.scopes);
         Self {
             summary: CheckedServerJson::new(status, row),
             defined_at: server.map(|server| server.location.to_string()),
@@ -154,6 +161,12 @@ impl ServerDetailJson {
                 .map(Into::into),
             quarantined_since: snapshot.fleet.quarantined.get(name).map(|it| it.since),
             pending_cleanup: snapshot.fleet.pending_cleanups.get(name).map(Into::into),
+            previous_pool: snapshot
+                .fleet
+                .previous_pools
+                .get(name)
+                .map(ToString::to_string),
+            restricted_to: scopes.map(ToString::to_string).collect(),
             next_steps: runbook::for_server(status, name),
             runs: status.runs_on(name).map(|run| run.id().0).collect(),
         }

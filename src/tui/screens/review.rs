@@ -365,7 +365,13 @@ impl Review {
                     .unwrap_or_default();
                 text.line(vec![
                     Span::styled(format!("{sign} {}  ", member.server), style),
-                    format!("{}, {}{zone}", member.role, servers::size(member.capacity)).into(),
+                    format!(
+                        "{}, {}{zone}{}",
+                        member.role,
+                        servers::size(member.capacity),
+                        member.origin_suffix()
+                    )
+                    .into(),
                 ]);
             }
         }

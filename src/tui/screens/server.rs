@@ -224,6 +224,12 @@ fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
         );
     }
     text.field("Warm for", &row.describe_warm().unwrap_or_default());
+    if let Some(pool) = snapshot.fleet.previous_pools.get(&row.name) {
+        text.field("Last pool", pool.as_str());
+    }
+    if let Some(tenancy) = snapshot.fleet.tenancies.get(&row.name) {
+        text.field("Restricted", &tenancy.describe(&row.name));
+    }
     let server = &snapshot.fleet.servers[&row.name];
     let user = server
         .access

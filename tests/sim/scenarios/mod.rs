@@ -38,6 +38,7 @@ mod spares;
 mod ssh_agent;
 mod state_backup;
 mod store_full;
+mod tenants;
 mod two_stores;
 mod unreachable;
 mod usage;

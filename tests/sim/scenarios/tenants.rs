@@ -1,0 +1,288 @@
+//! What one pool, or the holder of a scoped token, cannot do to the others. Every server has 16 cores.
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::{
+        Automation::{AutoHeal, Autoscale},
+        AutomationMode, Bytes, Capacity, ConnectErrorKind, PendingCleanup, RunId, ServerName,
+        token::{Token, TokenRole},
+    },
+    ops::Move,
+    plan::Request,
+    run::Outcome,
+    store::{
+        change::Change,
+        decision::DecisionState::{Blocked, Idle},
+        record::key,
+    },
+};
+
+use crate::support::site::{TestSite, create, resize};
+
+fn apply(site: &TestSite, change: &Change) {
+    let now = site.sim.clock.now();
+    change.commit(&*site.store, "ops1", now).unwrap();
+}
+
+/// Creates an operator token for `shop*`, and waits until the captain has seen it.
+async fn shop_token(site: &TestSite) -> Token {
+    let token = Token {
+        name: "shop".parse().unwrap(),
+        role: TokenRole::Operator,
+        pools: vec!["shop*".parse().unwrap()],
+        quota: Capacity::default(),
+        expires: site.sim.clock.now(),
+        sha256: String::new(),
+    };
+    apply(site, &Change::CreateToken(token.clone()));
+    site.wait_until("the tenancy is recorded", |it| {
+        (!it.fleet.tenancies.is_empty()).then_some(())
+    })
+    .await;
+    token
+}
+
+fn change(pool: &str, add: &[&ServerName], remove: &[&ServerName]) -> Request {
+    let Request::Resize(mut request) = resize(pool, "+1") else {
+        unreachable!()
+    };
+    request.cores = None;
+    request.add = add.iter().copied().cloned().collect();
+    request.remove = remove.iter().copied().cloned().collect();
+    request.into()
+}
+
+async fn succeed(site: &TestSite, request: Request) {
+    let run = site.start(request).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+}
+
+/// Removes a worker from `pool`, and returns it once it has been probed as a spare.
+async fn remove_worker(site: &TestSite, pool: &str) -> ServerName {
+    let worker = site.workers(pool).remove(0);
+    succeed(site, change(pool, &[], &[&worker])).await;
+    site.wait_until("probed", |it| {
+        let probed = it.observed.servers[&worker].facts_at?;
+        (it.fleet.released_at[&worker] < probed).then_some(())
+    })
+    .await;
+    worker
+}
+
+async fn refusal(site: &TestSite, request: Request) -> String {
+    site.plan(&request).await.unwrap_err().to_string()
+}
+
+async fn await_unreachable(site: &TestSite, servers: &[ServerName]) {
+    for name in servers {
+        let error = Some(ConnectErrorKind::Unreachable);
+        site.sim.set_connect_error(name, error);
+    }
+    site.wait_until("a heartbeat after the failures", |it| {
+        let errors = servers.iter().map(|name| {
+            let error = it.observed.servers.get(name)?.error.as_ref();
+            error.map(|it| it.since)
+        });
+        let last = errors.collect::<Option<Vec<_>>>()?.into_iter().max()?;
+        (last + SignedDuration::from_secs(20) < it.captain.as_ref()?.at).then_some(())
+    })
+    .await;
+}
+
+fn members(site: &TestSite, pool: &str) -> Vec<ServerName> {
+    site.pool(pool).unwrap().members.into_keys().collect()
+}
+
+fn is_partitioned(site: &TestSite) -> bool {
+    site.snapshot().captain.unwrap().partition.is_some()
+}
+
+fn enable_auto_heal(site: &TestSite, pool: &str) {
+    site.configure(pool, |it| {
+        (it.auto_heal, it.heal_after) = (AutomationMode::Auto, SignedDuration::from_secs(30));
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn quota_ignores_a_smaller_report_and_counts_pending_cleanups() {
+    let site = TestSite::uniform(&[("shop", 2)], 1);
+    site.captain();
+    let mut token = shop_token(&site).await;
+    token.quota.cores = 63;
+    let worker = site.workers("shop").remove(0);
+    site.sim.machine(&worker, |it| {
+        it.hardware.capacity = Capacity::new(1, Bytes::gib(2));
+    });
+    site.wait_until("the report is stored", |it| {
+        (it.fleet.pools["shop"].members[&worker].capacity.cores == 1).then_some(())
+    })
+    .await;
+    let plan = site.plan(&resize("shop", "+16")).await.unwrap();
+    let mut fleet = site.snapshot().fleet;
+    assert_eq!(token.usage(&fleet), Capacity::new(48, Bytes::gib(192)));
+    assert!(token.check_quota(&fleet, plan.pools()).is_err());
+
+    let pool = fleet.pools.get_mut("shop").unwrap();
+    let cleanup = PendingCleanup {
+        pool: pool.name.clone(),
+        machine: pool.members.remove(&worker).unwrap().machine,
+        run: RunId(1),
+        since: site.sim.clock.now(),
+        reason: "unreachable".to_owned(),
+    };
+    fleet.pending_cleanups.insert(worker, cleanup);
+    assert_eq!(token.usage(&fleet).cores, 48);
+    fleet.pending_cleanups.clear();
+    assert_eq!(token.usage(&fleet).cores, 32);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_of_a_revoked_token_stays_in_its_scope_until_released() {
+    let site = TestSite::uniform(&[("shop", 3), ("web", 2)], 0);
+    site.captain();
+    let token = shop_token(&site).await;
+    apply(&site, &Change::RevokeToken(token.name));
+    let server = remove_worker(&site, "shop").await;
+    let moved = Move {
+        server: site.workers("shop").remove(0),
+        from: "shop".parse().unwrap(),
+        to: "web".parse().unwrap(),
+    };
+    for request in [
+        change("web", &[&server], &[]),
+        resize("web", "+16"),
+        create("db", 16, 1),
+        moved.into(),
+    ] {
+        let error = refusal(&site, request).await;
+        assert!(error.contains("pooldeck server release"), "{error}");
+    }
+    let plan = site.plan(&resize("shop", "+16")).await.unwrap();
+    assert_eq!(
+        plan.summary.incoming[0].origin_suffix(),
+        ", previously in shop"
+    );
+
+    site.configure_fleet(|it| it.reserve_spares = 0);
+    site.configure("web", |it| it.autoscale = AutomationMode::Auto);
+    site.sim
+        .deploy("web", "ml/train", 3, None, (10_000, Bytes::gib(1)));
+    site.expect_decision(Autoscale, Blocked, "spare").await;
+
+    let mut record = site.snapshot().records[&server].clone();
+    assert!(record.release());
+    site.write(key::server(&server), &record);
+    site.expect_runs(&["scale up"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_joins_after_a_revocation_is_restricted_and_its_old_data_is_named() {
+    let site = TestSite::uniform(&[("shop", 1), ("web", 2)], 0);
+    site.captain();
+    let token = shop_token(&site).await;
+    apply(&site, &Change::RevokeToken(token.name));
+    let server = remove_worker(&site, "web").await;
+    let request = change("shop", &[&server], &[]);
+    let cautions = site.plan(&request).await.unwrap().summary.cautions;
+    assert!(
+        cautions
+            .iter()
+            .any(|it| it.contains("pool web left on the disks")),
+        "{cautions:?}"
+    );
+    succeed(&site, request).await;
+    assert!(site.snapshot().fleet.tenancies.contains_key(&server));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restricted_spare_that_reports_less_hardware_is_not_used() {
+    let site = TestSite::uniform(&[("shop", 2)], 0);
+    site.captain();
+    shop_token(&site).await;
+    let server = remove_worker(&site, "shop").await;
+    site.sim
+        .machine(&server, |it| it.hardware.capacity.cores = 4);
+    site.wait_until("the report arrives", |it| {
+        (it.observed.servers[&server].facts.as_ref()?.capacity.cores == 4).then_some(())
+    })
+    .await;
+    let error = refusal(&site, change("shop", &[&server], &[])).await;
+    assert!(error.contains("reports less hardware"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn repair_budget_is_per_pool() {
+    let site = TestSite::uniform(&[("shop", 3), ("web", 3)], 0);
+    site.configure_fleet(|it| it.max_repairs_per_hour = 1);
+    site.captain();
+    for (pool, runs) in [("shop", 1), ("web", 2)] {
+        enable_auto_heal(&site, pool);
+        let worker = site.workers(pool).remove(0);
+        site.sim.machine(&worker, |it| it.boot.kubelet = false);
+        site.expect_runs(&vec!["heal: restart"; runs]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_of_a_tenant_does_not_stop_repairs_elsewhere() {
+    let site = TestSite::uniform(&[("shop", 5), ("web", 3)], 0);
+    enable_auto_heal(&site, "web");
+    site.captain();
+    shop_token(&site).await;
+    site.expect_decision(AutoHeal, Idle, "no node").await;
+    await_unreachable(&site, &members(&site, "shop")).await;
+    let worker = site.workers("web").remove(0);
+    site.sim.machine(&worker, |it| it.boot.kubelet = false);
+    site.expect_runs(&["heal: restart"]).await;
+    let snapshot = site.snapshot();
+    let outage = snapshot
+        .observed
+        .servers
+        .values()
+        .filter_map(|it| it.error.as_ref());
+    let since = outage.map(|it| it.since).min().unwrap();
+    // An outage stops counting after 15 minutes in any case.
+    assert!(site.sim.clock.now().duration_since(since) < SignedDuration::from_mins(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failures_within_one_pool_or_scope_are_not_a_partition() {
+    for (pools, has_token, expected) in [(1, false, false), (2, true, false), (2, false, true)] {
+        let site = TestSite::uniform(&[("shop-a", 3), ("shop-b", 1), ("web", 1)], 0);
+        let captain = site.captain();
+        site.plan(&resize("web", "+0")).await.ok();
+        if has_token {
+            shop_token(&site).await;
+        }
+        let failing = ["shop-a", "shop-b"].map(|pool| members(&site, pool));
+        await_unreachable(&site, &failing[..pools].concat()).await;
+        assert_eq!(is_partitioned(&site), expected, "{pools} {has_token}");
+        captain.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fleet_with_one_pool_still_detects_a_partition() {
+    let site = TestSite::uniform(&[("web", 3)], 0);
+    site.captain();
+    site.plan(&resize("web", "+0")).await.ok();
+    await_unreachable(&site, &members(&site, "web")).await;
+    assert!(is_partitioned(&site));
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_cannot_take_the_hardware_id_of_another() {
+    let site = TestSite::uniform(&[("shop", 1), ("web", 1)], 0);
+    site.captain();
+    let [attacker, victim] = ["shop", "web"].map(|pool| site.workers(pool).remove(0));
+    let before = site.snapshot().records;
+    let seed = site.sim.machine(&victim, |it| it.hardware.seed).unwrap();
+    site.sim.machine(&attacker, |it| it.hardware.seed = seed);
+    site.wait_until("the report arrives", |it| {
+        let facts = it.observed.servers.get(&attacker)?.facts.as_ref()?;
+        (facts.hardware == before[&victim].hardware).then_some(())
+    })
+    .await;
+    let pinned = &site.snapshot().records[&attacker].hardware;
+    assert_eq!(*pinned, before[&attacker].hardware);
+}
