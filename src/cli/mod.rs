@@ -42,6 +42,7 @@ mod table;
 mod token;
 mod usage;
 mod vm;
+mod wrong_fleet;
 
 pub use self::{
     args::{

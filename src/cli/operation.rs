@@ -23,10 +23,11 @@ const MAX_PROBE_ROUNDS: usize = 3;
 
 /// Previews `request` and, once it is confirmed, has the captain execute it.
 pub fn run(ctx: &mut CliContext<'_>, request: &Request) -> CliResult {
-    if !ctx.flags.plan_only {
-        ctx.require_writable()?;
-    }
-    let opened = session::open(ctx)?;
+    let opened = if ctx.flags.plan_only {
+        session::open(ctx)?
+    } else {
+        session::open_writable(ctx)?
+    };
     let mut reader = session::current_state(ctx, &opened)?;
     let plan = current_plan(ctx, &opened, &mut reader, request)??;
     let snapshot = reader.snapshot();

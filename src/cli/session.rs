@@ -8,7 +8,7 @@ use std::{
 
 use jiff::Timestamp;
 
-use super::{CliContext, CliError, CliResult};
+use super::{CliContext, CliError, CliResult, wrong_fleet};
 use crate::{
     client::{self, ApiClient, CaptainLauncher, OpenStore},
     inventory::{self, Environment, Inventory},
@@ -25,9 +25,17 @@ use crate::{
     },
 };
 
-/// Opens the store and, unless `--read-only` is set, postpones the captain's idle exit.
+/// Opens the store and, unless `--read-only` is set, postpones the captain's idle exit. Warns if
+/// the inventory in use belongs to another fleet.
 pub fn open(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     let opened = open_store(ctx)?;
+    if let Some(mismatch) = wrong_fleet::detect(ctx, &opened)? {
+        ctx.warn(mismatch)?;
+    }
+    register_reader(ctx, opened)
+}
+
+fn register_reader(ctx: &mut CliContext<'_>, opened: OpenStore) -> CliResult<OpenStore> {
     if let Err(error) = client::require_observations(&*opened.store) {
         ctx.warn(error)?;
     }
@@ -86,10 +94,12 @@ fn uses_etcd(ctx: &CliContext<'_>) -> bool {
         .is_some_and(|url| url.starts_with(etcd_url::SCHEME))
 }
 
-/// Like [`open`], but fails under `--read-only`.
+/// Like [`open`], but fails under `--read-only` or with the inventory of another fleet.
 pub(super) fn open_writable(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     ctx.require_writable()?;
-    open(ctx)
+    let opened = open_store(ctx)?;
+    wrong_fleet::refuse(ctx, &opened)?;
+    register_reader(ctx, opened)
 }
 
 /// Opens the store for a command that connects to servers itself.
@@ -192,8 +202,13 @@ pub fn open_for_dashboard(
         }
     }
     let opened = open_store(ctx)?;
+    if !ctx.global.read_only {
+        wrong_fleet::refuse(ctx, &opened)?;
+    } else if let Some(mismatch) = wrong_fleet::detect(ctx, &opened)? {
+        ctx.warn(mismatch)?;
+    }
     client::require_observations(&*opened.store)?;
-    let launcher = can_start_captain(ctx)
+    let launcher = (can_start_captain(ctx) && wrong_fleet::may_start_captain(ctx, &opened)?)
         .then(|| launcher(ctx, &opened))
         .transpose()?;
     if let Some(launcher) = &launcher
@@ -241,7 +256,7 @@ fn open_store(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
 /// Without a captain, returns the stored status with a warning.
 pub(super) fn status(ctx: &mut CliContext<'_>) -> CliResult<FleetStatus> {
     let opened = open(ctx)?;
-    if can_start_captain(ctx) {
+    if can_start_captain(ctx) && wrong_fleet::may_start_captain(ctx, &opened)? {
         match ensure_captain(ctx, &opened) {
             Ok(None) => (),
             Ok(started) => drop(await_observations(ctx, &opened, started)?),
@@ -327,6 +342,8 @@ pub(super) fn ensure_captain(
         ));
     }
     ctx.require_writable()?;
+    // The new captain would replace the fleet's servers with those of this inventory.
+    wrong_fleet::refuse(ctx, opened)?;
     let started = ctx.now();
     let launcher = launcher(ctx, opened)?;
     let child = launcher.spawn()?;
@@ -364,6 +381,9 @@ pub(super) fn submit(
     kind: CommandKind,
 ) -> CliResult<Accepted> {
     ctx.require_writable()?;
+    if !matches!(kind, CommandKind::Check(_)) {
+        wrong_fleet::refuse(ctx, opened)?;
+    }
     let subject = match kind {
         CommandKind::Check(_) => "probes and preflight checks",
         CommandKind::Confirm { .. } | CommandKind::Resume(_) => {
@@ -450,5 +470,6 @@ pub(super) fn apply(
     opened: &OpenStore,
     change: &Change,
 ) -> CliResult<String> {
+    wrong_fleet::refuse(ctx, opened)?;
     Ok(client::apply(&*opened.store, change, &actor(), ctx.now())?)
 }

@@ -37,7 +37,7 @@ use std::{
 
 pub use self::{
     environment::Environment,
-    project::{find, unused_files, watched_paths},
+    project::{find, find_selected, is_same, unused_files, watched_paths},
 };
 use self::{files::Loader, project::Project, value::Errors, yaml::Position};
 use crate::model::{

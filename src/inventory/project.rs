@@ -18,27 +18,44 @@ const VARS_DIRS: [&str; 2] = ["group_vars", "host_vars"];
 /// The result may be an Ansible configuration file, which stands for the sources that it lists. An
 /// explicit path is returned even if it does not exist.
 pub fn find(flag: Option<&Path>, env: &Environment, cwd: &Path) -> Option<PathBuf> {
+    find_selected(flag, env, cwd).or_else(|| {
+        let variable = |name| env.get(name).map(|path| env.expand(path));
+        let global = global_config(env).filter(|_| local_config(cwd, env).is_none());
+        let xdg = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
+        xdg.map(|dir| dir.join("pooldeck/inventory"))
+            .filter(|path| path.exists())
+            .or_else(|| global.filter(|file| lists_inventory(file, env)))
+    })
+}
+
+/// Like [`find`], without the per-user and system-wide defaults.
+pub fn find_selected(flag: Option<&Path>, env: &Environment, cwd: &Path) -> Option<PathBuf> {
     let variable = |name| env.get(name).map(|path| env.expand(path));
-    let explicit = flag
-        .map(Path::to_owned)
+    flag.map(Path::to_owned)
         .or_else(|| variable("POOLDECK_INVENTORY"))
-        .or_else(|| variable("ANSIBLE_INVENTORY"));
-    if explicit.is_some() {
-        return explicit;
-    }
-    let lists_inventory = |file: &PathBuf| {
-        AnsibleConfig::read(Some(file.clone()), env).is_ok_and(|it| !it.inventory().is_empty())
+        .or_else(|| variable("ANSIBLE_INVENTORY"))
+        .or_else(|| local_config(cwd, env).filter(|file| lists_inventory(file, env)))
+        .or_else(|| Some(cwd.join("inventory")).filter(|path| path.exists()))
+}
+
+fn lists_inventory(config: &Path, env: &Environment) -> bool {
+    AnsibleConfig::read(Some(config.to_owned()), env).is_ok_and(|it| !it.inventory().is_empty())
+}
+
+/// Returns whether two paths lead to the same inventory, or one of them to a part of the other.
+/// Follows symbolic links and `ansible.cfg`, and reads no inventory file.
+pub fn is_same(one: &Path, other: &Path, env: &Environment) -> bool {
+    let sources = |root: &Path| -> Vec<PathBuf> {
+        let sources =
+            Project::open(root, env).map_or_else(|_| vec![root.to_owned()], |it| it.sources);
+        sources.iter().map(|it| canonical(it)).collect()
     };
-    let local = local_config(cwd, env);
-    let global = global_config(env).filter(|_| local.is_none());
-    let xdg = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
-    let candidates = [
-        local.filter(lists_inventory),
-        Some(cwd.join("inventory")),
-        xdg.map(|dir| dir.join("pooldeck/inventory")),
-        global.filter(lists_inventory),
-    ];
-    candidates.into_iter().flatten().find(|path| path.exists())
+    let is_within = |part: &[PathBuf], whole: &[PathBuf]| {
+        part.iter()
+            .all(|it| whole.iter().any(|source| it.starts_with(source)))
+    };
+    let (one, other) = (sources(one), sources(other));
+    is_within(&one, &other) || is_within(&other, &one)
 }
 
 /// Returns the files and directories whose changes can affect the inventory at `root`.

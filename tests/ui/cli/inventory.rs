@@ -1,13 +1,18 @@
 //! `pooldeck init`, and inventory names on the command line.
 
-use std::fs;
+use std::{fs, os::unix::fs::symlink, path::Path};
 
+use pooldeck::store::{
+    Commit, Store, json,
+    record::{InventoryRecord, key},
+    sqlite::SqliteStore,
+};
 use serde_json::{Value, json};
 
 use super::{
     SIZES,
     json::assert_matches_schema,
-    support::{CliFleet, run},
+    support::{CliFleet, CliOutput, run},
 };
 
 #[test]
@@ -62,4 +67,103 @@ fn commands_accept_the_inventory_spelling() {
         output.code == 0 && output.stdout.contains("s01"),
         "{output:?}"
     );
+}
+
+/// Creates `prod/inventory` and `new/inventory` with different servers, and a store that has loaded
+/// the first.
+fn two_fleets(root: &Path, loaded_on: Option<&str>) -> SqliteStore {
+    for name in ["prod", "new"] {
+        fs::create_dir(root.join(name)).unwrap();
+        run(&format!("init {name}1"), &[], &root.join(name));
+    }
+    let path = root.join("prod/inventory");
+    let record = InventoryRecord {
+        servers: pooldeck::inventory::read(&path).unwrap().servers,
+        path: path.display().to_string(),
+        loaded_at: Some(jiff::Timestamp::now()),
+        loaded_on: loaded_on.map(str::to_owned),
+        ..InventoryRecord::default()
+    };
+    let store = SqliteStore::open(&root.join("store.db")).unwrap();
+    let mut commit = Commit::default();
+    commit
+        .writes
+        .insert(key::INVENTORY.to_owned(), Some(json(&record).unwrap()));
+    store.commit(&commit).unwrap();
+    store
+}
+
+fn run_in(root: &Path, dir: &str, line: &str) -> CliOutput {
+    let store = format!("sqlite:{}", root.join("store.db").display());
+    run(line, &[("--store", &store)], &root.join(dir))
+}
+
+#[test]
+fn inventory_of_another_fleet_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, store) = (dir.path(), two_fleets(dir.path(), None));
+    let revision = store.revision().unwrap();
+    for line in [
+        "stop",
+        "pool create web --cores 4 --yes",
+        "token create me --role admin",
+        "server check",
+    ] {
+        let output = run_in(root, "new", line);
+        assert_eq!(output.code, 1, "{line}: {output:?}");
+        for part in [
+            "not the inventory of fleet prod (",
+            "--inventory",
+            "--store",
+        ] {
+            assert!(output.stderr.contains(part), "{line}: {output:?}");
+        }
+    }
+    let listed = run_in(root, "new", "server list");
+    assert!(listed.stdout.contains("prod1"), "{listed:?}");
+    assert_eq!(listed.stderr.matches("is not the inventory").count(), 1);
+    assert_eq!(store.revision().unwrap(), revision);
+    assert_eq!(store.lease().unwrap().map(|it| it.epoch), None);
+}
+
+#[test]
+fn same_inventory_is_recognized_under_another_path() {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, _store) = (dir.path(), two_fleets(dir.path(), None));
+    let is_accepted = |dir| run_in(root, dir, "stop --clear").code == 0;
+    for name in ["linked", "configured", "empty"] {
+        fs::create_dir(root.join(name)).unwrap();
+        assert!(is_accepted(name));
+    }
+    symlink("../prod/inventory", root.join("linked/inventory")).unwrap();
+    let config = "[defaults]\ninventory = ../prod/inventory\n";
+    fs::write(root.join("configured/ansible.cfg"), config).unwrap();
+    assert!(is_accepted("linked") && is_accepted("configured"));
+    run("init prod1", &[], &root.join("empty"));
+    assert!(
+        !is_accepted("empty"),
+        "edits to a copy would have no effect"
+    );
+    fs::rename(root.join("prod"), root.join("moved")).unwrap();
+    assert!(is_accepted("moved") && !is_accepted("new"));
+}
+
+#[test]
+fn inventory_of_another_host_is_compared_by_its_servers() {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, _store) = (dir.path(), two_fleets(dir.path(), Some("jump2")));
+    assert_eq!(run_in(root, "new", "stop --clear").code, 1);
+    fs::create_dir(root.join("copy")).unwrap();
+    run("init prod1", &[], &root.join("copy"));
+    assert_eq!(run_in(root, "copy", "stop --clear").code, 0);
+}
+
+#[test]
+fn preview_names_the_fleet() {
+    let fleet = CliFleet::new(&SIZES).probed();
+    let line = "pool create web --cores 16 --plan-only";
+    let plan = fleet.json(line);
+    let id = &plan["fleet"]["id"].as_str().unwrap()[..4];
+    let text = fleet.run(line).stdout;
+    assert!(text.contains(&format!("fleet {id}, plan ")), "{text}");
 }
