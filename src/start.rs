@@ -122,7 +122,7 @@ pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     } else {
         let mut options = dashboard_options(ctx, &args.display)?;
         options.settings.demo = true;
-        "you".clone_into(&mut options.operator);
+        options.operator = "you".into();
         tui::dashboard(Arc::clone(&demo.store), options).map_err(terminal_error)?;
     }
     Ok(CliExit::Success)

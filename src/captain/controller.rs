@@ -32,6 +32,7 @@ use super::{
     serving_certificates::ServingCertificates,
     standby,
     state::ControllerState,
+    state_backup::StateUploads,
     usage_recorder::{self, UsageRecorder},
     vms::VmControl,
     workload_outcome,
@@ -45,7 +46,6 @@ use crate::{
     },
     notifications::Notifier,
     plan::Site,
-    recovery::backup::StateBackup,
     rules::hold::{Hold, JobKind},
     run::{Direction, EventKind, Run},
     ssh::{Transport, TransportError},
@@ -78,7 +78,7 @@ pub struct Controller<T, C> {
     deferred_fences: BTreeSet<ServerName>,
     commands: CommandQueue,
     inventory: inventory_watch::InventoryLoader,
-    backup: StateBackup,
+    backup: StateUploads,
     pool_backups: BackupSchedule,
     serving_certificates: ServingCertificates,
     notifier: Option<Notifier>,
@@ -132,7 +132,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             deferred_fences: BTreeSet::new(),
             commands: CommandQueue::default(),
             inventory: inventory_watch::InventoryLoader::default(),
-            backup: StateBackup::default(),
+            backup: StateUploads::default(),
             notifier: None,
             captains: None,
             manuals: ManualUploader::default(),
@@ -324,9 +324,11 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         // Servers in maintenance may be powered off, which is no sign of a partition.
         let listed = fleet.servers.keys();
         let listed = listed.filter(|name| fleet.maintenance(name, now).is_none());
-        let statuses = listed.filter_map(|name| snapshot.observed.servers.get(name));
+        let statuses = listed.filter_map(|name| snapshot.observed.servers.get_key_value(name));
         self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
-        self.state.partition = detect_partition(statuses, self.gateway.as_ref(), now);
+        let is_confined = |servers: &[&ServerName]| fleet.is_confined(servers);
+        self.state.partition = detect_partition(statuses, is_confined, self.gateway.as_ref(), now);
+        self.state.sync_tenancies()?;
         self.poll_inventory(now)?;
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);
@@ -341,14 +343,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         if self.engine.is_idle() {
             retention::prune_one_run(&mut self.state, self.options.retention)?;
         }
-        let identity = |run, pool| self.state.env(run, pool, &self.options.holder, now);
-        self.backup.tick(
-            self.state.store.as_ref(),
-            &self.state.snapshot,
-            &self.transport,
-            identity,
-            now,
-        );
+        self.backup
+            .tick(&self.state, &self.transport, &self.options.holder, now);
         let backed_up =
             self.pool_backups
                 .tick(&self.state, &self.transport, &self.options.holder, now);
@@ -365,7 +361,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             .sample_totals(&self.state.snapshot, &mut self.cache, now);
         let heartbeat = self.heartbeat(now);
         self.cache.heartbeat(&heartbeat);
-        self.cache.backups(self.backup.latest());
+        self.cache.backups(self.backup.schedule.latest());
         self.state.snapshot.captain = Some(heartbeat);
         self.cache.flush(self.state.store.as_ref())?;
         if !self.exits_when_idle() || !lifecycle::is_idle(&self.state, self.options.idle_after, now)
@@ -466,8 +462,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             partition: partition.cloned(),
             decisions: self.scanner.decisions().to_vec(),
             gateway: self.gateway,
-            state_backup_at: self.backup.latest().map(|it| it.at),
-            backup_error: self.backup.last_error(),
+            state_backup_at: self.backup.schedule.latest().map(|it| it.at),
+            backup_error: self.backup.schedule.last_error(),
             backups: self.pool_backups.status.clone(),
             proxmox: self.vms.status.clone(),
             captains: self

@@ -24,7 +24,9 @@ const fn limits(kind: JobKind) -> (usize, Duration) {
         Kind::LogCollection => (2, 6 * 60),
         Kind::BackupListing | Kind::DownloadCheck => (8, 45 * 60),
         // These must not compete with steps for connections.
-        Kind::ManualUpload | Kind::StateBackup | Kind::CertificateApproval => (8, 10 * 60),
+        Kind::ManualUpload | Kind::CertificateApproval => (8, 10 * 60),
+        // Each pool has at most two.
+        Kind::StateBackup => (Semaphore::MAX_PERMITS, 10 * 60),
         Kind::BmcQuery => (64, 10 * 60),
         // This expires before a command's client stops waiting.
         Kind::ProxmoxQuery => (16, 35),

@@ -31,6 +31,7 @@ mod retention;
 mod serving_certificates;
 mod standby;
 pub mod state;
+mod state_backup;
 mod step_task;
 mod transfer;
 mod usage_recorder;

@@ -18,14 +18,16 @@ use crate::{
 
 pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments) -> CliResult {
     let has_preview = spec.flags.contains("plan-only");
-    if !has_preview {
-        ctx.require_writable()?;
-    }
     if spec.path == "stop" && ctx.global.api.is_none() {
         // Fail if there is no store: a stop in a new one would halt nothing.
         OpenStore::read_only(ctx.global.store.as_deref())?;
     }
-    let opened = session::open(ctx)?;
+    // A power status can be read from the store.
+    let opened = if ctx.flags.plan_only || ctx.global.read_only && spec.path == "server power" {
+        session::open(ctx)?
+    } else {
+        session::open_writable(ctx)?
+    };
     let mut reader = if has_preview {
         session::current_state(ctx, &opened)?
     } else {
@@ -91,7 +93,6 @@ pub fn submit(
         commands::Authorizer { token, snapshot }.command(kind)?;
     }
     if !kind.is_direct() {
-        ctx.require_writable()?;
         session::ensure_captain(ctx, opened)?;
     }
     let preview = commands::preview(&snapshot, kind, ctx.now()).map_err(classify)?;

@@ -28,9 +28,6 @@ pub fn run(
     mut reader: SnapshotReader,
     request: &Request,
 ) -> CliResult {
-    if !ctx.flags.plan_only {
-        ctx.require_writable()?;
-    }
     let plan = current_plan(ctx, opened, &mut reader, request)??;
     let snapshot = reader.snapshot();
     check_plan_id(ctx, &plan)?;

@@ -456,6 +456,19 @@ impl Arguments for Forget {
 }
 
 #[derive(Debug, Args)]
+pub struct Release {
+    /// Server name
+    #[arg(value_name = "NAME")]
+    server: ServerName,
+}
+
+impl Arguments for Release {
+    fn resolve(&self, _: &State<'_>) -> Resolved {
+        command(CommandKind::Release(self.server.clone()))
+    }
+}
+
+#[derive(Debug, Args)]
 pub struct DeleteVm {
     /// VM name
     #[arg(value_name = "NAME")]

@@ -132,6 +132,12 @@ pub(super) fn prepare(
             preview.confirm = Some(Confirmation::Yes);
             writer.forget(server)?
         }
+        CommandKind::Release(server) => {
+            let warning = "a scoped token had root on it, and cleanup removes neither its data nor a backdoor; reinstall it first";
+            preview.warnings.push(warning.to_owned());
+            preview.confirm = Some(Confirmation::Yes);
+            writer.release(server)?
+        }
         CommandKind::SetDefaultAddons(names, set) => {
             writer.change_addons(|catalog, _| records::set_default_addons(catalog, names, set))?
         }

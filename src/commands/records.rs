@@ -215,6 +215,9 @@ impl Writer<'_> {
         }
         let fresh = ServerRecord {
             generation: record.generation + 1,
+            // Root can change the machine ID without a reinstallation.
+            previous_pool: record.previous_pool.clone(),
+            tenancy: record.tenancy.clone(),
             ..ServerRecord::default()
         };
         self.put(key::server(server), &fresh)?;
@@ -230,6 +233,25 @@ impl Writer<'_> {
         Ok(format!(
             "forgot the machine ID of {server}; the next probe pins a new one"
         ))
+    }
+
+    /// Lets any pool use a server on which a scoped token had root.
+    pub fn release(&mut self, server: &ServerName) -> Message {
+        let Snapshot { fleet, records, .. } = self.snapshot;
+        let mut record = records.get(server).cloned().unwrap_or_default();
+        let obstacle = if fleet.pool_of(server).is_some() {
+            "it is in a pool"
+        } else if record.busy.is_some() || record.pending_cleanup.is_some() {
+            "it has not been cleaned yet"
+        } else if !record.release() {
+            "it is not restricted"
+        } else {
+            self.put(key::server(server), &record)?;
+            return Ok(format!("released {server}; any pool can use it"));
+        };
+        let message = format!("cannot release {server}: {obstacle}");
+        let hint = format!("see `pooldeck server show {server}`");
+        Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint))
     }
 
     /// Stores the add-on catalog after `change` has modified it.

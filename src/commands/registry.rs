@@ -74,6 +74,7 @@ fn commands() -> Vec<Spec> {
         Spec::new::<args::Replace>("server replace", PLAN, "Replace a worker or control plane with spares and quarantine it", "s03 --with s09"),
         Spec::new::<args::Return>("server return", PLAN, "End a server's quarantine or maintenance, uncordoning it if it is in a pool", "s01"),
         Spec::new::<args::Power>("server power", "plan-only yes confirm", "Read or change a server's power through its BMC (Redfish or IPMI)", "s01 cycle"),
+        Spec::new::<args::Release>("server release", "yes", "Let any pool use a server on which a scoped token had root", "s07"),
         Spec::new::<args::Forget>("server forget", "yes", "Discard the recorded machine ID of a replaced or reinstalled server", "s01"),
 
         Spec::new::<VmRequest>("vm create", "plan-only yes no-wait", "Clone a template and add the VM to the fleet as a spare\n\nWaits until SSH works. The defaults come from `pooldeck_proxmox` in the inventory.", "--cores 8 --memory 32GiB"),

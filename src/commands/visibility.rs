@@ -1,7 +1,7 @@
 //! Decides what a token may read.
 //!
 //! A token with a pool scope sees its pools, their servers and runs, and the servers that are in no
-//! pool. Store keys that this module does not know are hidden from it.
+//! pool. Each [`RecordKind`] declares its audience.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,6 +17,7 @@ use crate::{
         audit::AUDIT_PREFIX,
         heartbeat::ControllerStatus,
         json,
+        kind::{Audience, RecordKind},
         metadata::AlertId,
         record::key,
         replica::Entry,
@@ -114,28 +115,38 @@ impl<'a> Visibility<'a> {
         }
     }
 
-    /// Returns whether the token may read a durable record or a cache entry. The two kinds have
-    /// the same key where they have the same subject.
+    /// Returns whether the token may read a durable record or a cache entry.
     pub fn key(&self, key: &str) -> bool {
-        let (kind, rest) = key.split_once('/').unwrap_or((key, ""));
+        let Some((kind, rest)) = RecordKind::of(key) else {
+            return false;
+        };
         let first = rest.split('/').next().unwrap_or_default();
-        let is_admin = self.token.role == TokenRole::Admin;
-        let is_own = |by: Option<&Actor>| by.is_some_and(|it| *it == self.token.actor());
-        let is_own_command = |key: &str| is_own(self.snapshot.commands.get(key).map(|it| &it.by));
-        match kind {
-            "token" => is_admin || rest == self.token.name.as_str(),
-            "command" => is_own_command(key),
-            "logs" => is_own_command(rest),
-            "notifications" => false,
+        let is_own = |by: Option<&Actor>| by.and_then(Actor::token) == Some(&self.token.name);
+        let Snapshot {
+            commands,
+            audit_log,
+            ..
+        } = self.snapshot;
+        match kind.policy().0 {
+            Audience::Nobody => false,
+            Audience::Owner => {
+                self.token.role == TokenRole::Admin || rest == self.token.name.as_str()
+            }
+            Audience::Submitter => is_own(
+                commands
+                    .get(key)
+                    .or_else(|| commands.get(rest))
+                    .map(|it| &it.by),
+            ),
             _ if self.is_global() => true,
-            "inventory" | "captain" | "stop" | "settings" | "addons" | "failover" | "demo" => true,
-            "pool" | "pool-usage" => self.pool(first),
-            "server" | "vm" | "bmc" | "maintenance" | "quarantine" => self.server(first),
-            "run" | "line" => first.parse().is_ok_and(|id| self.run_id(RunId(id))),
-            "usage" => first == "fleet" || self.key(rest),
-            "audit" => is_own(self.snapshot.audit_log.get(rest).map(|it| &it.by)),
-            "acknowledged" => rest.parse().is_ok_and(|id| self.owns_alert(&id)),
-            _ => false,
+            Audience::Everyone => true,
+            Audience::Unscoped => false,
+            Audience::Pool => self.pool(first),
+            Audience::Server => self.server(first),
+            Audience::Run => first.parse().is_ok_and(|id| self.run_id(RunId(id))),
+            Audience::Alert => rest.parse().is_ok_and(|id| self.owns_alert(&id)),
+            Audience::Subject => first == "fleet" || self.key(rest),
+            Audience::Actor => is_own(audit_log.get(rest).map(|it| &it.by)),
         }
     }
 

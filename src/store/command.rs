@@ -136,6 +136,8 @@ pub enum CommandKind {
     Trust(ServerName),
     /// Forget the machine ID recorded for a server that was replaced.
     Forget(ServerName),
+    /// Let any pool use a server that is restricted to the scope of a token.
+    Release(ServerName),
     /// Read or change a server's power through its BMC.
     Power {
         server: ServerName,
@@ -232,6 +234,7 @@ impl CommandKind {
                 format!("retry the sudo password on {}", format::list(names, 8))
             }
             Self::Trust(server) => format!("trust the host key of {server}"),
+            Self::Release(server) => format!("release {server}"),
             Self::Forget(server) => format!("forget the machine ID of {server}"),
             Self::UpdateMetadata(Update::Acknowledge {
                 alert,

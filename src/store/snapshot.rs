@@ -9,17 +9,19 @@ use serde::de::DeserializeOwned;
 
 use super::{
     Lease, Revision, Store, StoreError, Versioned,
-    audit::{AUDIT_PREFIX, AuditEntry},
+    audit::AuditEntry,
     command::Command,
     failover::{FailoverRecord, HostRole},
     heartbeat::ControllerStatus,
-    metadata::{ACKNOWLEDGED, Acknowledged, AlertId, MAINTENANCE, QUARANTINE},
+    kind::RecordKind,
+    metadata::{Acknowledged, AlertId},
     record::{EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord, cache_key, key},
 };
 use crate::{
     model::{
         ConnectErrorKind, Fleet, Observed, RunId, ServerName,
         name::TokenName,
+        tenancy::Scope,
         token::Token,
         vm::{Vm, VmPhase},
     },
@@ -124,7 +126,7 @@ impl Snapshot {
         let affects_fleet = |name: &String| {
             name == key::INVENTORY
                 || name == key::FAILOVER
-                || [key::SERVERS, key::POOLS, key::VMS]
+                || [key::SERVERS, key::POOLS, key::VMS, key::TOKENS]
                     .iter()
                     .any(|prefix| name.starts_with(prefix))
         };
@@ -146,74 +148,34 @@ impl Snapshot {
         } else {
             self.revisions.remove(name);
         }
-        if name == key::INVENTORY {
-            self.inventory = decode_optional(name, value)?.unwrap_or_default();
-        } else if name == key::STOP {
-            self.stop = decode_optional(name, value)?;
-        } else if name == key::SETTINGS {
-            self.fleet.settings = decode_optional(name, value)?.unwrap_or_default();
-        } else if name == key::ADDONS {
-            self.fleet.addons = decode_optional(name, value)?.unwrap_or_default();
-        } else if name == key::FAILOVER {
-            self.failover = decode_optional(name, value)?.unwrap_or_default();
-        } else if name == key::RECOVERED {
-            self.recovered = decode_optional(name, value)?;
-        } else if let Some(server) = name.strip_prefix(key::SERVERS) {
-            set(
-                &mut self.records,
-                parse_name(name, server)?,
-                decode_optional(name, value)?,
-            );
-        } else if let Some(vm) = name.strip_prefix(key::VMS) {
-            set(
-                &mut self.vms,
-                parse_name(name, vm)?,
-                decode_optional(name, value)?,
-            );
-        } else if let Some(pool) = name.strip_prefix(key::POOLS) {
-            set(
-                &mut self.fleet.pools,
-                parse_name(name, pool)?,
-                decode_optional(name, value)?,
-            );
-        } else if name.starts_with(key::COMMANDS) {
-            set(
-                &mut self.commands,
-                name.to_owned(),
-                decode_optional(name, value)?,
-            );
-        } else if let Some(server) = name.strip_prefix(MAINTENANCE) {
-            set(
-                &mut self.fleet.maintenance_windows,
-                parse_name(name, server)?,
-                decode_optional(name, value)?,
-            );
-        } else if let Some(server) = name.strip_prefix(QUARANTINE) {
-            set(
-                &mut self.fleet.quarantined,
-                parse_name(name, server)?,
-                decode_optional(name, value)?,
-            );
-        } else if let Some(alert) = name.strip_prefix(ACKNOWLEDGED) {
-            set(
-                &mut self.acknowledged,
-                parse_name(name, alert)?,
-                decode_optional(name, value)?,
-            );
-        } else if let Some(id) = name.strip_prefix(AUDIT_PREFIX) {
-            set(
-                &mut self.audit_log,
-                id.to_owned(),
-                decode_optional(name, value)?,
-            );
-        } else if let Some(token) = name.strip_prefix(key::TOKENS) {
-            set(
-                &mut self.tokens,
-                parse_name(name, token)?,
-                decode_optional(name, value)?,
-            );
-        } else if let Some(run) = name.strip_prefix(key::RUNS) {
-            self.apply_run_record(name, run, value)?;
+        let (fleet, Some((kind, rest))) = (&mut self.fleet, RecordKind::of(name)) else {
+            return Ok(());
+        };
+        match kind {
+            RecordKind::Inventory => {
+                self.inventory = decode_optional(name, value)?.unwrap_or_default()
+            }
+            RecordKind::Stop => self.stop = decode_optional(name, value)?,
+            RecordKind::Settings => {
+                fleet.settings = decode_optional(name, value)?.unwrap_or_default()
+            }
+            RecordKind::Addons => fleet.addons = decode_optional(name, value)?.unwrap_or_default(),
+            RecordKind::Failover => {
+                self.failover = decode_optional(name, value)?.unwrap_or_default()
+            }
+            RecordKind::Recovered => self.recovered = decode_optional(name, value)?,
+            RecordKind::Server => apply(&mut self.records, name, rest, value)?,
+            RecordKind::Vm => apply(&mut self.vms, name, rest, value)?,
+            RecordKind::Pool => apply(&mut fleet.pools, name, rest, value)?,
+            RecordKind::Command => apply(&mut self.commands, name, name, value)?,
+            RecordKind::Maintenance => apply(&mut fleet.maintenance_windows, name, rest, value)?,
+            RecordKind::Quarantine => apply(&mut fleet.quarantined, name, rest, value)?,
+            RecordKind::Acknowledged => apply(&mut self.acknowledged, name, rest, value)?,
+            RecordKind::Audit => apply(&mut self.audit_log, name, rest, value)?,
+            RecordKind::Token => apply(&mut self.tokens, name, rest, value)?,
+            RecordKind::Run => self.apply_run_record(name, rest, value)?,
+            // The others are read where they are used, or are in the cache.
+            _ => (),
         }
         Ok(())
     }
@@ -246,26 +208,12 @@ impl Snapshot {
     /// Applies one cache entry (server status, cluster status or heartbeat); `None` deletes it.
     pub fn apply_cache_entry(&mut self, name: &str, text: Option<&str>) -> Result<(), StoreError> {
         let observed = &mut self.observed;
-        if let Some(server) = name.strip_prefix(cache_key::SERVERS) {
-            set(
-                &mut observed.servers,
-                parse_name(name, server)?,
-                decode_optional(name, text)?,
-            );
-        } else if let Some(pool) = name.strip_prefix(cache_key::POOLS) {
-            set(
-                &mut observed.pools,
-                parse_name(name, pool)?,
-                decode_optional(name, text)?,
-            );
-        } else if let Some(server) = name.strip_prefix(cache_key::BMCS) {
-            set(
-                &mut observed.bmcs,
-                parse_name(name, server)?,
-                decode_optional(name, text)?,
-            );
-        } else if name == cache_key::CAPTAIN {
-            self.captain = decode_optional(name, text)?;
+        match RecordKind::of(name) {
+            Some((RecordKind::Server, rest)) => apply(&mut observed.servers, name, rest, text)?,
+            Some((RecordKind::Pool, rest)) => apply(&mut observed.pools, name, rest, text)?,
+            Some((RecordKind::Bmc, rest)) => apply(&mut observed.bmcs, name, rest, text)?,
+            Some((RecordKind::Captain, "")) => self.captain = decode_optional(name, text)?,
+            _ => (),
         }
         Ok(())
     }
@@ -282,6 +230,10 @@ impl Snapshot {
         fleet.pending_cleanups.clear();
         fleet.busy.clear();
         fleet.released_at.clear();
+        fleet.previous_pools.clear();
+        fleet.tenancies.clear();
+        fleet.scopes = self.tokens.values().filter_map(Scope::of).collect();
+        fleet.name = self.inventory.name().map(str::to_owned);
         let listed = self.inventory.servers.keys().chain(self.vms.keys());
         let reserved: Vec<_> = listed
             .filter(|name| self.host_role(name).is_some())
@@ -299,6 +251,12 @@ impl Snapshot {
                 self.fleet
                     .pending_cleanups
                     .insert(name.clone(), cleanup.clone());
+            }
+            if let Some(pool) = &record.previous_pool {
+                self.fleet.previous_pools.insert(name.clone(), pool.clone());
+            }
+            if let Some(tenancy) = &record.tenancy {
+                self.fleet.tenancies.insert(name.clone(), tenancy.clone());
             }
             if let Some(run) = record.busy {
                 self.fleet.busy.insert(name.clone(), run);
@@ -498,8 +456,18 @@ fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     }
 }
 
-fn parse_name<T: std::str::FromStr>(key: &str, text: &str) -> Result<T, StoreError> {
-    text.parse().map_err(|_| decode_error(key, "invalid name"))
+/// Decodes the entry with `key` into `map`, under `name`. A `value` of `None` removes it.
+fn apply<K: std::str::FromStr + Ord, V: DeserializeOwned>(
+    map: &mut BTreeMap<K, V>,
+    key: &str,
+    name: &str,
+    value: Option<&str>,
+) -> Result<(), StoreError> {
+    let name = name
+        .parse()
+        .map_err(|_| decode_error(key, "invalid name"))?;
+    set(map, name, decode_optional(key, value)?);
+    Ok(())
 }
 
 fn decode_error(key: &str, reason: &str) -> StoreError {

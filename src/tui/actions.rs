@@ -488,6 +488,11 @@ fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
 fn repairs(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     let (status, name) = (&ctx.status, &row.name);
     let mut actions = Vec::new();
+    actions.extend(Action::if_allowed(
+        ctx,
+        format!("Release {name}"),
+        CommandKind::Release(name.clone()),
+    ));
     if matches!(row.state, ServerState::NeedsCleanup(_)) {
         actions.push(Action::new(
             format!("Clean {name}"),

@@ -1,0 +1,51 @@
+//! Runs the uploads of [`StateBackup`] as jobs.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use jiff::Timestamp;
+
+use super::{jobs::Job, state::ControllerState};
+use crate::{
+    model::{PoolName, ServerName},
+    recovery::backup::StateBackup,
+    rules::hold::JobKind,
+    ssh::Transport,
+};
+
+#[derive(Default)]
+pub struct StateUploads {
+    pub schedule: StateBackup,
+    jobs: BTreeMap<(PoolName, ServerName), Job<Result<(), String>>>,
+}
+
+impl StateUploads {
+    /// Collects finished uploads and starts those that are due.
+    pub fn tick<T: Transport>(
+        &mut self,
+        state: &ControllerState,
+        transport: &Arc<T>,
+        holder: &str,
+        now: Timestamp,
+    ) {
+        let snapshot = &state.snapshot;
+        for ((pool, server), result) in Job::take_all(&mut self.jobs) {
+            let result = result.unwrap_or_else(|error| Err(error.summary()));
+            self.schedule.finish(snapshot, &pool, server, result, now);
+        }
+        if !state.store.is_durable() {
+            return;
+        }
+        let identity = |run, pool| state.env(run, pool, holder, now);
+        for upload in self.schedule.take_due(snapshot, identity, now) {
+            let (key, transport) = (
+                (upload.pool.clone(), upload.server.name.clone()),
+                Arc::clone(transport),
+            );
+            // This kind of job has neither a hold nor a concurrency limit, so it always starts.
+            let job = state.start_job(JobKind::StateBackup, async move {
+                Ok(upload.run(&*transport).await)
+            });
+            self.jobs.extend(job.map(|job| (key, job)));
+        }
+    }
+}

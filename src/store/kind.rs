@@ -1,0 +1,115 @@
+//! The kinds of stored entries. Each declares who may read it and how `recover` restores it.
+
+/// The kind of a record or cache entry, which is the first segment of its key. The two have the
+/// same kind where they have the same subject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumString, strum::EnumIter)]
+#[strum(serialize_all = "kebab-case")]
+pub enum RecordKind {
+    Inventory,
+    Stop,
+    Settings,
+    Addons,
+    Failover,
+    Recovered,
+    Migrated,
+    Demo,
+    Notifications,
+    Pool,
+    Server,
+    Vm,
+    Maintenance,
+    Quarantine,
+    Acknowledged,
+    Run,
+    Command,
+    Started,
+    Audit,
+    Token,
+    Captain,
+    Reader,
+    Bmc,
+    Line,
+    Logs,
+    Usage,
+    PoolUsage,
+}
+
+/// The API tokens that may read an entry. A token without a scope counts as having every pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    Nobody,
+    /// Every token. Parts that concern other pools are redacted.
+    Everyone,
+    /// Tokens without a scope.
+    Unscoped,
+    /// Tokens that can see the pool, server, run or alert that the rest of the key names.
+    Pool,
+    Server,
+    Run,
+    Alert,
+    /// As for the key in the rest of this key, or everyone if that is `fleet`.
+    Subject,
+    /// The token that submitted the command, even among tokens without a scope.
+    Submitter,
+    /// The token that acted, and tokens without a scope.
+    Actor,
+    /// The token itself, and admins.
+    Owner,
+}
+
+/// What `recover` does with a kind of entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Recovery {
+    /// Rebuilt from the servers' claims, their state backups and the running clusters.
+    Restored,
+    /// Written again by the captain, or not needed afterwards.
+    Regenerated,
+    /// Not restored; contains what the operator loses.
+    Lost(&'static str),
+}
+
+impl RecordKind {
+    /// Splits a key into its kind and the rest. `None` if the kind is unknown.
+    pub fn of(key: &str) -> Option<(Self, &str)> {
+        let (kind, rest) = key.split_once('/').unwrap_or((key, ""));
+        Some((kind.parse().ok()?, rest))
+    }
+
+    pub const fn policy(self) -> (Audience, Recovery) {
+        use Recovery::{Lost, Regenerated, Restored};
+        match self {
+            Self::Inventory | Self::Failover | Self::Demo | Self::Captain => {
+                (Audience::Everyone, Regenerated)
+            }
+            Self::Stop => (Audience::Everyone, Restored),
+            Self::Settings => (Audience::Everyone, Lost("fleet settings")),
+            Self::Addons => (Audience::Everyone, Lost("custom and default add-ons")),
+            Self::Recovered | Self::Migrated | Self::Started | Self::Reader => {
+                (Audience::Unscoped, Regenerated)
+            }
+            Self::Notifications => (Audience::Nobody, Regenerated),
+            Self::Pool => (Audience::Pool, Restored),
+            Self::PoolUsage => (Audience::Pool, Lost("usage by team")),
+            Self::Server | Self::Maintenance | Self::Quarantine => (Audience::Server, Restored),
+            Self::Vm => (Audience::Server, Lost("VM records")),
+            Self::Bmc => (Audience::Server, Regenerated),
+            Self::Acknowledged => (Audience::Alert, Lost("acknowledgements")),
+            Self::Run => (Audience::Run, Lost("past runs")),
+            Self::Line => (Audience::Run, Regenerated),
+            Self::Command | Self::Logs => (Audience::Submitter, Regenerated),
+            Self::Audit => (Audience::Actor, Lost("the audit log")),
+            Self::Token => (Audience::Owner, Lost("API tokens")),
+            Self::Usage => (Audience::Subject, Lost("usage history")),
+        }
+    }
+
+    /// Lists what `recover` does not restore.
+    pub fn lost_in_recovery() -> Vec<&'static str> {
+        let lost =
+            <Self as strum::IntoEnumIterator>::iter().filter_map(|kind| match kind.policy().1 {
+                Recovery::Lost(what) => Some(what),
+                Recovery::Restored | Recovery::Regenerated => None,
+            });
+        lost.collect()
+    }
+}
