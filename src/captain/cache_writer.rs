@@ -1,6 +1,6 @@
 //! Buffers observations and step output, which are written to the store's cache once a second.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::{
     model::{
         ClusterStatus, PoolName, RunId, ServerName, ServerStatus,
+        error::truncate,
         power::BmcStatus,
         usage::{UsageHistory, UsageScope},
     },
@@ -21,11 +22,17 @@ use crate::{
     },
 };
 
+/// Size limits in bytes for the log of one step.
+const MAX_LOG_BYTES: usize = 32 * 1024;
+const MAX_LOG_LINE_BYTES: usize = 2 * 1024;
+
 /// Cache entries waiting for the next flush. They are not durable.
 #[derive(Debug, Default)]
 pub struct CacheWriter {
     values: BTreeMap<String, Option<String>>,
     lines: BTreeMap<(RunId, StepId), VecDeque<OutputLine>>,
+    /// The logs that have changed since they were last encoded into `values`.
+    changed_logs: BTreeSet<(RunId, StepId)>,
 }
 
 impl CacheWriter {
@@ -68,16 +75,23 @@ impl CacheWriter {
         }
     }
 
-    /// Appends a line to a step's log, dropping the oldest line when it is full.
-    pub fn line(&mut self, run: RunId, step: StepId, at: Timestamp, text: String) {
+    /// Appends a line to a step's log, dropping the oldest lines when it is full.
+    pub fn line(&mut self, run: RunId, step: StepId, at: Timestamp, mut text: String) {
+        truncate(&mut text, MAX_LOG_LINE_BYTES);
         let lines = self.lines.entry((run, step)).or_default();
-        if lines.len() == MAX_OUTPUT_LINES {
-            lines.pop_front();
-        }
         lines.push_back(OutputLine { at, text });
-        let key = cache_key::lines(run, step);
-        if let Ok(json) = serde_json::to_string(lines) {
-            self.values.insert(key, Some(json));
+        let mut bytes: usize = lines.iter().map(|it| it.text.len()).sum();
+        while lines.len() > MAX_OUTPUT_LINES || bytes > MAX_LOG_BYTES {
+            bytes -= lines.pop_front().map_or(0, |it| it.text.len());
+        }
+        self.changed_logs.insert((run, step));
+    }
+
+    fn encode_logs(&mut self) {
+        for (run, step) in std::mem::take(&mut self.changed_logs) {
+            if let Some(Ok(json)) = self.lines.get(&(run, step)).map(serde_json::to_string) {
+                self.values.insert(cache_key::lines(run, step), Some(json));
+            }
         }
     }
 
@@ -88,6 +102,7 @@ impl CacheWriter {
 
     /// Writes all buffered entries. If the store is locked, they stay buffered for the next flush.
     pub fn flush(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        self.encode_logs();
         match store.write_cache(&self.values) {
             Ok(()) => self.values.clear(),
             Err(StoreError::Busy) => (),
@@ -98,6 +113,7 @@ impl CacheWriter {
 
     /// Frees the in-memory logs of a finished run. They remain in the store.
     pub fn release_run(&mut self, run: RunId) {
+        self.encode_logs();
         self.lines.retain(|(id, _), _| *id != run);
     }
 

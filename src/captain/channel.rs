@@ -89,7 +89,8 @@ impl StepReporter {
     ///
     /// # Errors
     /// [`Aborted`] if they were not stored.
-    pub async fn record(&self, events: Vec<EventKind>) -> Result<(), Aborted> {
+    pub async fn record(&self, mut events: Vec<EventKind>) -> Result<(), Aborted> {
+        events.iter_mut().for_each(EventKind::truncate_reason);
         let (ack, acked) = oneshot::channel();
         let input = ControllerInput::Record {
             run: self.run,
@@ -100,8 +101,12 @@ impl StepReporter {
         acked.await.map_err(|_| Aborted)
     }
 
-    /// Logs a line of output. The line is dropped if the channel is full.
+    /// Logs a line of output. The line is dropped if the channel is half full, so that a flood
+    /// cannot displace the snapshots of other pools.
     pub fn line(&self, line: &str) {
+        if self.sender.capacity() < self.sender.max_capacity() / 2 {
+            return;
+        }
         let Some(text) = script_output::display(line) else {
             return;
         };

@@ -226,6 +226,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 }
                 // A conflict has already refreshed the snapshot; the next tick retries.
                 Ok(None) | Err(StoreError::Conflict(_)) => (),
+                // One pool's data must not stop the captain of all pools.
+                Err(error @ StoreError::TooLarge { .. }) => tracing::warn!("{error}"),
                 Err(error @ StoreError::Full { .. }) => {
                     return self.wait_for_disk_space(error, signals).await;
                 }
@@ -311,7 +313,12 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.log_collections.prune(&self.state);
         self.power.collect(&mut self.state, &mut self.cache, now)?;
         for (key, command) in commands::pending_commands(&self.state) {
-            self.handle_command(&key, &command, now)?;
+            match self.handle_command(&key, &command, now) {
+                Err(error @ StoreError::TooLarge { .. }) => {
+                    retention::reject_oversized(&mut self.state, &key, &command, error)?;
+                }
+                handled => handled?,
+            }
         }
         self.prober
             .start_due(&self.state, self.options.probe_interval, now);
@@ -346,9 +353,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
         commands::prune_commands(&mut self.state, now)?;
         metadata::prune_expired(&mut self.state, now)?;
-        if self.engine.is_idle() {
-            retention::prune_one_run(&mut self.state, self.options.retention)?;
-        }
+        retention::prune_one_run(&mut self.state, self.options.retention)?;
         let identity = |run, pool| self.state.env(run, pool, &self.options.holder, now);
         self.backup.tick(
             self.state.store.as_ref(),

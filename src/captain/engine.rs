@@ -17,6 +17,7 @@ use tokio::{
 use super::{
     channel::{ControllerInput, StepReporter},
     options::{Clock, ControllerOptions},
+    retention,
     state::ControllerState,
     step_task::StepTask,
     transfer,
@@ -45,6 +46,7 @@ pub struct Engine<T> {
     clock: Clock,
     downloader: Arc<dyn Downloader>,
     unreachable_timeout: Duration,
+    journal_limit: usize,
     last_scan: Option<CompletedScan>,
     /// Ready steps that wait for a server to be fenced, with that server.
     pub awaiting_fence: BTreeMap<(RunId, StepId), ServerName>,
@@ -64,6 +66,7 @@ impl<T: Transport> Engine<T> {
             clock: Arc::clone(&options.clock),
             downloader: Arc::clone(&options.downloader),
             unreachable_timeout: options.unreachable_timeout,
+            journal_limit: options.retention.journal,
             last_scan: None,
             awaiting_fence: BTreeMap::new(),
         }
@@ -320,6 +323,7 @@ impl<T: Transport> Engine<T> {
             transport: Arc::clone(&self.transport),
             reporter: StepReporter::new(self.sender.clone(), run.id(), job.step),
             earlier_failures: progress.failures(job.verb).to_vec(),
+            journal_full: retention::journal_error(&state.snapshot, run, self.journal_limit),
             queued_for: run.queue_time(job.step, state.epoch, now),
             job,
             check,

@@ -32,6 +32,7 @@ mod retention;
 mod serving_certificates;
 mod standby;
 pub mod state;
+mod step_output;
 mod step_task;
 mod transfer;
 mod usage_recorder;

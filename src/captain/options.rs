@@ -33,17 +33,22 @@ pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 /// referenced runs within the 32 MiB backup limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// Total steps and events kept for the newest runs, about 220 bytes each.
+    /// Total bytes of the finished runs that keep their steps and events, about 220 bytes each.
     pub details: usize,
     /// Total runs kept. A summary takes about 1 kB; 10,000 is three runs a day for ten years.
+    /// A larger summary counts once for every 2 KiB.
     pub runs: usize,
+    /// Bytes that an open run may store before its steps are no longer retried. Each step adds
+    /// 8 KiB to this.
+    pub journal: usize,
 }
 
 impl Default for Retention {
     fn default() -> Self {
         Self {
-            details: 50_000,
+            details: 11_000_000,
             runs: 10_000,
+            journal: 2 << 20,
         }
     }
 }

@@ -1,32 +1,75 @@
 //! Limits the store's size by reducing old runs to summaries and eventually deleting them.
 //!
-//! Runs that the fleet still references keep their details.
+//! Runs that the fleet still references keep their details. The pool that uses most of a limit
+//! gives up its oldest run, so no pool can displace the history of one that uses less.
 
-use std::collections::BTreeSet;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
-use super::{options::Retention, state::ControllerState};
+use super::{commands, options::Retention, state::ControllerState};
 use crate::{
-    model::{Fleet, RunId, ServerName},
+    model::{Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerName},
     run::{Event, Outcome, Run},
     store::{
-        Commit, StoreError, json,
+        Commit, StoreError,
+        command::{Command, CommandResult},
+        json,
         record::{cache_key, key},
         snapshot,
         snapshot::Snapshot,
     },
 };
 
+/// What each step adds to [`Retention::journal`]: enough for about 20 attempts.
+const JOURNAL_BYTES_PER_STEP: usize = 8 * 1024;
+/// A summary counts as one run for each started block of this size.
+const SUMMARY_BYTES: usize = 2 * 1024;
+/// How many of a pool's stuck runs are exempt from pruning.
+const MAX_STUCK_RUNS: usize = 5;
+
+/// Returns an error if an open run has stored more than `limit` and the allowance of its steps.
+pub fn journal_error(snapshot: &Snapshot, run: &Run, limit: usize) -> Option<Diagnostic> {
+    let limit = limit + JOURNAL_BYTES_PER_STEP * run.plan().steps.len();
+    (stored_bytes(snapshot, run) > limit).then(|| {
+        let message = format!(
+            "not retried: the run's journal exceeds its limit of {} KiB",
+            limit / 1024
+        );
+        Diagnostic::new(ErrorKind::StepFailed, message).with_hint(format!(
+            "see why its steps were retried so often with `pooldeck run logs {}`",
+            run.id()
+        ))
+    })
+}
+
+/// Rejects a command whose result or run is too large to store. Deletes it if even the rejection
+/// does not fit, because it would otherwise be handled again on every tick.
+pub fn reject_oversized(
+    state: &mut ControllerState,
+    name: &str,
+    command: &Command,
+    error: StoreError,
+) -> Result<(), StoreError> {
+    match commands::complete(state, name, command, CommandResult::Rejected(error.into())) {
+        Err(StoreError::TooLarge { .. }) => {
+            let mut commit = Commit::default();
+            commit.writes.insert(name.to_owned(), None);
+            state.commit(commit)
+        }
+        completed => completed,
+    }
+}
+
 /// Prunes at most one run, to keep the commit small.
 pub fn prune_one_run(state: &mut ControllerState, retention: Retention) -> Result<(), StoreError> {
-    let runs = &state.snapshot.runs;
-    let mut summaries = runs.values().filter(|run| run.is_pruned());
-    let prunable = summaries.next().filter(|_| retention.runs < runs.len());
-    if let Some(id) = prunable.map(Run::id) {
-        return compact(state, id, None);
-    }
-    let Some(run) = next_to_compact(&state.snapshot, retention.details) else {
+    let Some(run) = next_to_prune(&state.snapshot, retention) else {
         return Ok(());
     };
+    if run.is_pruned() {
+        return compact(state, run.id(), None);
+    }
     let (id, summary) = (run.id(), json(&run.record.pruned())?);
     // Delete the logs first: after a crash, nothing would revisit an already pruned run.
     let logs = state.store.read_cache(&cache_key::run_lines(id))?;
@@ -59,21 +102,57 @@ fn compact(
     state.commit(commit)
 }
 
-/// The oldest unreferenced run, if such runs have more than `limit` steps and events in total.
-fn next_to_compact(snapshot: &Snapshot, limit: usize) -> Option<&Run> {
-    let detailed = || {
-        let runs = snapshot.runs.values();
-        runs.filter(|run| !run.is_open() && !run.is_pruned())
+fn stored_bytes(snapshot: &Snapshot, run: &Run) -> usize {
+    let bytes = snapshot.run_bytes.get(&run.id());
+    bytes.copied().unwrap_or_default()
+}
+
+/// Returns the run to reduce to a summary, or to delete if it is one already.
+fn next_to_prune(snapshot: &Snapshot, retention: Retention) -> Option<&Run> {
+    let size = |run: &Run| stored_bytes(snapshot, run);
+    let count = |run: &Run| {
+        if run.is_pruned() {
+            size(run).div_ceil(SUMMARY_BYTES)
+        } else {
+            1
+        }
     };
-    let size = |run: &Run| run.plan().steps.len() + run.events;
-    if detailed().map(size).sum::<usize>() <= limit {
+    let finished = || snapshot.runs.values().filter(|run| !run.is_open());
+    let detailed = || finished().filter(|run| !run.is_pruned());
+    let has_too_many = snapshot.runs.values().map(count).sum::<usize>() > retention.runs;
+    if !has_too_many && detailed().map(size).sum::<usize>() <= retention.details {
         return None;
     }
     let referenced = referenced_runs(snapshot);
-    let prunable = || detailed().filter(|run| !referenced.contains(&run.id()));
-    prunable()
-        .next()
-        .filter(|_| limit < prunable().map(size).sum())
+    let is_prunable = |run: &&Run| run.is_pruned() || !referenced.contains(&run.id());
+    if detailed().filter(is_prunable).map(size).sum::<usize>() > retention.details {
+        oldest_of_largest_pool(&snapshot.fleet, detailed().filter(is_prunable), size)
+    } else if has_too_many {
+        oldest_of_largest_pool(&snapshot.fleet, finished().filter(is_prunable), count)
+    } else {
+        None
+    }
+}
+
+/// Returns the first run of the pool whose `runs` have the highest total `weight`.
+///
+/// Runs without an existing pool count as one pool. Otherwise, creating and destroying pools would
+/// shrink the share of all others.
+fn oldest_of_largest_pool<'a>(
+    fleet: &Fleet,
+    runs: impl Iterator<Item = &'a Run>,
+    weight: impl Fn(&Run) -> usize,
+) -> Option<&'a Run> {
+    let mut pools: BTreeMap<Option<&PoolName>, (usize, &Run)> = BTreeMap::new();
+    for run in runs {
+        let pool = run.plan().request.pool();
+        let pool = pool.filter(|name| fleet.pools.contains_key(*name));
+        pools.entry(pool).or_insert((0, run)).0 += weight(run);
+    }
+    let largest = pools
+        .into_values()
+        .max_by_key(|(total, oldest)| (*total, Reverse(oldest.id())));
+    largest.map(|(_, oldest)| oldest)
 }
 
 /// Runs referenced by pending cleanups, maintenance, busy servers or claims.
@@ -83,10 +162,16 @@ fn referenced_runs(snapshot: &Snapshot) -> BTreeSet<RunId> {
     let cleanups = fleet.pending_cleanups.values().map(|cleanup| cleanup.run);
     let maintenance = fleet.maintenance_windows.values().filter_map(|it| it.run);
     let busy = fleet.busy.values().copied();
-    let stuck = snapshot
-        .runs
-        .values()
-        .filter(|run| needs_manual_finish(run, fleet));
+    let mut stuck_counts = BTreeMap::<_, usize>::new();
+    let stuck = snapshot.runs.values().rev();
+    let stuck = stuck.filter(|run| needs_manual_finish(run, fleet));
+    let stuck = stuck.filter(|run| {
+        let count = stuck_counts
+            .entry(run.plan().request.pool().cloned())
+            .or_default();
+        *count += 1;
+        *count <= MAX_STUCK_RUNS
+    });
     let referenced = cleanups.chain(maintenance).chain(busy);
     let mut referenced: BTreeSet<RunId> = referenced.chain(stuck.map(Run::id)).collect();
     // A server's claim refers to the latest run that added it.

@@ -13,7 +13,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use tokio::{
-    sync::watch,
+    sync::{Notify, watch},
     time::{sleep, timeout},
 };
 
@@ -22,6 +22,7 @@ use super::{
     inspections,
     options::Clock,
     state::ControllerState,
+    step_output::OutputTail,
     transfer,
 };
 use crate::{
@@ -61,9 +62,6 @@ const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const FAILOVER_AFTER: Duration = Duration::from_secs(15);
 /// How long ssh takes to detect a dead peer: three times `ServerAliveInterval=15`, plus a connect.
 const SSH_DEAD_PEER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
-/// Must fit a drain's report of every blocked pod (up to 110 per node), which the operator reviews
-/// before forcing eviction.
-const MAX_OUTPUT_LINES: usize = 2000;
 /// A resumed step that is past its deadline still gets this long to read its result.
 const MIN_FOLLOW_TIME: Duration = Duration::from_secs(10);
 
@@ -99,6 +97,9 @@ pub struct StepTask<T> {
     pub started_at: Timestamp,
     /// Messages of the earlier attempts that failed.
     pub earlier_failures: Vec<String>,
+    /// Set if the run's journal has reached its size limit. The attempt then fails with this error
+    /// instead of being retried or waiting.
+    pub journal_full: Option<Diagnostic>,
     /// Time spent in the queue, which does not count towards the timeout.
     pub queued_for: SignedDuration,
     /// How long a server may be unreachable in total.
@@ -243,7 +244,8 @@ impl<T: Transport> StepTask<T> {
             || script_output::records(output, RecordTag::Pod)
                 .next()
                 .is_some();
-        let drains = self.step.evicts() && reached_pods;
+        let drains =
+            self.step.evicts() && reached_pods && (verified || self.journal_full.is_none());
         drains.then_some(EventKind::Blocked { step, pods })
     }
 
@@ -452,19 +454,19 @@ impl<T: Transport> StepTask<T> {
         unit: &UnitName,
     ) -> Result<Result<(Option<i32>, String), EventKind>, Aborted> {
         let (mut outage, mut read, mut output) =
-            (ConnectionOutage::default(), 0_u64, Vec::<String>::new());
+            (ConnectionOutage::default(), 0_u64, OutputTail::default());
         let mut started = self.resumed;
         let mut start_error: Option<Diagnostic> = None;
         loop {
-            let from = read;
+            let (from, overflowed) = (read, Notify::new());
             let mut line = |text: String| {
                 let text = secrets::redact(&self.script, text);
                 read += 1;
-                if output.len() == MAX_OUTPUT_LINES {
-                    output.remove(0);
-                }
                 self.reporter.line(&text);
                 output.push(text);
+                if output.overflow().is_some() {
+                    overflowed.notify_one();
+                }
             };
             let called_at = (self.clock)();
             let running = self.start_or_attach(unit, &mut started, from, &mut line);
@@ -472,6 +474,7 @@ impl<T: Transport> StepTask<T> {
             let finished = tokio::select! {
                 biased;
                 _ = interrupt.wait_for(|is_set| *is_set) => None,
+                () = overflowed.notified() => None,
                 result = timeout(self.time_left(), running) => result.ok(),
             };
             let result = if let Some(result) = finished {
@@ -481,29 +484,35 @@ impl<T: Transport> StepTask<T> {
                 Err((self.host(), error))
             } else if *self.interrupt.borrow() {
                 return Ok(Ok((None, RecordTag::Progress.record("interrupted"))));
+            } else if let Some(reason) = output.overflow() {
+                let step = self.step.id;
+                return Ok(Err(EventKind::Failed { step, reason }));
             } else {
                 let text = format!("timed out after {}s", self.step.timeout_s);
                 // The last log lines become the cause.
-                output.retain(|line| script_output::parse(line).is_none());
-                output.push(RecordTag::Timeout.record(&text));
-                return Ok(Ok((None, output.join("\n"))));
+                let log = output
+                    .lines()
+                    .filter(|it| script_output::parse(it).is_none());
+                let record = RecordTag::Timeout.record(&text);
+                let lines: Vec<&str> = log.chain([record.as_str()]).collect();
+                return Ok(Ok((None, lines.join("\n"))));
             };
             match result {
                 // Our own fence may have rejected the previous controller's unit. Treat it as never
                 // started.
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
-                }) if self.resumed => return Ok(Ok((None, output.join("\n")))),
+                }) if self.resumed => return Ok(Ok((None, output.text()))),
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
-                }) => return self.on_fenced(diagnose(&output.join("\n"))).await.map(Err),
+                }) => return self.on_fenced(diagnose(&output.text())).await.map(Err),
                 Ok(UnitState::Finished { code, .. }) => {
-                    return Ok(Ok((Some(code), output.join("\n"))));
+                    return Ok(Ok((Some(code), output.text())));
                 }
                 Ok(UnitState::Absent) => {
                     return Ok(match start_error {
                         Some(error) => Err(self.retry_or_fail(error)),
-                        None => Ok((None, output.join("\n"))),
+                        None => Ok((None, output.text())),
                     });
                 }
                 Err(failure) => {
@@ -594,7 +603,8 @@ impl<T: Transport> StepTask<T> {
         }
         if access_denied {
             let reason = error.into();
-            return Some(EventKind::Waiting { server, reason });
+            let failed = self.fail_if_journal_full(&reason);
+            return Some(failed.unwrap_or(EventKind::Waiting { server, reason }));
         }
         let now = (self.clock)();
         let since = outage.since.unwrap_or(now);
@@ -645,6 +655,9 @@ impl<T: Transport> StepTask<T> {
     /// Schedules a retry, or fails the step if its deadline has passed or the failure keeps
     /// recurring. Any kind but [`ErrorKind::StepFailed`] is a wait, which only the deadline limits.
     fn retry_or_fail(&self, mut reason: Diagnostic) -> EventKind {
+        if let Some(failed) = self.fail_if_journal_full(&reason) {
+            return failed;
+        }
         let (mut delay, mut occurrences) = (RETRY_INTERVAL, 0);
         if reason.kind == ErrorKind::StepFailed {
             let earlier = self.earlier_failures.iter();
@@ -669,6 +682,12 @@ impl<T: Transport> StepTask<T> {
             after: (self.clock)() + delay,
             unreachable_for: self.disconnected_for(),
         }
+    }
+
+    fn fail_if_journal_full(&self, cause: &Diagnostic) -> Option<EventKind> {
+        let reason = self.journal_full.clone()?.with_cause(&cause.message);
+        let step = self.step.id;
+        Some(EventKind::Failed { step, reason })
     }
 
     fn is_overdue(&self) -> bool {

@@ -5,6 +5,18 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Size limits in bytes for the parts of an error that quotes a server.
+const MAX_MESSAGE_BYTES: usize = 1024;
+const MAX_CAUSE_BYTES: usize = 4096;
+
+/// Shortens `text` to at most `max_bytes`, including the `…` that marks the cut.
+pub fn truncate(text: &mut String, max_bytes: usize) {
+    if text.len() > max_bytes {
+        let end = text.floor_char_boundary(max_bytes.saturating_sub('…'.len_utf8()));
+        *text = format!("{}…", &text[..end]);
+    }
+}
+
 /// The class of an error. Code and scripts branch on this, never on the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -85,6 +97,17 @@ impl Diagnostic {
     pub fn context(mut self, context: impl fmt::Display) -> Self {
         self.message = format!("{context}: {}", self.message);
         self
+    }
+
+    /// Shortens the message and the hint to 1 KiB each, and the cause to 4 KiB.
+    pub fn truncate(&mut self) {
+        truncate(&mut self.message, MAX_MESSAGE_BYTES);
+        if let Some(cause) = &mut self.cause {
+            truncate(cause, MAX_CAUSE_BYTES);
+        }
+        if let Some(hint) = &mut self.hint {
+            truncate(hint, MAX_MESSAGE_BYTES);
+        }
     }
 
     /// Returns `message: cause` on one line, for tables and logs.

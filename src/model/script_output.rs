@@ -66,6 +66,7 @@ pub fn display(line: &str) -> Option<String> {
 ///
 /// The message is the last error, and the cause is the rest of that error or else the last log
 /// lines. A script that died without an error record (`set -e`) is described by its last line.
+/// The result is [truncated](Diagnostic::truncate).
 pub fn diagnose(output: &str) -> Diagnostic {
     let (mut log, mut error, mut hint) = (Vec::new(), Vec::new(), None);
     let (mut in_error, mut kind) = (false, ErrorKind::StepFailed);
@@ -92,7 +93,7 @@ pub fn diagnose(output: &str) -> Diagnostic {
         [_, details @ ..] if !details.is_empty() => details,
         _ => &log[log.len().saturating_sub(CAUSE_LINES)..],
     };
-    Diagnostic {
+    let mut diagnostic = Diagnostic {
         kind: match output.lines().last().and_then(parse) {
             Some((RecordTag::Progress, _)) if error.is_empty() => ErrorKind::InProgress,
             _ => kind,
@@ -100,7 +101,9 @@ pub fn diagnose(output: &str) -> Diagnostic {
         message: message.unwrap_or_else(|| "the script produced no output".to_owned()),
         cause: (!cause.is_empty()).then(|| cause.join("\n")),
         hint,
-    }
+    };
+    diagnostic.truncate();
+    diagnostic
 }
 
 #[cfg(test)]
@@ -144,6 +147,16 @@ mod tests {
         let error = RecordTag::Error.record("1\n2\n3\n4\n5");
         let output = format!("::error:: ignored\n::hint:: outdated\nlog\n{error}");
         assert_eq!(diagnose(&output), failure("1").with_cause("2\n3\n4\n5"));
+    }
+
+    #[test]
+    fn long_error_is_truncated_between_characters() {
+        let line = "é".repeat(8000);
+        let output = RecordTag::Error.record(&[&*line; 100].join("\n")) + "\n::hint:: " + &line;
+        let error = diagnose(&output);
+        let parts = [error.message, error.cause.unwrap(), error.hint.unwrap()];
+        assert!(parts.iter().all(|it| it.ends_with("é…")));
+        assert_eq!(parts.map(|it| it.len()), [1023, 4095, 1023]);
     }
 
     #[test]

@@ -171,6 +171,17 @@ pub enum Outcome {
 }
 
 impl EventKind {
+    /// Truncates the reason of an event that a step reports, which may quote its server.
+    pub fn truncate_reason(&mut self) {
+        if let Self::Retrying { reason, .. }
+        | Self::Failed { reason, .. }
+        | Self::UndoFailed { reason, .. }
+        | Self::Waiting { reason, .. } = self
+        {
+            reason.truncate();
+        }
+    }
+
     /// Builds a `Retrying` event for a server that stayed reachable.
     pub const fn retrying(step: StepId, reason: Diagnostic, after: Timestamp) -> Self {
         let unreachable_for = SignedDuration::ZERO;

@@ -18,8 +18,10 @@ const BEGIN: &str = "pooldeck-probe-1";
 const END: &str = "pooldeck-probe-end";
 const MAX_VALUE_CHARS: usize = 512;
 const MAX_VALUES_PER_KEY: usize = 256;
+/// Limit on all values together, which are stored for every server.
+const MAX_TOTAL_BYTES: usize = 160 * 1024;
 
-/// The probe output is incomplete.
+/// The probe output is incomplete or too large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
     /// The start marker is missing.
@@ -28,6 +30,8 @@ pub enum ProbeError {
     /// The end marker is missing.
     #[error("the probe output was truncated")]
     Truncated,
+    #[error("the probe output exceeds the limit of {} KiB", MAX_TOTAL_BYTES / 1024)]
+    TooLarge,
 }
 
 impl From<ProbeError> for Diagnostic {
@@ -37,6 +41,7 @@ impl From<ProbeError> for Diagnostic {
                 "check that the SSH user's login shell can run `sh -c 'echo ok'`"
             }
             ProbeError::Truncated => "check the network and the server's load if this persists",
+            ProbeError::TooLarge => "check the server's images, routes and listening ports",
         })
     }
 }
@@ -45,7 +50,7 @@ impl From<ProbeError> for Diagnostic {
 /// values become empty, zero or `None`.
 ///
 /// # Errors
-/// If either marker is missing.
+/// If either marker is missing, or the values exceed 160 KiB.
 pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
     let values = parse_values(text)?;
     let memory = Bytes(values.number("memory"));
@@ -140,7 +145,10 @@ fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
     let mut repeats = 0;
     for line in lines {
         if line == END {
-            return Ok(values);
+            let bytes: usize = values.0.iter().map(|(_, value)| value.len()).sum();
+            return (bytes <= MAX_TOTAL_BYTES)
+                .then_some(values)
+                .ok_or(ProbeError::TooLarge);
         }
         if let Some((key, value)) = line.split_once('=') {
             let last = values.0.last().map(|(last, _)| *last);
@@ -348,6 +356,14 @@ mod tests {
         let (facts, _) = parse(&text, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(facts.listeners.len(), MAX_VALUES_PER_KEY);
         assert_eq!(facts.hostname, "s01");
+    }
+
+    #[test]
+    fn rejects_oversized_facts() {
+        let lines = |key| format!("{key}={}\n", "x".repeat(500)).repeat(200);
+        let text = format!("{BEGIN}\n{}{}{END}", lines("image"), lines("route"));
+        let result = parse(&text, Timestamp::UNIX_EPOCH);
+        assert_eq!(result.err(), Some(ProbeError::TooLarge));
     }
 
     #[test]

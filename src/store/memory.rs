@@ -72,6 +72,7 @@ impl Store for MemoryStore {
     }
 
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
+        commit.check_size()?;
         let mut contents = self.contents();
         if let Some(epoch) = commit.epoch {
             contents.lease.fence(epoch)?;

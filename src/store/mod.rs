@@ -67,6 +67,17 @@ pub struct Commit {
     pub epoch: Option<Epoch>,
 }
 
+impl Commit {
+    /// Fails with [`StoreError::TooLarge`] if a value exceeds [`MAX_RECORD_BYTES`].
+    fn check_size(&self) -> Result<(), StoreError> {
+        let mut writes = self.writes.iter();
+        match writes.find(|(_, it)| it.as_ref().is_some_and(|it| it.len() > MAX_RECORD_BYTES)) {
+            Some((key, _)) => Err(StoreError::TooLarge { key: key.clone() }),
+            None => Ok(()),
+        }
+    }
+}
+
 /// The contents that [`Store::restore`] writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredState {
@@ -88,6 +99,9 @@ pub struct Lease {
     /// reboot. With etcd, it is the time since the lease was last seen, or `MAX` once it has expired.
     pub age: Duration,
 }
+
+/// Size limit for one durable record. The largest are plans, which can name every pod of a pool.
+pub const MAX_RECORD_BYTES: usize = 8 << 20;
 
 /// Number of most recent output lines kept per step.
 pub const MAX_OUTPUT_LINES: usize = 200;
@@ -141,7 +155,8 @@ pub trait Store: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError::Conflict`] if a precondition fails, [`StoreError::Fenced`] if the epoch is
-    /// stale, [`StoreError::Full`] if disk space is low.
+    /// stale, [`StoreError::Full`] if disk space is low, [`StoreError::TooLarge`] if a value
+    /// exceeds [`MAX_RECORD_BYTES`].
     fn commit(&self, commit: &Commit) -> Result<(), StoreError>;
     /// Returns a number that changes whenever any process writes records, cache or lease. Cheap
     /// enough to poll ten times per second.

@@ -37,6 +37,8 @@ pub struct Snapshot {
     pub observed: Observed,
     /// Open and finished runs, oldest first.
     pub runs: BTreeMap<RunId, Run>,
+    /// Stored size of each run's record and events.
+    pub run_bytes: BTreeMap<RunId, usize>,
     /// Pending and completed commands, by store key.
     pub commands: BTreeMap<String, Command>,
     pub inventory: InventoryRecord,
@@ -235,11 +237,13 @@ impl Snapshot {
         if event.is_none() {
             let record: Option<RunRecord> = decode_optional(name, value)?;
             set(&mut self.runs, id, record.map(Run::new));
+            set(&mut self.run_bytes, id, value.map(str::len));
         } else if let Some(event) = decode_optional::<Event>(name, value)? {
             let run = self.runs.get_mut(&id);
             let run = run.ok_or_else(|| decode_error(name, "event without a run"))?;
             run.apply(&event)
                 .map_err(|error| decode_error(name, &error.to_string()))?;
+            *self.run_bytes.entry(id).or_default() += value.map_or(0, str::len);
         }
         Ok(())
     }
@@ -449,6 +453,7 @@ impl Snapshot {
             fleet: Fleet::empty(store.fleet()),
             observed: Observed::default(),
             runs: BTreeMap::new(),
+            run_bytes: BTreeMap::new(),
             commands: BTreeMap::new(),
             inventory: InventoryRecord::default(),
             records: BTreeMap::new(),

@@ -24,7 +24,7 @@ pub fn probe(data: &[u8]) {
     );
     match parsed {
         Ok((facts, usage)) => assert_sane(&facts, usage),
-        Err(ProbeError::NoOutput | ProbeError::Truncated) => (),
+        Err(ProbeError::NoOutput | ProbeError::Truncated | ProbeError::TooLarge) => (),
     }
 }
 

@@ -158,6 +158,7 @@ impl Store for EtcdStore {
     }
 
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
+        commit.check_size()?;
         self.writable()?.commit(commit)
     }
 

@@ -132,6 +132,7 @@ impl Store for SqliteStore {
     }
 
     fn commit(&self, commit: &Commit) -> Result<(), StoreError> {
+        commit.check_size()?;
         disk::require_free_space(&self.dir, self.free_bytes())?;
         self.durable
             .write(|connection| durable::commit(connection, commit))

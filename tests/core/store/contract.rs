@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, thread};
 
 use pooldeck::{
     model::{Epoch, FleetId},
-    store::{Commit, RestoredState, Store, StoreError},
+    store::{Commit, MAX_RECORD_BYTES, RestoredState, Store, StoreError},
 };
 
 /// One empty store.
@@ -35,6 +35,7 @@ macro_rules! contract_tests {
             fleet_id_is_stable
             restore_is_atomic_and_requires_free_lease
             large_commit_is_atomic
+            oversized_record_is_rejected
             each_commit_raises_the_revision_by_one
         );
     };
@@ -367,4 +368,13 @@ pub fn each_commit_raises_the_revision_by_one(fixture: &impl Backend) {
     other.commit(&put("b", "1")).unwrap();
     store.commit(&delete("a")).unwrap();
     assert_eq!((store.revision().unwrap(), revision(&*store, "b")), (3, 2));
+}
+
+pub fn oversized_record_is_rejected(fixture: &impl Backend) {
+    let (store, mut commit) = (fixture.store(), put("a", "1"));
+    let value = "1".repeat(MAX_RECORD_BYTES + 1);
+    commit.writes.insert("b".to_owned(), Some(value));
+    let result = store.commit(&commit);
+    assert!(matches!(result, Err(StoreError::TooLarge { key }) if key == "b"));
+    assert_eq!(store.get("a").unwrap(), None);
 }

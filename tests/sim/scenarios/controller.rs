@@ -12,10 +12,10 @@ use std::{
 use jiff::SignedDuration;
 use pooldeck::{
     captain::{Retention, captain},
-    model::{ConnectErrorKind, MachineId, PoolName, RunId, ServerState, server_state},
+    model::{ConnectErrorKind, MachineId, PoolName, RunId, ScriptVerb, ServerState, server_state},
     plan::IfBlocked,
     run::Outcome,
-    sim::host::SimDisk,
+    sim::{ScriptFault, host::SimDisk},
     status::{FleetStatus, HistoryEntry},
     store::{
         Store,
@@ -29,7 +29,10 @@ use tokio::time::{sleep, timeout};
 use super::{blocked_drain::start_blocked_drain, cleanup::force_remove_worker};
 use crate::{
     crash::remove_worker,
-    support::site::{TestSite, create, destroy, resize},
+    support::{
+        backups::BackupDir,
+        site::{TestSite, create, destroy, reboot, resize},
+    },
 };
 
 #[tokio::test(start_paused = true)]
@@ -116,7 +119,11 @@ fn pruned(snapshot: &Snapshot) -> BTreeSet<RunId> {
 
 /// Runs a controller with these retention limits and returns the resulting snapshot.
 async fn prune_with(site: &mut TestSite, details: usize, runs: usize) -> Snapshot {
-    site.retention = Retention { details, runs };
+    site.retention = Retention {
+        details,
+        runs,
+        ..Retention::default()
+    };
     let captain = site.captain();
     tokio::time::sleep(Duration::from_mins(1)).await;
     captain.abort();
@@ -158,6 +165,56 @@ async fn unreferenced_runs_are_pruned_to_summaries() {
     reader.refresh(site.store.as_ref()).unwrap();
     assert_eq!(reader.runs, after.runs);
     assert_eq!(*site.store.violations.lock().unwrap(), Vec::<String>::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_pool_cannot_displace_the_history_of_another() {
+    let (mut site, dir) = (TestSite::new(18, 3), BackupDir::new());
+    let captain = site.captain();
+    let mut runs = Vec::new();
+    for pool in ["batch", "web", "web", "web", "web"] {
+        let run = site.start(dir.request(pool)).await;
+        assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+        runs.push(run);
+    }
+    captain.abort();
+    let stored: usize = site.snapshot().run_bytes.values().sum();
+    let after = prune_with(&mut site, stored - 1, 5).await;
+    assert_eq!(pruned(&after), BTreeSet::from([runs[1]]));
+    let after = prune_with(&mut site, stored, 3).await;
+    assert!(after.runs.keys().eq([&runs[0], &runs[3], &runs[4]]));
+    assert_eq!(pruned(&after), BTreeSet::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_with_a_full_journal_stops_retrying() {
+    let mut site = TestSite::new(18, 3);
+    site.retention.journal = 0;
+    let captain = site.captain();
+    let request = reboot("web", 1, false);
+    let plan = site.plan(&request).await.unwrap();
+    // A drain retries without limit until its deadline, and an operator can extend that.
+    for server in site.pool("web").unwrap().members.keys() {
+        let fault = ScriptFault::Fails(75);
+        site.sim
+            .inject_fault(server, "drain", ScriptVerb::Apply, fault, u32::MAX);
+    }
+    let (run, limit) = (site.start(request).await, plan.steps.len() * 8 * 1024);
+    let reason = loop {
+        let failure = site.wait_until("failure", |it| {
+            let run = &it.runs[&run];
+            let reason = run.failure.as_ref().or(run.waiting.values().next());
+            reason.filter(|_| run.needs_operator()).cloned()
+        });
+        let failure = failure.await;
+        if site.snapshot().run_bytes[&run] > limit {
+            break failure;
+        }
+        site.submit(CommandKind::Resume(run)).await;
+    };
+    assert!(reason.message.contains("journal exceeds"), "{reason}");
+    assert!(site.snapshot().run_bytes[&run] < limit + 4096);
+    captain.abort();
 }
 
 /// Returns whether the next controller pauses a run that was blocked for `blocked_for` before a
