@@ -8,7 +8,7 @@ use std::{
 };
 
 use pooldeck::{
-    k8s::{ClusterApi, watch::stream_snapshots},
+    k8s::{ClusterApi, WatchError, watch::stream_snapshots},
     model::{ClusterStatus, Pool, Role, Server},
 };
 use secrecy::SecretString;
@@ -43,7 +43,7 @@ impl ClusterApi for GeneratedApi {
         _: &Server,
         _: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
-    ) -> String {
+    ) -> WatchError {
         let config = kube::Config::new(format!("http://{}", self.0).parse().unwrap());
         stream_snapshots(config.try_into().unwrap(), pool, || true, on_update).await
     }

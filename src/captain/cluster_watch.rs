@@ -11,8 +11,11 @@ use tokio::{
 
 use super::{channel::ControllerInput, state::ControllerState};
 use crate::{
-    k8s::ClusterApi,
-    model::{FileLocation, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName},
+    k8s::{ClusterApi, WatchError},
+    model::{
+        FileLocation, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName,
+        error::truncate,
+    },
     plan::RunsOn,
     run::Run,
     ssh::Transport,
@@ -20,6 +23,10 @@ use crate::{
 };
 
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
+/// The delay after a cluster has exceeded a limit. Each attempt lists the whole cluster again.
+const OVER_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
+/// The reason for a failure can quote a whole response.
+const MAX_REASON_BYTES: usize = 1024;
 
 /// The running watch tasks, by pool.
 pub struct ClusterWatches {
@@ -130,7 +137,8 @@ fn kubeconfig_script(state: &ControllerState, pool: &Pool, control_plane: &Serve
     state.bind_to_machine(script, control_plane)
 }
 
-/// Tries the control planes in turn and reports an error only when all of them have failed.
+/// Tries the control planes in turn and reports an error only when all of them have failed, or
+/// one has exceeded a limit.
 async fn watch<T: Transport, C: ClusterApi>(
     transport: Arc<T>,
     cluster: Arc<C>,
@@ -140,7 +148,7 @@ async fn watch<T: Transport, C: ClusterApi>(
 ) {
     let mut failures = 0;
     for (control_plane, script) in control_planes.iter().cycle() {
-        let reason = match transport.fetch(control_plane, script).await {
+        let error = match transport.fetch(control_plane, script).await {
             Ok(kubeconfig) => {
                 let name = pool.name.clone();
                 let mut update = |update| {
@@ -154,12 +162,15 @@ async fn watch<T: Transport, C: ClusterApi>(
                     .watch(&pool, control_plane, kubeconfig, &mut update)
                     .await
             }
-            Err(error) => error.summary(),
+            Err(error) => WatchError::Unreachable(error.summary()),
         };
         failures += 1;
-        if failures < control_planes.len() {
-            continue;
-        }
+        let (mut reason, delay) = match error {
+            WatchError::Unreachable(_) if failures < control_planes.len() => continue,
+            WatchError::Unreachable(reason) => (reason, RECONNECT_INTERVAL),
+            WatchError::OverLimit(reason) => (reason, OVER_LIMIT_INTERVAL),
+        };
+        truncate(&mut reason, MAX_REASON_BYTES);
         let lost = ControllerInput::ClusterLost {
             pool: pool.name.clone(),
             reason,
@@ -167,6 +178,6 @@ async fn watch<T: Transport, C: ClusterApi>(
         if sender.send(lost).await.is_err() {
             return;
         }
-        sleep(RECONNECT_INTERVAL).await;
+        sleep(delay).await;
     }
 }

@@ -35,6 +35,8 @@ const CONSUMER_POLLS: u32 = 4;
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many consumers of one class are named.
 const MAX_NAMES: usize = 10;
+/// How many missing or unready workloads of one add-on are reported.
+const MAX_PROBLEMS: usize = 20;
 /// Any node can create requests, so their number must not determine the size of the store.
 const MAX_REQUESTS_PER_REQUESTER: usize = 2;
 
@@ -186,6 +188,7 @@ fn health(
         let problems: Vec<_> = field(record, "workloads")
             .lines()
             .filter_map(problem)
+            .take(MAX_PROBLEMS)
             .collect();
         let since = previous.and_then(|it| it.health.get(addon)?.since);
         let since = (!problems.is_empty()).then(|| since.unwrap_or(now));

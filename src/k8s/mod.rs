@@ -4,6 +4,7 @@ mod addons;
 mod backends;
 mod claims;
 mod constraints;
+mod limits;
 mod pdb;
 mod pods;
 mod requests;
@@ -17,21 +18,36 @@ mod warnings;
 pub mod watch;
 mod watch_cache;
 
-use std::future::Future;
+use std::{fmt, future::Future};
 
 use secrecy::SecretString;
 
 use crate::model::{ClusterStatus, Pool, Server};
 
+/// Why a watch has ended, with a summary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WatchError {
+    Unreachable(String),
+    /// The API server sent too much, and is likely to do so again.
+    OverLimit(String),
+}
+
+impl fmt::Display for WatchError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Unreachable(summary) | Self::OverLimit(summary)) = self;
+        f.write_str(summary)
+    }
+}
+
 /// A source of cluster snapshots: the real API through an SSH tunnel, or the simulator.
 pub trait ClusterApi: Send + Sync + 'static {
     /// Watches `pool` through `control_plane` and passes a full snapshot to `on_update` after each
-    /// change, at most once a second. Completes only on failure, with a summary.
+    /// change, at most once a second. Completes only on failure.
     fn watch(
         &self,
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
-    ) -> impl Future<Output = String> + Send;
+    ) -> impl Future<Output = WatchError> + Send;
 }

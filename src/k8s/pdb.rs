@@ -11,6 +11,9 @@ use super::{
 };
 use crate::model::{pods, scheduling::Selector};
 
+/// How many of a pod's overlapping PDBs are named.
+const MAX_NAMED_PER_POD: usize = 4;
+
 /// The fields of a PDB that affect eviction.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct CachedPdb {
@@ -75,7 +78,9 @@ pub(super) fn predict<'a>(
     let (Some((namespace, _)), Some(info)) = (name.split_once('/'), &pod.eviction) else {
         return Eviction::Allowed;
     };
-    let all: Vec<_> = covering(namespace, &pod.labels, budgets).collect();
+    let all: Vec<_> = covering(namespace, &pod.labels, budgets)
+        .take(MAX_NAMED_PER_POD)
+        .collect();
     match all[..] {
         [] => Eviction::Allowed,
         [(name, _), ..] if info.pending || pod.terminating => Eviction::Exempt(name),

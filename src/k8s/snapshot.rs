@@ -49,9 +49,9 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
         ready: ready.is_some_and(|ready| ready.status == "True"),
         cordoned: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
         version: info
-            .map(|info| info.kubelet_version.clone())
+            .map(|it| short(&it.kubelet_version))
             .unwrap_or_default(),
-        machine: info.map(|info| info.machine_id.clone()).unwrap_or_default(),
+        machine: info.map(|it| short(&it.machine_id)).unwrap_or_default(),
         allocatable_millicores: max.millicores,
         allocatable_memory: max.memory,
         extended,
@@ -98,6 +98,11 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
         pod_cidr: spec.and_then(|spec| spec.pod_cidr.as_ref()?.parse().ok()),
         ..NodeStatus::default()
     }
+}
+
+/// Copies an identifier that a kubelet chooses freely, up to a length that fits into a message.
+fn short(text: &str) -> String {
+    text.chars().take(64).collect()
 }
 
 /// Whether a user-defined taint prevents scheduling. Built-in taints mirror node conditions and the

@@ -25,7 +25,9 @@ use crate::model::{
     quantity::parse_milli,
 };
 
-const POD_METRICS: &str = "/apis/metrics.k8s.io/v1beta1/pods";
+pub(super) const POD_METRICS: &str = "/apis/metrics.k8s.io/v1beta1/pods";
+/// Kubernetes' limit for a label value.
+const MAX_LABEL_BYTES: usize = 63;
 /// Three requests must fit into one sample interval.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -156,7 +158,7 @@ impl Poller {
         if let Ok(list) = request(namespaces.list_metadata(&cached)).await {
             let labelled = |it: &_| {
                 let value = ResourceExt::labels(it).get(&self.label)?;
-                Some((ResourceExt::name_any(it), value.clone()))
+                (value.len() <= MAX_LABEL_BYTES).then(|| (ResourceExt::name_any(it), value.clone()))
             };
             self.namespace_labels = list.items.iter().filter_map(labelled).collect();
         }

@@ -1,7 +1,7 @@
 //! Watches a cluster through an SSH tunnel to a control plane, so the API needs no route or DNS
 //! entry.
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{fmt::Debug, io, sync::Arc, time::Duration};
 
 use ::kube::{
     Api, Client, Config, Resource,
@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::{
-    ClusterApi, addons, backends, claims, pdb, pods, snapshot, usage, volumes,
+    ClusterApi, WatchError, addons, backends, claims, limits, pdb, pods, snapshot, usage, volumes,
     warnings::WarningCache, watch_cache::WatchCache,
 };
 use crate::{
@@ -38,6 +38,19 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
 
 /// Limit for the first complete list of nodes and pods.
 const LIST_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// Objects in one page of a list. The full objects of a page are in memory together.
+const PAGE_SIZE: u32 = 100;
+
+/// Limits on a pool's objects: at least twice those of 300 nodes with 30,000 pods.
+const MAX_NODES: usize = 1000;
+const MAX_PODS: usize = 60_000;
+const MAX_VOLUMES: usize = 60_000;
+const MAX_OTHER_OBJECTS: usize = 10_000;
+/// Limit on the summaries of all objects.
+const MAX_CACHED_BYTES: usize = 96 << 20;
+/// Limit on a snapshot as JSON, which is stored and read by every client.
+const MAX_SNAPSHOT_BYTES: usize = 16 << 20;
 
 const SSH_CLOSED: &str = "the SSH connection closed";
 
@@ -62,20 +75,21 @@ impl ClusterApi for KubeApi {
         control_plane: &Server,
         kubeconfig: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
-    ) -> String {
+    ) -> WatchError {
         let config = match sanitized_config(pool, &kubeconfig).await {
             Ok(config) => config,
             Err(error) => {
-                return format!("invalid kubeconfig for pool `{}`: {error}", pool.name);
+                let reason = format!("invalid kubeconfig for pool `{}`: {error}", pool.name);
+                return WatchError::Unreachable(reason);
             }
         };
         let port = config.cluster_url.port_u16().unwrap_or(API_PORT);
         // kube-apiserver listens on all addresses, including loopback.
         let forward = match self.ssh.forward(control_plane, "127.0.0.1", port).await {
             Ok(forward) => forward,
-            Err(error) => return error.summary(),
+            Err(error) => return WatchError::Unreachable(error.summary()),
         };
-        let reason = if let Ok(client) = connect(config.clone(), forward.port).await {
+        let error = if let Ok(client) = connect(config.clone(), forward.port).await {
             stream_snapshots(client, pool, || forward.is_alive(), on_update).await
         } else {
             // If sshd forbids forwarding, ssh still opens the port but closes every connection.
@@ -84,10 +98,13 @@ impl ClusterApi for KubeApi {
                     Ok(client) => {
                         stream_snapshots(client, pool, || forward.is_alive(), on_update).await
                     }
-                    Err(reason) => reason,
+                    Err(reason) => WatchError::Unreachable(reason),
                 },
-                Err(error) => error.cause.unwrap_or(error.message),
+                Err(error) => WatchError::Unreachable(error.cause.unwrap_or(error.message)),
             }
+        };
+        let WatchError::Unreachable(reason) = error else {
+            return error;
         };
         // The relay's error would hide why the tunnel failed.
         let reason = if forward.is_alive() {
@@ -95,10 +112,10 @@ impl ClusterApi for KubeApi {
         } else {
             SSH_CLOSED
         };
-        format!(
+        WatchError::Unreachable(format!(
             "API server on {} is unreachable: {reason}",
             control_plane.name
-        )
+        ))
     }
 }
 
@@ -107,7 +124,7 @@ async fn connect(mut config: Config, port: u16) -> Result<Client, String> {
     let url = format!("https://127.0.0.1:{port}").parse();
     config.cluster_url = url.map_err(|_| "invalid tunnel URL".to_owned())?;
     let client = Client::try_from(config).map_err(|error| error.to_string())?;
-    ping(&client).await?;
+    ping(&limits::bounded(client.clone()).0).await?;
     Ok(client)
 }
 
@@ -147,19 +164,19 @@ async fn sanitized_config(
     Ok(config)
 }
 
-/// Publishes snapshots until the API becomes unreachable, then returns the last error.
+/// Publishes snapshots until the API becomes unreachable or exceeds a limit.
 pub async fn stream_snapshots(
     client: Client,
     pool: &Pool,
     is_connected: impl Fn() -> bool,
     on_update: &mut (dyn FnMut(ClusterStatus) + Send),
-) -> String {
+) -> WatchError {
+    let (client, violation) = limits::bounded(client);
     let (mut nodes, mut pods) = (WatchCache::new(), WatchCache::new());
     let (mut budgets, mut volumes) = (WatchCache::new(), WatchCache::new());
     let mut daemon_sets = WatchCache::new();
     let (mut claims, mut classes) = (WatchCache::new(), WatchCache::new());
-    // Paginate, so that the full pod objects are never all in memory.
-    let options = watcher::Config::default().page_size(250);
+    let options = watcher::Config::default().page_size(PAGE_SIZE);
     let mut node_events = watch_all::<Node>(&client, options.clone());
     let mut pod_events = watch_all::<Pod>(&client, options.clone());
     let mut pdb_events = watch_all::<PodDisruptionBudget>(&client, options.clone());
@@ -212,12 +229,12 @@ pub async fn stream_snapshots(
             _ = ping_timer.tick() => ping(&client).await.map(|()| Some(true)),
             _ = snapshot_timer.tick() => {
                 if !is_connected() {
-                    return SSH_CLOSED.to_owned();
+                    return WatchError::Unreachable(SSH_CLOSED.to_owned());
                 }
                 let is_listed = nodes.items().is_some() && pods.items().is_some();
                 let list_timed_out = !is_listed && started.elapsed() > LIST_TIMEOUT;
                 if list_timed_out || last_response.elapsed() > UNREACHABLE_AFTER {
-                    return reason;
+                    return WatchError::Unreachable(reason);
                 }
                 due = true;
                 Ok(None)
@@ -230,6 +247,18 @@ pub async fn stream_snapshots(
             }
             Ok(None) => {}
             Err(error) => reason = error,
+        }
+        let cached = check_cached_size([
+            nodes.measure("nodes", MAX_NODES),
+            pods.measure("pods", MAX_PODS),
+            volumes.measure("PersistentVolumes", MAX_VOLUMES),
+            claims.measure("PersistentVolumeClaims", MAX_VOLUMES),
+            budgets.measure("PodDisruptionBudgets", MAX_OTHER_OBJECTS),
+            classes.measure("StorageClasses", MAX_OTHER_OBJECTS),
+            daemon_sets.measure("DaemonSets", MAX_OTHER_OBJECTS),
+        ]);
+        if let Some(reason) = violation.get().cloned().or(cached.err()) {
+            return WatchError::OverLimit(reason);
         }
         // Publish the first snapshot immediately and then at most one per interval.
         if let (true, true, Some(nodes), Some(pods)) = (changed, due, nodes.items(), pods.items()) {
@@ -252,10 +281,44 @@ pub async fn stream_snapshots(
             }
             let poll = usage_poll.take();
             status.usage = poll.map(|it| Box::new(it.into_sample(pods, &status.nodes)));
+            if let Err(reason) = check_snapshot_size(&status) {
+                return WatchError::OverLimit(reason);
+            }
             on_update(status);
             (changed, due) = (false, false);
         }
     }
+}
+
+/// Fails with the first error in `sizes`, or if their sum is too large.
+fn check_cached_size(sizes: impl IntoIterator<Item = Result<usize, String>>) -> Result<(), String> {
+    if sizes.into_iter().sum::<Result<usize, _>>()? > MAX_CACHED_BYTES {
+        let limit = MAX_CACHED_BYTES >> 20;
+        return Err(format!(
+            "the cluster's objects exceed the limit of {limit} MiB"
+        ));
+    }
+    Ok(())
+}
+
+fn check_snapshot_size(status: &ClusterStatus) -> Result<(), String> {
+    /// Discards this many bytes, then fails.
+    struct Allowance(usize);
+    impl io::Write for Allowance {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            let left = self.0.checked_sub(bytes.len());
+            self.0 = left.ok_or(io::ErrorKind::FileTooLarge)?;
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    serde_json::to_writer(Allowance(MAX_SNAPSHOT_BYTES), status).map_err(|_| {
+        let limit = MAX_SNAPSHOT_BYTES >> 20;
+        format!("the cluster's status exceeds the limit of {limit} MiB")
+    })
 }
 
 /// Watches a resource in all namespaces, retrying with backoff.
@@ -271,7 +334,7 @@ where
 }
 
 /// Applies a watch event and returns whether the cache changed; `None` if the API sent nothing.
-fn apply_event<K: Resource, T: PartialEq>(
+fn apply_event<K: Resource, T: PartialEq + Debug>(
     cache: &mut WatchCache<T>,
     event: WatchResult<Option<watcher::Event<K>>>,
     summarize: fn(&K) -> T,
@@ -291,7 +354,7 @@ fn apply_with<K>(
 
 /// Like [`apply_event`], for a kind that a snapshot can do without. If listing failed, marks the
 /// cache as unknown and sets `changed` if it held data.
-fn apply_optional<K: Resource, T: PartialEq>(
+fn apply_optional<K: Resource, T: PartialEq + Debug>(
     cache: &mut WatchCache<T>,
     changed: &mut bool,
     event: WatchResult<Option<watcher::Event<K>>>,

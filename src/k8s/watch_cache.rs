@@ -1,30 +1,84 @@
 //! A cache of summarized objects, maintained from watch events.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    fmt::{self, Debug, Write},
+};
 
 use kube::{Resource, ResourceExt, runtime::watcher::Event};
+
+/// Limit on one summary. That of a typical pod takes about 1 KiB.
+const MAX_SUMMARY_BYTES: usize = 64 * 1024;
 
 /// Summaries by `NAMESPACE/NAME`. A relist is staged and swapped in atomically, so readers never
 /// see a partial list.
 #[derive(Debug)]
 pub(super) struct WatchCache<T> {
-    current: BTreeMap<String, T>,
-    staged: BTreeMap<String, T>,
+    current: Summaries<T>,
+    staged: Summaries<T>,
     synced: bool,
 }
 
-impl<T: PartialEq> WatchCache<T> {
+#[derive(Debug)]
+struct Summaries<T> {
+    items: BTreeMap<String, T>,
+    /// The sum of [`size`] over `items`.
+    bytes: usize,
+    /// The size of the largest summary that was ever inserted.
+    largest: usize,
+}
+
+impl<T: Debug> Summaries<T> {
+    const fn new() -> Self {
+        Self {
+            items: BTreeMap::new(),
+            bytes: 0,
+            largest: 0,
+        }
+    }
+
+    fn insert(&mut self, name: String, summary: T) {
+        self.remove(&name);
+        let size = size(&name, &summary);
+        self.bytes += size;
+        self.largest = self.largest.max(size);
+        self.items.insert(name, summary);
+    }
+
+    fn remove(&mut self, name: &str) -> bool {
+        let removed = self.items.remove(name);
+        self.bytes -= removed.as_ref().map_or(0, |it| size(name, it));
+        removed.is_some()
+    }
+}
+
+/// Estimates the memory of a summary from its `Debug` output, which covers every copied string.
+fn size(name: &str, summary: &impl Debug) -> usize {
+    struct Counter(usize);
+    impl Write for Counter {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            self.0 += text.len();
+            Ok(())
+        }
+    }
+    let mut counter = Counter(name.len());
+    // Counting cannot fail.
+    write!(counter, "{summary:?}").ok();
+    counter.0
+}
+
+impl<T: PartialEq + Debug> WatchCache<T> {
     pub(super) const fn new() -> Self {
         Self {
-            current: BTreeMap::new(),
-            staged: BTreeMap::new(),
+            current: Summaries::new(),
+            staged: Summaries::new(),
             synced: false,
         }
     }
 
     /// Returns `None` until the first list is complete.
     pub(super) fn items(&self) -> Option<&BTreeMap<String, T>> {
-        self.synced.then_some(&self.current)
+        self.synced.then_some(&self.current.items)
     }
 
     /// Resets the cache to unknown and returns whether it was synced.
@@ -32,20 +86,40 @@ impl<T: PartialEq> WatchCache<T> {
         std::mem::replace(self, Self::new()).synced
     }
 
+    /// Returns the estimated size of the summaries. A relist needs up to twice as much.
+    ///
+    /// # Errors
+    /// If there are more than `max_count`, or one is too large. `kind` is plural.
+    pub(super) fn measure(&self, kind: &str, max_count: usize) -> Result<usize, String> {
+        let (current, staged) = (&self.current, &self.staged);
+        if current.items.len().max(staged.items.len()) > max_count {
+            return Err(format!(
+                "the number of {kind} exceeds the limit of {max_count}"
+            ));
+        }
+        if current.largest.max(staged.largest) > MAX_SUMMARY_BYTES {
+            let limit = MAX_SUMMARY_BYTES / 1024;
+            return Err(format!(
+                "one of the {kind} exceeds the limit of {limit} KiB"
+            ));
+        }
+        Ok(current.bytes.max(staged.bytes))
+    }
+
     /// Applies an event and returns whether the visible contents changed.
     pub(super) fn apply<K: Resource>(&mut self, event: Event<K>, summarize: fn(&K) -> T) -> bool {
         match event {
             Event::Apply(object) => {
                 let summary = summarize(&object);
-                if self.current.get(&name(&object)) == Some(&summary) {
+                if self.current.items.get(&name(&object)) == Some(&summary) {
                     return false;
                 }
                 self.current.insert(name(&object), summary);
                 true
             }
-            Event::Delete(object) => self.current.remove(&name(&object)).is_some(),
+            Event::Delete(object) => self.current.remove(&name(&object)),
             Event::Init => {
-                self.staged.clear();
+                self.staged = Summaries::new();
                 false
             }
             Event::InitApply(object) => {
@@ -53,8 +127,8 @@ impl<T: PartialEq> WatchCache<T> {
                 false
             }
             Event::InitDone => {
-                let staged = std::mem::take(&mut self.staged);
-                let changed = !self.synced || staged != self.current;
+                let staged = std::mem::replace(&mut self.staged, Summaries::new());
+                let changed = !self.synced || staged.items != self.current.items;
                 self.current = staged;
                 self.synced = true;
                 changed
@@ -125,6 +199,20 @@ mod tests {
         assert!(cache.items().is_some_and(BTreeMap::is_empty));
         assert!(cache.invalidate());
         assert!(cache.items().is_none() && !cache.invalidate());
+    }
+
+    #[test]
+    fn limits_cover_an_unfinished_list() {
+        let listed = ["a", "b"].map(|name| Event::InitApply(node(name, true)));
+        let (mut cache, _) = replay(listed.into());
+        assert_eq!(cache.measure("nodes", 2), Ok("atruebtrue".len()));
+        assert!(cache.measure("nodes", 1).is_err());
+        cache.apply(Event::InitDone, cordoned);
+        cache.apply(Event::Apply(node("a", false)), cordoned);
+        cache.apply(Event::Delete(node("b", true)), cordoned);
+        assert_eq!(cache.measure("nodes", 1), Ok("afalse".len()));
+        cache.apply(Event::Apply(node(&"c".repeat(70_000), true)), cordoned);
+        assert!(cache.measure("nodes", 2).is_err());
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::{
     simulator::{SimState, Simulator},
 };
 use crate::{
-    k8s::ClusterApi,
+    k8s::{ClusterApi, WatchError},
     model::{
         ClusterStatus, NodeStatus, Pool, STARTUP_TAINT, Server, ServerName,
         cluster_health::WarningEvent, pods::Resources, pool_usage::SAMPLE_INTERVAL,
@@ -29,16 +29,16 @@ impl ClusterApi for Simulator {
         control_plane: &Server,
         kubeconfig: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
-    ) -> String {
+    ) -> WatchError {
         let (mut last, mut next_sample) = (None, jiff::Timestamp::MIN);
         loop {
             let snapshot = self.with(|world| snapshot(world, &control_plane.name, &kubeconfig));
             let Some(snapshot) = snapshot else {
                 self.clock.sleep(WATCH_TIMEOUT).await;
-                return format!(
+                return WatchError::Unreachable(format!(
                     "API server of {} on {} is unreachable",
                     pool.name, control_plane.name
-                );
+                ));
             };
             let fault = self.with(|world| world.api_faults.get(pool.name.as_str()).copied());
             if last.as_ref() != Some(&snapshot) && fault != Some(ApiFault::StaleWatch) {

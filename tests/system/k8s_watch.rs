@@ -57,6 +57,9 @@ async fn watch_reports_closed_ssh_connection() {
         sshd.kill_connections();
     };
     let (reason, ()) = tokio::join!(watch, disconnect);
-    assert!(reason.contains("the SSH connection closed"), "{reason}");
+    assert!(
+        reason.to_string().contains("the SSH connection closed"),
+        "{reason}"
+    );
     assert_eq!(snapshots, 0);
 }

@@ -8,7 +8,7 @@ use std::{
 
 use pooldeck::{
     captain::captain,
-    k8s::ClusterApi,
+    k8s::{ClusterApi, WatchError},
     model::{Claim, ClusterStatus, Pool, PoolName, Role, RunId, ScriptVerb, Server, ServerName},
     plan::{Action, Destroy, Request},
     run::{Outcome, StepState},
@@ -147,7 +147,7 @@ impl ClusterApi for CountingApi {
         control_plane: &Server,
         kubeconfig: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
-    ) -> String {
+    ) -> WatchError {
         *self
             .watches
             .lock()
