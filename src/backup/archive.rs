@@ -1,6 +1,7 @@
 //! Verifies the tar.gz archive that `assets/steps/backup.sh` creates.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     fmt::{Display, Write},
     io::{self, Read},
@@ -19,13 +20,22 @@ const CA: &str = "pki/ca.crt";
 const SNAPSHOT: &str = "etcd.db";
 
 /// Limit on the files that are read into memory. `pool.json` takes about 150 bytes per member.
-const MAX_TEXT_BYTES: u64 = 8 << 20;
+const MAX_TEXT_BYTES: u64 = 1 << 20;
+/// Limit on all files together: twice the largest database that etcd recommends.
+const MAX_UNPACKED_BYTES: u64 = 16 << 30;
+/// A real archive has about 40 entries.
+const MAX_ENTRIES: usize = 1000;
+/// Limit on the headers of one entry, which the tar crate reads into memory. It fits a name of
+/// `PATH_MAX` bytes.
+const MAX_HEADER_BYTES: u64 = 8 << 10;
+/// Limit on the data after the last entry. GNU tar pads an archive to a multiple of 10 KiB.
+const MAX_PADDING_BYTES: u64 = 1 << 20;
 
 /// Reads a whole unencrypted archive and describes it.
 ///
 /// # Errors
 /// `InvalidInput` if it is truncated, a file is missing, unlisted or altered, or an entry is a link
-/// or would be extracted outside the archive's directory.
+/// or would be extracted outside the archive's directory. Likewise if it exceeds a size limit.
 pub fn inspect(source: impl Read) -> Result<ArchiveSummary, Diagnostic> {
     let mut source = HashingReader::new(source);
     let contents = Contents::read(&mut source).map_err(corrupt)?;
@@ -46,11 +56,13 @@ pub fn inspect(source: impl Read) -> Result<ArchiveSummary, Diagnostic> {
 }
 
 pub(super) fn corrupt(cause: impl Display) -> Diagnostic {
-    Diagnostic::invalid_input(
+    let mut error = Diagnostic::invalid_input(
         "the backup is truncated or corrupt",
         "choose another one; `pooldeck pool backups` lists them",
     )
-    .with_cause(cause)
+    .with_cause(cause);
+    error.truncate();
+    error
 }
 
 /// The files of an archive, by their path below its top directory.
@@ -63,9 +75,22 @@ struct Contents {
 impl Contents {
     fn read(source: impl Read) -> io::Result<Self> {
         let mut contents = Self::default();
-        let mut archive = tar::Archive::new(GzDecoder::new(source));
-        for entry in archive.entries()? {
+        let allowance = Cell::new(Allowance::HEADERS);
+        let mut archive = tar::Archive::new(LimitedReader {
+            inner: GzDecoder::new(source),
+            allowance: &allowance,
+        });
+        let mut unpacked: u64 = 0;
+        for (count, entry) in archive.entries()?.enumerate() {
             let entry = entry?;
+            unpacked = unpacked.saturating_add(entry.size());
+            if count == MAX_ENTRIES {
+                return Err(exceeds("the number of entries", MAX_ENTRIES));
+            }
+            if unpacked > MAX_UNPACKED_BYTES {
+                let limit = format!("{} GiB", MAX_UNPACKED_BYTES >> 30);
+                return Err(exceeds("the unpacked size", limit));
+            }
             let (kind, path) = (entry.header().entry_type(), entry.path()?.into_owned());
             let is_inside = path
                 .components()
@@ -76,8 +101,10 @@ impl Contents {
                 return Err(io::Error::other(message));
             }
             if kind.is_dir() {
+                allowance.set(Allowance::HEADERS);
                 continue;
             }
+            allowance.set(Allowance::new("a file", entry.size()));
             let mut below_top = path.components();
             below_top.next();
             let name = below_top.as_path().to_string_lossy().into_owned();
@@ -90,7 +117,9 @@ impl Contents {
             if name != CHECKSUMS {
                 contents.digests.insert(name, entry.finish());
             }
+            allowance.set(Allowance::HEADERS);
         }
+        allowance.set(Allowance::new("the padding", MAX_PADDING_BYTES));
         // The gzip checksum follows the end of the tar data.
         io::copy(&mut archive.into_inner(), &mut io::sink())?;
         Ok(contents)
@@ -112,6 +141,52 @@ impl Contents {
             Some(name) => Err(format!("checksum mismatch for {}", name.escape_debug())),
             None => Ok(()),
         }
+    }
+}
+
+fn exceeds(subject: &str, limit: impl Display) -> io::Error {
+    io::Error::other(format!("{subject} exceeds the limit of {limit}"))
+}
+
+/// How many bytes may be read for the current part of an archive.
+#[derive(Clone, Copy)]
+struct Allowance {
+    part: &'static str,
+    limit: u64,
+    used: u64,
+}
+
+impl Allowance {
+    const HEADERS: Self = Self::new("an entry's header", MAX_HEADER_BYTES);
+
+    const fn new(part: &'static str, limit: u64) -> Self {
+        Self {
+            part,
+            limit,
+            used: 0,
+        }
+    }
+}
+
+/// A reader that fails once it has exceeded an allowance that its creator can replace.
+struct LimitedReader<'a, R> {
+    inner: R,
+    allowance: &'a Cell<Allowance>,
+}
+
+impl<R: Read> Read for LimitedReader<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        let mut allowance = self.allowance.get();
+        allowance.used += count as u64;
+        self.allowance.set(allowance);
+        if allowance.used > allowance.limit {
+            return Err(exceeds(
+                allowance.part,
+                format!("{} bytes", allowance.limit),
+            ));
+        }
+        Ok(count)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{BufReader, Read, Seek},
+    os::fd::{AsFd, BorrowedFd},
     path::Path,
 };
 
@@ -85,6 +86,12 @@ impl EncryptedFile {
         inspected.map_err(|error| {
             Diagnostic::new(ErrorKind::Internal, "failed to verify the backup").with_cause(error)
         })?
+    }
+}
+
+impl AsFd for EncryptedFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
     }
 }
 

@@ -7,11 +7,19 @@ pub mod archive;
 mod encrypted_file;
 pub mod storage;
 
-use std::{io, path::Path};
+use std::{
+    fs::File,
+    io,
+    os::fd::{AsFd, BorrowedFd},
+    path::Path,
+};
 
 use jiff::Timestamp;
 
-use self::{encrypted_file::EncryptedFile, storage::Storage};
+use self::{
+    encrypted_file::EncryptedFile,
+    storage::{BackupKind, Storage},
+};
 use crate::{
     model::{
         ArchiveSummary, BackupLocation, BackupTarget, Diagnostic, ErrorKind, PoolName, Recipient,
@@ -19,6 +27,12 @@ use crate::{
     },
     ssh::{Stream, Transport},
 };
+
+/// Limit on an archive's size. etcd recommends at most 8 GiB for the uncompressed database.
+const MAX_ARCHIVE_BYTES: u64 = 8 << 30;
+/// Free space that a download leaves. Its file system usually holds the store too, and no step
+/// starts below 200 MB.
+const RESERVED_BYTES: u64 = 500_000_000;
 
 /// A backup that was stored and read back.
 #[derive(Debug, Clone)]
@@ -48,13 +62,13 @@ pub async fn take<T: Transport>(
     server: &Server,
     script: &Script,
     target: &BackupTarget,
-    (pool, now): (&PoolName, Timestamp),
+    (pool, now, kind): (&PoolName, Timestamp, BackupKind),
 ) -> Result<Receipt, Diagnostic> {
     let storage = Storage::open(&target.destination)?;
     let file = download(transport, server, script, &target.recipients).await?;
     let summary = file.inspect().await?;
     storage
-        .put(pool, now, &summary.cluster_ca, file.ciphertext()?)
+        .put((pool, now, kind), &summary.cluster_ca, file.ciphertext()?)
         .await
 }
 
@@ -108,10 +122,54 @@ async fn download<T: Transport>(
     script: &Script,
     recipients: &[Recipient],
 ) -> Result<EncryptedFile, Diagnostic> {
-    let (file, mut writer) = EncryptedFile::create(recipients)?;
-    transfer(transport, server, script, Stream::Download(&mut writer)).await?;
-    writer.finish().map_err(temporary_file_error)?;
+    let (file, writer) = EncryptedFile::create(recipients)?;
+    let mut sink = SpaceGuard {
+        writer,
+        file: file.as_fd(),
+    };
+    let stream = Stream::Download {
+        max_bytes: MAX_ARCHIVE_BYTES.min(sink.usable_bytes()),
+        sink: &mut sink,
+    };
+    transfer(transport, server, script, stream).await?;
+    sink.writer.finish().map_err(temporary_file_error)?;
     Ok(file)
+}
+
+/// A writer that fails before it uses the reserved space. Checking the announced size is not
+/// enough, because downloads run concurrently.
+struct SpaceGuard<'a, W> {
+    writer: W,
+    /// The file that `writer` fills.
+    file: BorrowedFd<'a>,
+}
+
+impl<W> SpaceGuard<'_, W> {
+    /// Returns the free space above the reserve. Unlimited if the file system does not report it.
+    fn usable_bytes(&self) -> u64 {
+        let stat = rustix::fs::fstatvfs(self.file).ok();
+        stat.filter(|it| it.f_blocks > 0).map_or(u64::MAX, |it| {
+            let free = it.f_bavail.saturating_mul(it.f_frsize);
+            free.saturating_sub(RESERVED_BYTES)
+        })
+    }
+}
+
+impl<W: io::Write> io::Write for SpaceGuard<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.usable_bytes() < bytes.len() as u64 {
+            let message = format!(
+                "less than {} MB would stay free",
+                RESERVED_BYTES / 1_000_000
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
+        self.writer.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.writer.flush()
+    }
 }
 
 /// Runs a script that sends or receives data, and turns its failure into an error.
@@ -130,7 +188,7 @@ pub(crate) async fn transfer<T: Transport>(
 }
 
 /// Creates a file without a name. `/var/tmp` is the default because `/tmp` is often in memory.
-fn temporary_file() -> Result<std::fs::File, Diagnostic> {
+fn temporary_file() -> Result<File, Diagnostic> {
     let directory = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
     tempfile::tempfile_in(directory).map_err(temporary_file_error)
 }

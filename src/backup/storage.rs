@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
 use object_store::{
     ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
@@ -29,13 +29,42 @@ use super::{
 };
 use crate::model::{BackupLocation, Diagnostic, ErrorKind, PoolName, StoredBackup};
 
-/// Backups are named `POOL-TIME-CLUSTER.tar.gz.age`.
+/// Backups are named `POOL-TIME-CLUSTER.tar.gz.age`, or `POOL-TIME-CLUSTER.manual.tar.gz.age`.
 const SUFFIX: &str = ".tar.gz.age";
+const MANUAL_SUFFIX: &str = ".manual.tar.gz.age";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const CLUSTER_DIGITS: usize = 12;
 
 /// Files above this size are uploaded in parts of this size. S3 needs at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
+
+/// How far ahead of this captain's clock another captain's may be.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
+
+/// What started a backup. Retention counts each kind separately, because an operator who may not
+/// change the schedule can take manual backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupKind {
+    Scheduled,
+    Manual,
+}
+
+impl BackupKind {
+    fn of(name: &str) -> Self {
+        if name.ends_with(MANUAL_SUFFIX) {
+            Self::Manual
+        } else {
+            Self::Scheduled
+        }
+    }
+
+    const fn suffix(self) -> &'static str {
+        match self {
+            Self::Scheduled => SUFFIX,
+            Self::Manual => MANUAL_SUFFIX,
+        }
+    }
+}
 
 /// A directory or S3 prefix.
 pub struct Storage {
@@ -100,13 +129,12 @@ impl Storage {
     /// Stores `file` as a backup, then reads it back and compares it.
     pub(super) async fn put(
         &self,
-        pool: &PoolName,
-        at: Timestamp,
+        (pool, at, kind): (&PoolName, Timestamp, BackupKind),
         cluster_ca: &str,
         file: File,
     ) -> Result<Receipt, Diagnostic> {
         let cluster = &cluster_ca[..CLUSTER_DIGITS];
-        let name = file_name(pool, at, cluster);
+        let name = file_name(pool, at, cluster, kind);
         let (path, location) = (self.path(&name), self.location.join(&name));
         let mut file = HashingReader::new(file);
         let written = self.write(&path, &mut file).await;
@@ -136,19 +164,23 @@ impl Storage {
         Ok(Receipt { backup, sha256 })
     }
 
-    /// Deletes the oldest backups of `latest`'s cluster until `keep` remain, and never `latest`.
+    /// Deletes the oldest backups of `latest`'s cluster until `keep` of each kind remain, and never
+    /// `latest`. Those dated after it are neither counted nor deleted, because a clock was wrong.
     pub async fn prune(
         &self,
         pool: &PoolName,
         latest: &StoredBackup,
         keep: u32,
     ) -> Result<(), Diagnostic> {
-        let mut others = self.list(pool).await?;
-        others.retain(|it| it.cluster == latest.cluster && it.location != latest.location);
-        for old in others.iter().skip((keep as usize).saturating_sub(1)) {
-            let path = self.path(&file_name(pool, old.at, &old.cluster));
-            let deleted = self.store.delete(&path).await;
-            deleted.map_err(|error| failure("delete", &old.location, &error))?;
+        let mut backups = self.list(pool).await?;
+        backups.retain(|it| it.cluster == latest.cluster && it.at <= latest.at);
+        for kind in [BackupKind::Scheduled, BackupKind::Manual] {
+            let is_of_kind = |it: &&StoredBackup| BackupKind::of(&it.location.to_string()) == kind;
+            for old in backups.iter().filter(is_of_kind).skip(keep.max(1) as usize) {
+                let path = self.path(&file_name(pool, old.at, &old.cluster, kind));
+                let deleted = self.store.delete(&path).await;
+                deleted.map_err(|error| failure("delete", &old.location, &error))?;
+            }
         }
         Ok(())
     }
@@ -196,13 +228,14 @@ impl Storage {
 
     /// Parses a file name. `None` for anything but a backup of `pool`.
     fn describe(&self, pool: &PoolName, name: &str, size_bytes: u64) -> Option<StoredBackup> {
-        let mut parts = name.strip_suffix(SUFFIX)?.rsplitn(3, '-');
+        let kind = BackupKind::of(name);
+        let mut parts = name.strip_suffix(kind.suffix())?.rsplitn(3, '-');
         let (cluster, time) = (parts.next()?, parts.next()?);
         let time = DateTime::strptime(TIME_FORMAT, time).ok()?;
         let at = TimeZone::UTC.to_timestamp(time).ok()?;
         let is_digest =
             cluster.len() == CLUSTER_DIGITS && cluster.chars().all(|c| c.is_ascii_hexdigit());
-        (is_digest && name == file_name(pool, at, cluster)).then(|| StoredBackup {
+        (is_digest && name == file_name(pool, at, cluster, kind)).then(|| StoredBackup {
             location: self.location.join(name),
             at,
             size_bytes,
@@ -212,9 +245,11 @@ impl Storage {
 }
 
 /// Returns `location` if it names a file, or else the newest backup of `pool` that it holds.
+/// Backups that are dated in the future are ignored.
 pub async fn resolve(
     location: &BackupLocation,
     pool: &PoolName,
+    now: Timestamp,
 ) -> Result<BackupLocation, Diagnostic> {
     let is_container = match location {
         BackupLocation::Path(path) => path.is_dir(),
@@ -225,8 +260,14 @@ pub async fn resolve(
         return Ok(location.clone());
     }
     let backups = Storage::open(location)?.list(pool).await?;
-    let newest = backups.into_iter().next().map(|it| it.location);
+    let is_past = |it: &&StoredBackup| it.at.duration_since(now) <= MAX_CLOCK_SKEW;
+    let newest = backups.iter().find(is_past).map(|it| it.location.clone());
     newest.ok_or_else(|| {
+        if !backups.is_empty() {
+            let message = format!("every backup of pool \"{pool}\" is dated in the future");
+            return Diagnostic::new(ErrorKind::FailedPrecondition, message)
+                .with_hint("check the captain's clock, or name a file with `--from`");
+        }
         Diagnostic::new(
             ErrorKind::NotFound,
             format!("{location} has no backup of pool \"{pool}\""),
@@ -251,8 +292,9 @@ pub(super) async fn get(location: &BackupLocation) -> Result<File, Diagnostic> {
     Ok(file)
 }
 
-fn file_name(pool: &PoolName, at: Timestamp, cluster: &str) -> String {
-    format!("{pool}-{}-{cluster}{SUFFIX}", at.strftime(TIME_FORMAT))
+fn file_name(pool: &PoolName, at: Timestamp, cluster: &str, kind: BackupKind) -> String {
+    let (time, suffix) = (at.strftime(TIME_FORMAT), kind.suffix());
+    format!("{pool}-{time}-{cluster}{suffix}")
 }
 
 fn s3(bucket: &str) -> AmazonS3Builder {

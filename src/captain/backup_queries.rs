@@ -68,9 +68,11 @@ fn answer<T: Transport>(
             Ok(CommandResult::Backups(backups))
         }),
         BackupQuery::Inspect(mut request) => {
+            let heartbeat = state.snapshot.captain.as_ref();
+            let now = heartbeat.map_or(state.started_at, |it| it.at);
             let holder = transfer::holder(state, &request.from);
             Box::pin(async move {
-                request.from = storage::resolve(&request.from, &request.pool).await?;
+                request.from = storage::resolve(&request.from, &request.pool, now).await?;
                 let (from, identity) = (&request.from, request.identity.as_deref());
                 let archive = transfer::open(&*transport, from, identity, holder.as_ref()).await?;
                 request.archive = Some(Box::new(archive.contents));

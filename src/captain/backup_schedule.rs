@@ -13,7 +13,10 @@ use tokio::{
 
 use super::state::ControllerState;
 use crate::{
-    backup::{self, storage::Storage},
+    backup::{
+        self,
+        storage::{BackupKind, Storage},
+    },
     model::{
         BackupFailure, BackupSettings, BackupTarget, Diagnostic, ErrorKind, Pool, PoolName, Role,
         RunId, ScheduleStatus, Script, ScriptVerb, Server, ServerName, StoredBackup,
@@ -27,6 +30,8 @@ const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_hours(1);
 /// Each backup takes a CPU core and temporary disk space on the captain's host.
 const MAX_CONCURRENT_BACKUPS: usize = 2;
+/// A backup that takes longer continues, but no longer delays those of other pools.
+const SLOT_TIME: SignedDuration = SignedDuration::from_mins(2);
 
 /// The stored backup and the error. There are both if only the retention failed.
 type Outcome = (Option<StoredBackup>, Option<Diagnostic>);
@@ -38,11 +43,19 @@ pub struct BackupSchedule {
 }
 
 impl BackupSchedule {
-    /// Continues from the status in the previous captain's heartbeat.
+    /// Continues from the status in the previous captain's heartbeat. An attempt that it left
+    /// unfinished counts as failed, because it may have crashed that captain.
     pub fn new(state: &ControllerState) -> Self {
         let previous = state.snapshot.captain.as_ref();
+        let mut status = previous.map(|it| it.backups.clone()).unwrap_or_default();
+        for status in status.values_mut().filter(|it| it.started.is_some()) {
+            let message = "the captain stopped during the backup";
+            let error = Diagnostic::new(ErrorKind::Cancelled, message)
+                .with_hint("if this recurs, check the captain's log and its memory limit");
+            finish_attempt(status, Some(error), state.started_at);
+        }
         Self {
-            status: previous.map(|it| it.backups.clone()).unwrap_or_default(),
+            status,
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
         }
@@ -64,6 +77,10 @@ impl BackupSchedule {
                 .is_some_and(|it| it.target == status.target)
         });
         let backed_up = self.collect(now);
+        let started = self.status.values().filter_map(|it| it.started);
+        let mut used_slots = started
+            .filter(|at| !has_passed(*at, SLOT_TIME, now))
+            .count();
         for pool in snapshot.fleet.pools.values() {
             let Some(settings) = &pool.backups else {
                 continue;
@@ -73,11 +90,12 @@ impl BackupSchedule {
                 target: settings.target.clone(),
                 since: now,
                 last: None,
+                started: None,
                 failure: None,
             });
             let is_running = self.running.values().any(|(name, _)| *name == pool.name);
             if is_running
-                || self.running.len() >= MAX_CONCURRENT_BACKUPS
+                || used_slots >= MAX_CONCURRENT_BACKUPS
                 || snapshot.stopped().is_some()
                 || !is_due(settings, status, now)
                 || is_replaced_by_run(state, pool)
@@ -89,6 +107,9 @@ impl BackupSchedule {
             if sources.is_empty() && now.duration_since(state.started_at).abs().as_mins() < 1 {
                 continue;
             }
+            // The heartbeat that follows this tick records the attempt for the next captain.
+            status.started = Some(now);
+            used_slots += 1;
             let task = take(
                 Arc::clone(transport),
                 sources,
@@ -119,24 +140,39 @@ impl BackupSchedule {
             });
             let Some(status) = status else { continue };
             status.last = stored.or(status.last.take());
-            let count = status.failure.as_ref().map_or(0, |it| it.count) + 1;
-            status.failure = error.map(|error| BackupFailure {
-                at: now,
-                count,
-                error,
-            });
+            finish_attempt(status, error, now);
         }
         backed_up
     }
 }
 
-/// A time in the future means that the clock was set back, and does not delay a backup.
+fn finish_attempt(status: &mut ScheduleStatus, error: Option<Diagnostic>, at: Timestamp) {
+    let count = status.failure.as_ref().map_or(0, |it| it.count) + 1;
+    status.started = None;
+    status.failure = error.map(|mut error| {
+        error.truncate();
+        BackupFailure { at, count, error }
+    });
+}
+
+/// A time in the future means that the clock was set back, and counts as long ago.
+fn has_passed(at: Timestamp, wait: SignedDuration, now: Timestamp) -> bool {
+    !(SignedDuration::ZERO..wait).contains(&now.duration_since(at))
+}
+
 fn is_due(settings: &BackupSettings, status: &ScheduleStatus, now: Timestamp) -> bool {
-    let has_passed =
-        |at: Timestamp, wait| !(SignedDuration::ZERO..wait).contains(&now.duration_since(at));
     let (last, failure) = (status.last.as_ref(), status.failure.as_ref());
-    last.is_none_or(|it| has_passed(it.at, settings.every))
-        && failure.is_none_or(|it| has_passed(it.at, RETRY_INTERVAL.min(settings.every)))
+    last.is_none_or(|it| has_passed(it.at, settings.every, now))
+        && failure.is_none_or(|it| has_passed(it.at, retry_delay(it, settings), now))
+}
+
+/// Doubles the delay for each failure, up to 160 minutes, if the last attempt ended with its
+/// captain. The pool's interval does not shorten that, because a crash affects all pools.
+fn retry_delay(failure: &BackupFailure, settings: &BackupSettings) -> SignedDuration {
+    match failure.error.kind {
+        ErrorKind::Cancelled => RETRY_INTERVAL * (1_i32 << (failure.count.clamp(1, 6) - 1)),
+        _ => RETRY_INTERVAL.min(settings.every),
+    }
 }
 
 /// Whether an open run creates, destroys or restores the cluster, which has no data worth keeping
@@ -190,7 +226,8 @@ async fn take<T: Transport>(
     )
     .with_hint(format!("see `pooldeck pool show {pool}`"));
     for (server, mut script, unit) in sources {
-        let taken = backup::take(transport, &server, &script, target, (&pool, now));
+        let name = (&pool, now, BackupKind::Scheduled);
+        let taken = backup::take(transport, &server, &script, target, name);
         let receipt = match timeout(ATTEMPT_TIMEOUT, taken).await {
             Ok(Ok(receipt)) => receipt,
             Ok(Err(failure)) => {

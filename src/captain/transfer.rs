@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::state::ControllerState;
 use crate::{
-    backup::{self, Archive, Source},
+    backup::{self, Archive, Source, storage::BackupKind},
     download::Downloader,
     model::{
         BackupLocation, Diagnostic, ErrorKind, PoolName, Script, ScriptVerb, Server, checksum,
@@ -64,7 +64,8 @@ pub async fn run<T: Transport>(
     };
     match transfer {
         Transfer::Store(target) => {
-            let receipt = backup::take(transport, server, &fetch, target, (pool, now)).await?;
+            let name = (pool, now, BackupKind::Manual);
+            let receipt = backup::take(transport, server, &fetch, target, name).await?;
             receipt.attach(script);
             let (location, size) = (receipt.backup.location, receipt.backup.size_bytes);
             Ok(format!("stored and verified {location} ({size} bytes)"))

@@ -256,6 +256,9 @@ pub struct ScheduleStatus {
     /// When a captain first saw this target.
     pub since: Timestamp,
     pub last: Option<StoredBackup>,
+    /// When the attempt in progress started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started: Option<Timestamp>,
     /// Set if the latest attempt failed.
     pub failure: Option<BackupFailure>,
 }

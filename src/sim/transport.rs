@@ -140,7 +140,9 @@ impl Transport for Simulator {
         let sent = steps::transfer(self, &ScriptCall::new(&server.name, script), received).await;
         match (Self::respond(server, &session, sent)?, stream) {
             (Err(failure), _) => return Ok(failure),
-            (Ok(data), Stream::Download(sink)) => sink.write_all(&data).map_err(local_error)?,
+            (Ok(data), Stream::Download { sink, .. }) => {
+                sink.write_all(&data).map_err(local_error)?
+            }
             (Ok(_), Stream::Upload(_)) => (),
         }
         Ok(ScriptOutput {

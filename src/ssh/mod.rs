@@ -79,7 +79,11 @@ pub struct ProbeOutput {
 /// The local end of a [`Transport::transfer`]. Its calls should block no longer than a local disk.
 pub enum Stream<'a> {
     /// Receives the script's standard output, after a first line that gives its size in bytes.
-    Download(&'a mut (dyn io::Write + Send)),
+    Download {
+        sink: &'a mut (dyn io::Write + Send),
+        /// The transfer fails at once if the script announces more.
+        max_bytes: u64,
+    },
     /// Is copied to the script's standard input. The script gets no end of file, so it must know
     /// the size.
     Upload(&'a mut (dyn io::Read + Send)),

@@ -29,6 +29,9 @@ const MAX_STDERR_BYTES: usize = 4 * 1024;
 /// How long to wait for a session to close before releasing its permit anyway.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a download may send nothing once it has announced its size.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+
 /// Timeout for starting a root shell, including the wait for other sudo calls.
 const ELEVATE_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -173,17 +176,21 @@ impl<'a> RemoteCommand<'a> {
         let mut output = Vec::new();
         let copied = match stream {
             Stream::Upload(source) => self.send(source).await,
-            Stream::Download(sink) => {
+            Stream::Download { sink, max_bytes } => {
                 let header = self.line().await.unwrap_or_default();
                 // A script that fails prints no size, and the exit code follows this newline.
                 let size = header.parse().inspect_err(|_| output.push(b'\n'));
-                self.receive(size.unwrap_or(0), sink).await
+                self.receive(size.unwrap_or(0), max_bytes, sink).await
             }
         };
         copied.map_err(|cause| {
+            let hint = match cause.kind() {
+                io::ErrorKind::TimedOut => "check the server's load and its network connection",
+                _ => "check the free space in /var/tmp on the captain's host",
+            };
             let error = Diagnostic::new(ErrorKind::Io, "failed to copy the data")
                 .with_cause(cause)
-                .with_hint("check the free space in /var/tmp on the captain's host");
+                .with_hint(hint);
             TransportError::new(ConnectErrorKind::InvalidResponse, error)
         })?;
         let (code, _, stderr) = self.finish(output, MAX_STDERR_BYTES).await?;
@@ -209,11 +216,28 @@ impl<'a> RemoteCommand<'a> {
         }
     }
 
-    /// Returns only errors of `sink`. If the data ends early, so does the rest of the output.
-    async fn receive(&mut self, size: u64, sink: &mut (dyn io::Write + Send)) -> io::Result<()> {
+    /// Fails if `size` is too large, the data stalls or `sink` fails. If the data ends early, so does
+    /// the rest of the output.
+    async fn receive(
+        &mut self,
+        size: u64,
+        max_bytes: u64,
+        sink: &mut (dyn io::Write + Send),
+    ) -> io::Result<()> {
+        if size > max_bytes {
+            let message = format!("its size of {size} bytes exceeds the limit of {max_bytes}");
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+        }
+        let stalled = |_| {
+            let message = format!("no data for {}s", STALL_TIMEOUT.as_secs());
+            io::Error::new(io::ErrorKind::TimedOut, message)
+        };
         let mut data = (&mut self.output).take(size);
         let mut chunk = vec![0; CHUNK_BYTES];
-        while let Ok(count @ 1..) = data.read(&mut chunk).await {
+        while let Ok(count @ 1..) = timeout(STALL_TIMEOUT, data.read(&mut chunk))
+            .await
+            .map_err(stalled)?
+        {
             sink.write_all(&chunk[..count])?;
         }
         Ok(())

@@ -1,5 +1,7 @@
 //! Verification of unencrypted archives. Anyone with the public key can forge one.
 
+use std::io::Write;
+
 use flate2::{Compression, write::GzEncoder};
 use pooldeck::backup::archive::{inspect, sha256};
 use tar::{Builder, EntryType, Header};
@@ -40,4 +42,32 @@ fn backup_with_unsafe_unlisted_altered_or_missing_files_is_rejected() {
         assert_eq!(rejection(entries, sums), "checksum mismatch for etcd.db");
     }
     assert_eq!(rejection(&snapshot, &right), "pool.json is missing");
+}
+
+#[test]
+fn archive_bombs_are_rejected_before_they_are_unpacked() {
+    let entries = vec![("web/pki", EntryType::Directory); 1000];
+    let expected = "the number of entries exceeds the limit of 1000";
+    assert_eq!(rejection(&entries, ""), expected);
+    let header = |kind, size| {
+        let mut header = Header::new_gnu();
+        header.set_path("web/etcd.db").unwrap();
+        header.set_entry_type(kind);
+        header.set_size(size);
+        header.set_cksum();
+        header.as_bytes().to_vec()
+    };
+    for (start, part) in [
+        (header(EntryType::GNULongName, 1 << 30), "an entry's header"),
+        (header(EntryType::XHeader, 1 << 30), "an entry's header"),
+        (header(EntryType::Directory, 1 << 30), "an entry's header"),
+        (header(EntryType::Regular, 1 << 40), "the unpacked size"),
+        (Vec::new(), "the padding"),
+    ] {
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::none());
+        gzip.write_all(&[start, vec![0; 2 << 20]].concat()).unwrap();
+        let error = inspect(&gzip.finish().unwrap()[..]).unwrap_err();
+        let cause = error.cause.unwrap();
+        assert!(cause.starts_with(&format!("{part} exceeds")), "{cause}");
+    }
 }

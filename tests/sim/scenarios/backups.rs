@@ -7,7 +7,7 @@ use pooldeck::{
     backup::{Archive, Source},
     model::{BackupLocation, BackupSettings, BackupStatus, Role, ScriptVerb, ServerName},
     run::Outcome,
-    sim::{ScriptFault, prng::CANARY},
+    sim::{LinkFault, ScriptFault, prng::CANARY},
     status::{AlertKind, FleetStatus},
     store::{
         command::{BackupQuery, CommandKind, CommandResult},
@@ -31,8 +31,12 @@ fn control_plane(site: &TestSite) -> ServerName {
 
 /// Backs up `web` every minute and keeps two backups.
 async fn schedule(site: &TestSite, dir: &BackupDir) {
+    schedule_pool(site, dir, "web").await;
+}
+
+async fn schedule_pool(site: &TestSite, dir: &BackupDir, pool: &str) {
     let update = MetadataUpdate::Backups {
-        pool: "web".parse().unwrap(),
+        pool: pool.parse().unwrap(),
         settings: Some(BackupSettings {
             target: dir.target.clone(),
             every: SignedDuration::from_mins(1),
@@ -164,4 +168,89 @@ async fn failing_schedule_keeps_old_backups_and_raises_an_alert() {
     tokio::time::sleep(Duration::from_mins(3)).await;
     let alert = backup_alert(&site).unwrap();
     assert!(alert.starts_with("backup overdue"), "{alert}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn manual_and_future_backups_do_not_displace_scheduled_ones() {
+    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let captain = site.captain();
+    schedule(&site, &dir).await;
+    let first = next_scheduled(&site).await.to_string();
+    let cluster_and_suffix = first.rsplit('-').next().unwrap();
+    let future = ["2030", "2031"].map(|year| {
+        let file = dir
+            .path()
+            .join(format!("web-{year}0101T000000Z-{cluster_and_suffix}"));
+        fs::copy(&first, &file).unwrap();
+        file
+    });
+    let previous = next_scheduled(&site).await;
+    for _ in 0..3 {
+        let run = site.start(dir.request("web")).await;
+        assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    }
+    assert_eq!(last_scheduled(&site.snapshot()), Some(previous.clone()));
+    let latest = next_scheduled(&site).await;
+
+    let files = dir.files().into_iter().map(BackupLocation::Path);
+    let (manual, others): (Vec<_>, Vec<_>) =
+        files.partition(|it| it.to_string().contains(".manual."));
+    assert_eq!(manual.len(), 2);
+    assert_eq!(others[..2], [previous, latest.clone()]);
+    assert_eq!(others[2..], future.map(BackupLocation::Path));
+    assert_eq!(site.inspect(dir.restore("web")).await.unwrap().from, latest);
+    captain.abort();
+}
+
+/// Waits until the heartbeat shows that this many scheduled backups are in progress.
+async fn wait_for_attempts(site: &TestSite, count: usize) {
+    site.wait_until("attempts", |snapshot| {
+        let backups = snapshot.captain.as_ref()?.backups.values();
+        (backups.filter(|it| it.started.is_some()).count() == count).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn crash_during_a_scheduled_backup_delays_the_next_attempt() {
+    let (site, dir) = (Scenario::Reboot.setup().await, BackupDir::new());
+    let captain = site.captain();
+    let server = control_plane(&site);
+    site.sim
+        .set_link_fault(&server, Some(LinkFault::Slow(5000)));
+    schedule(&site, &dir).await;
+    wait_for_attempts(&site, 1).await;
+    captain.abort();
+    let crashed_at = site.sim.clock.now();
+    site.sim.set_link_fault(&server, None);
+
+    let captain = site.captain();
+    let alert = site.wait_until("alert", |_| backup_alert(&site)).await;
+    assert!(alert.contains("stopped during the backup"), "{alert}");
+    next_scheduled(&site).await;
+    assert!(site.sim.clock.now().duration_since(crashed_at).as_mins() >= 5);
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_backups_do_not_hold_up_other_pools() {
+    let (site, dir) = (TestSite::new(18, 3), BackupDir::new());
+    let captain = site.captain();
+    site.plan(&dir.request("lab")).await.unwrap();
+    for name in ["web", "batch"] {
+        for (server, _) in site.pool(name).unwrap().with_role(Role::ControlPlane) {
+            let stall = LinkFault::Slow(3_000_000);
+            site.sim.set_link_fault(server, Some(stall));
+        }
+        schedule_pool(&site, &dir, name).await;
+    }
+    wait_for_attempts(&site, 2).await;
+    let stalled_at = site.sim.clock.now();
+    schedule_pool(&site, &dir, "lab").await;
+    let backup = site.wait_until("backup", |snapshot| {
+        snapshot.captain.as_ref()?.backups.get("lab")?.last.clone()
+    });
+    assert!(backup.await.at.duration_since(stalled_at).as_mins() < 3);
+    wait_for_attempts(&site, 2).await;
+    captain.abort();
 }
