@@ -76,17 +76,26 @@ remove_images() {
     # shellcheck disable=SC2086 # word splitting is intended
     timeout 300 ctr -n k8s.io images rm --sync $images >/dev/null || retry_later 'failed to remove container images'
 }
-# Prints the mounts of volumes, sandboxes and containers. /var/lib/kubelet itself may be a separate disk and stays mounted.
+# Prints the kubelet's directory without symlinks, as the kernel names it in /proc/mounts.
+kubelet_dir() { realpath -m /var/lib/kubelet; }
+# Prints the mounts below the kubelet's directory, which may itself be a separate disk and stays mounted.
+# Like /proc/mounts, it writes a backslash, a space and a tab as octal escapes.
+volume_mounts() {
+    prefix=$(kubelet_dir | sed 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g')/ awk 'index($2, ENVIRON["prefix"]) == 1 {print $2}' /proc/mounts
+}
+# Prints the mounts of volumes, sandboxes and containers.
 # containerd can leave the root file system of a deleted container mounted.
 pod_mounts() {
-    awk '$2 ~ "^(/var/lib/kubelet/.|/run/netns/cni-|/run/containerd/io.containerd.(runtime.v2.task/k8s.io|grpc.v1.cri)/)" {print $2}' /proc/mounts
+    volume_mounts
+    awk '$2 ~ "^(/run/netns/cni-|/run/containerd/io.containerd.(runtime.v2.task/k8s.io|grpc.v1.cri)/)" {print $2}' /proc/mounts
 }
 remove_mounts() {
     # Deepest first.
-    pod_mounts | sort -r | while read -r mount; do
+    pod_mounts | sort -r | sed 's/\\/\\0/g' | while read -r mount; do
+        mount=$(printf %b "$mount")
         timeout 20 umount "$mount" 2>/dev/null || timeout 20 umount -l "$mount" || say "failed to unmount $mount" >&2
     done
-    ! grep -qE ' /var/lib/kubelet/[^ ]' /proc/mounts || retry_later 'volumes are still mounted under /var/lib/kubelet' 'unmount them; no files are deleted until then'
+    [ -z "$(volume_mounts)" ] || retry_later 'volumes are still mounted under /var/lib/kubelet' 'unmount them; no files are deleted until then'
     rm -f /run/netns/cni-*
 }
 remove_interfaces() {
@@ -121,7 +130,7 @@ remove_cni_addons() {
 }
 remove_files() {
     rm -rf /etc/kubernetes /var/lib/cni /run/flannel /var/log/pods /var/log/containers /var/log/kube-apiserver
-    [ ! -d /var/lib/kubelet ] || find /var/lib/kubelet -xdev -mindepth 1 -delete
+    [ ! -d /var/lib/kubelet ] || find "$(kubelet_dir)" -xdev -mindepth 1 -delete
     # The CNI plugin leaves its configuration and cluster credentials here. Preflight verified
     # that the directory was empty before the server joined.
     [ ! -d /etc/cni/net.d ] || ! has_marker kubernetes || find /etc/cni/net.d -mindepth 1 -delete
