@@ -3,8 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod cleanup_script;
 #[cfg(feature = "etcd")]
 mod etcd;
+mod hostile_node;
 mod k8s_watch;
 mod notifications;
 #[path = "../support/pty.rs"]

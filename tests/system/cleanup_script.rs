@@ -1,0 +1,58 @@
+//! Runs the deletions of `cleanup-lib.sh` in a throwaway root with its own mounts.
+
+use std::{fs, process::Command};
+
+/// Mounts the host's programs read-only in the directory `$1`, and runs `/test.sh` there.
+const ENTER_ROOT: &str = r#"
+set -e
+cd "$1"
+mkdir -p usr proc dev etc/alternatives var
+for dir in usr etc/alternatives; do [ ! -d "/$dir" ] || mount --bind -o ro "/$dir" "$dir"; done
+for link in bin sbin lib lib64; do ln -s "usr/$link" "$link"; done
+: >dev/null
+mount --rbind /proc proc
+exec chroot . sh /test.sh
+"#;
+
+/// Creates the kubelet's directory with `layout`, mounts a local volume in it and cleans up.
+/// Returns the exit code, and whether the volume's file and the kubelet's file remain.
+fn clean_up(layout: &str, fakes: &str) -> (Option<i32>, [bool; 2]) {
+    let root = tempfile::tempdir().unwrap();
+    let libraries = ["lib", "cleanup-lib"].map(|name| pooldeck::steps::source(name).unwrap());
+    let script = format!(
+        "{}
+        set -e
+        {layout}
+        mkdir -p /data/pv /var/lib/kubelet/pods/u/volume
+        touch /data/pv/db /var/lib/kubelet/config.yaml
+        mount --bind /data/pv /var/lib/kubelet/pods/u/volume
+        trap '[ ! -e /var/lib/kubelet/config.yaml ] || touch /kubelet-file-remains' EXIT
+        {fakes}
+        remove_mounts
+        remove_files",
+        libraries.join("\n")
+    );
+    fs::write(root.path().join("test.sh"), script).unwrap();
+    let mut unshare = Command::new("unshare");
+    if !rustix::process::geteuid().is_root() {
+        unshare.arg("--map-root-user");
+    }
+    unshare.args(["--mount", "sh", "-c", ENTER_ROOT, "sh"]);
+    let status = unshare.arg(root.path()).status().unwrap();
+    let remains = ["data/pv/db", "kubelet-file-remains"].map(|it| root.path().join(it).exists());
+    (status.code(), remains)
+}
+
+#[test]
+fn mounted_volume_survives_behind_any_symlink() {
+    for layout in [
+        "mkdir /var/lib",
+        "mkdir -p /data/lib; ln -s /data/lib /var/lib",
+        "mkdir -p /var/lib '/data/a b'; ln -s '/data/a b' /var/lib/kubelet",
+    ] {
+        assert_eq!(clean_up(layout, ""), (Some(0), [true, false]), "{layout}");
+        let umount_fails = "timeout() { false; }";
+        let result = clean_up(layout, umount_fails);
+        assert_eq!(result, (Some(75), [true, true]), "{layout}");
+    }
+}
