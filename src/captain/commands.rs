@@ -13,8 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     automation, cache_writer::CacheWriter, inspections::Inspections, jobs::Job, logs::Collection,
-    options::ControllerOptions, power::PowerControl, prober::Prober, state::ControllerState,
-    transfer, vms::VmControl,
+    options::ControllerOptions, power::PowerControl, prober::Prober, retention,
+    state::ControllerState, transfer, vms::VmControl,
 };
 use crate::{
     automation::Scanner,
@@ -107,12 +107,16 @@ impl CommandQueue {
                     .reject(&key, error.with_hint("run the command again"))?;
                 continue;
             }
-            match permit(&handler.state.conditions(), &command) {
+            let handled = match permit(&handler.state.conditions(), &command) {
                 // A hold cannot undo an external effect, so its result is still reported.
-                Err(reason) if !has_started => handler.state.reject(&key, reason)?,
-                _ => {
-                    handler.advance(&key, &command, self.0.entry(key.clone()).or_default(), now)?
+                Err(reason) if !has_started => handler.state.reject(&key, reason),
+                _ => handler.advance(&key, &command, self.0.entry(key.clone()).or_default(), now),
+            };
+            match handled {
+                Err(error @ StoreError::TooLarge { .. }) => {
+                    retention::reject_oversized(handler.state, &key, error)?
                 }
+                handled => handled?,
             }
         }
         Ok(())
@@ -220,7 +224,7 @@ impl<T: Transport> Handler<'_, T> {
                     BackupQuery::List { .. } => JobKind::BackupListing,
                     BackupQuery::Inspect(_) => JobKind::BackupInspection,
                 };
-                let work = read_backups(self.state, Arc::clone(self.transport), query.clone());
+                let work = read_backups(self.state, Arc::clone(self.transport), query.clone(), now);
                 progress.job = self.state.start_job(kind, work);
                 Ok(())
             }
@@ -525,6 +529,7 @@ fn read_backups<T: Transport>(
     state: &ControllerState,
     transport: Arc<T>,
     query: BackupQuery,
+    now: Timestamp,
 ) -> BoxFuture<'static, Result<Answer, Diagnostic>> {
     match query {
         BackupQuery::List { pool, location } => Box::pin(async move {
@@ -534,7 +539,7 @@ fn read_backups<T: Transport>(
         BackupQuery::Inspect(mut request) => {
             let holder = transfer::holder(state, &request.from);
             Box::pin(async move {
-                request.from = storage::resolve(&request.from, &request.pool).await?;
+                request.from = storage::resolve(&request.from, &request.pool, now).await?;
                 let (from, identity) = (&request.from, request.identity.as_deref());
                 let archive = transfer::open(&*transport, from, identity, holder.as_ref()).await?;
                 request.archive = Some(Box::new(archive.contents));

@@ -214,6 +214,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
                 }
                 // A conflict has already refreshed the snapshot; the next tick retries.
                 Ok(None) | Err(StoreError::Conflict(_)) => (),
+                // One pool's data must not stop the captain of all pools.
+                Err(error @ StoreError::TooLarge { .. }) => tracing::warn!("{error}"),
                 Err(error @ StoreError::Full { .. }) => {
                     return self.wait_for_disk_space(error, signals).await;
                 }
@@ -340,9 +342,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         }
         expiry::prune_commands(&mut self.state, now)?;
         expiry::prune_notes(&mut self.state, now)?;
-        if self.engine.is_idle() {
-            retention::prune_one_run(&mut self.state, self.options.retention)?;
-        }
+        retention::prune_one_run(&mut self.state, self.options.retention)?;
         self.backup
             .tick(&self.state, &self.transport, &self.options.holder, now);
         let backed_up =

@@ -19,7 +19,6 @@ const fn limits(kind: JobKind) -> (usize, Duration) {
     use JobKind as Kind;
     let (count, seconds) = match kind {
         // Each takes a CPU core, and memory or temporary disk space on the captain's host.
-        Kind::ScheduledBackup => (2, 6 * 3600),
         Kind::BackupInspection => (2, 45 * 60),
         Kind::LogCollection => (2, 6 * 60),
         Kind::BackupListing | Kind::DownloadCheck => (8, 45 * 60),
@@ -27,6 +26,8 @@ const fn limits(kind: JobKind) -> (usize, Duration) {
         Kind::ManualUpload | Kind::CertificateApproval => (8, 10 * 60),
         // Each pool has at most two.
         Kind::StateBackup => (Semaphore::MAX_PERMITS, 10 * 60),
+        // Each pool has at most one, and the schedule staggers them.
+        Kind::ScheduledBackup => (Semaphore::MAX_PERMITS, 6 * 3600),
         Kind::BmcQuery => (64, 10 * 60),
         // This expires before a command's client stops waiting.
         Kind::ProxmoxQuery => (16, 35),

@@ -8,7 +8,7 @@ use pooldeck::{
     recovery::BackupFile,
     run::Outcome,
     sim::ScriptFault,
-    store::{change::Change, metadata::maintenance_key},
+    store::metadata::maintenance_key,
 };
 
 use super::{interference::edit_inventory, recovery::recover_store};
@@ -61,8 +61,11 @@ fn site_with_backups() -> TestSite {
 }
 
 fn stop(site: &TestSite) {
-    let (change, now) = (Change::Stop { all: false }, site.sim.clock.now());
-    change.commit(&*site.store, "ops1", now).unwrap();
+    let (change, now) = (
+        pooldeck::store::command::CommandKind::Stop { all: false },
+        site.sim.clock.now(),
+    );
+    pooldeck::client::send(&*site.store, &"ops1".into(), change, now).unwrap();
 }
 
 async fn await_error(site: &TestSite, wanted: bool) {

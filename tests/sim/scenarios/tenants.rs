@@ -11,7 +11,6 @@ use pooldeck::{
     plan::Request,
     run::Outcome,
     store::{
-        change::Change,
         decision::DecisionState::{Blocked, Idle},
         record::key,
     },
@@ -19,9 +18,9 @@ use pooldeck::{
 
 use crate::support::site::{TestSite, create, resize};
 
-fn apply(site: &TestSite, change: &Change) {
+fn apply(site: &TestSite, change: pooldeck::store::command::CommandKind) {
     let now = site.sim.clock.now();
-    change.commit(&*site.store, "ops1", now).unwrap();
+    pooldeck::client::send(&*site.store, &"ops1".into(), change, now).unwrap();
 }
 
 /// Creates an operator token for `shop*`, and waits until the captain has seen it.
@@ -34,7 +33,10 @@ async fn shop_token(site: &TestSite) -> Token {
         expires: site.sim.clock.now(),
         sha256: String::new(),
     };
-    apply(site, &Change::CreateToken(token.clone()));
+    apply(
+        site,
+        pooldeck::store::command::CommandKind::CreateToken(token.clone()),
+    );
     site.wait_until("the tenancy is recorded", |it| {
         (!it.fleet.tenancies.is_empty()).then_some(())
     })
@@ -141,7 +143,10 @@ async fn server_of_a_revoked_token_stays_in_its_scope_until_released() {
     let site = TestSite::uniform(&[("shop", 3), ("web", 2)], 0);
     site.captain();
     let token = shop_token(&site).await;
-    apply(&site, &Change::RevokeToken(token.name));
+    apply(
+        &site,
+        pooldeck::store::command::CommandKind::RevokeToken(token.name),
+    );
     let server = remove_worker(&site, "shop").await;
     let moved = Move {
         server: site.workers("shop").remove(0),
@@ -180,7 +185,10 @@ async fn server_that_joins_after_a_revocation_is_restricted_and_its_old_data_is_
     let site = TestSite::uniform(&[("shop", 1), ("web", 2)], 0);
     site.captain();
     let token = shop_token(&site).await;
-    apply(&site, &Change::RevokeToken(token.name));
+    apply(
+        &site,
+        pooldeck::store::command::CommandKind::RevokeToken(token.name),
+    );
     let server = remove_worker(&site, "web").await;
     let request = change("shop", &[&server], &[]);
     let cautions = site.plan(&request).await.unwrap().summary.cautions;
