@@ -11,7 +11,7 @@ use std::{
 use pooldeck::{
     captain,
     cli::{self, Cli, CliCommand, CliContext},
-    declarative::PoolFile,
+    client::declarative::PoolFile,
     wall::feed::FeedMessage,
 };
 

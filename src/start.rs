@@ -18,11 +18,13 @@ use pooldeck::{
         self, CaptainArgs, CliContext, CliError, CliExit, CliResult, DemoArgs, DisplayFlags,
         ListenArgs, RecoverArgs, WallArgs, session,
     },
-    k8s::watch::KubeApi,
+    external::{
+        k8s::watch::KubeApi,
+        ssh::openssh::{OpenSsh, SshOptions},
+    },
     model::{Diagnostic, ErrorKind, token::TokenRole},
-    recovery::collect,
+    services::recovery::collect,
     sim::demo::{self, DemoOptions},
-    ssh::openssh::{OpenSsh, SshOptions},
     status::time_zone,
     store::{
         Store,
@@ -200,7 +202,7 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     // Fails only if a subscriber is already installed.
     drop(
         tracing_subscriber::fmt()
-            .with_env_filter("pooldeck=warn,pooldeck::access=info")
+            .with_env_filter("pooldeck=warn,pooldeck::client::access=info")
             .with_writer(io::stderr)
             .try_init(),
     );

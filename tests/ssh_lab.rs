@@ -15,14 +15,14 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck::{
-    model::{
-        ConnectErrorKind, ExpectedHardware, FileLocation, Repos, Script, ScriptVerb, Server,
-        SshAccess,
-    },
-    ssh::{
+    external::ssh::{
         Transport, UnitName, UnitState,
         openssh::{OpenSsh, SshOptions},
         probe, scripts,
+    },
+    model::{
+        ConnectErrorKind, ExpectedHardware, FileLocation, Repos, Script, ScriptVerb, Server,
+        SshAccess,
     },
 };
 use secrecy::SecretString;

@@ -71,7 +71,7 @@ all_pods() {
 {{if and (ne $owner "DaemonSet") (not $mirror)}}{{.metadata.namespace}} {{.metadata.name}} {{.metadata.uid}} {{if .metadata.deletionTimestamp}}terminating,{{or .metadata.deletionGracePeriodSeconds 0}},{{.metadata.deletionTimestamp}}{{range .metadata.finalizers}},{{.}}{{end}}{{else if $finished}}evict{{else if $recreated}}recreated{{else if $volume}}volume{{else if eq $owner ""}}bare{{else if $local}}local{{else}}evict{{end}} {{if $owner}}{{urlquery $owner}} {{urlquery $ownerName}} {{$hash}}{{else}}Pod {{.metadata.name}}{{end}}
 {{end}}{{end}}'
 }
-# Prints the quoted PVC names of node-local volumes. Keep the rule in sync with src/k8s/volumes.rs.
+# Prints the quoted PVC names of node-local volumes. Keep the rule in sync with src/external/k8s/volumes.rs.
 local_claims() {
     k get pv -o go-template='{{range .items}}{{$here := false}}{{if or .spec.hostPath .spec.local}}{{$here = true}}{{end -}}
 {{with .spec.nodeAffinity.required.nodeSelectorTerms}}{{if eq (len .) 1}}{{range (index . 0).matchExpressions}}{{if and (eq .operator "In") (eq (print .values) "['"$POOLDECK_NODE"']")}}{{$here = true}}{{end}}{{end}}{{end}}{{end -}}

@@ -8,7 +8,7 @@ use std::{
 };
 
 use pooldeck::{
-    k8s::{ClusterApi, WatchError, watch::stream_snapshots},
+    external::k8s::{ClusterApi, WatchError, watch::stream_snapshots},
     model::{ClusterStatus, Pool, Role, Server},
 };
 use secrecy::SecretString;

@@ -7,8 +7,8 @@ use axum::{
 };
 
 use crate::{
-    cli::json::ErrorsJson,
     client::STANDBY_HEADER,
+    json::ErrorsJson,
     model::{Diagnostic, ErrorKind},
     store::StoreError,
 };

@@ -20,13 +20,11 @@ use super::{
     service::{Call, Service},
 };
 use crate::{
-    cli::{
-        events::{describe, state},
-        json::{ErrorsJson, RunDetailJson},
-    },
     client,
+    json::{ErrorsJson, RunDetailJson},
     model::RunId,
     run::{Event, EventKind, Run},
+    status::events::{describe, state},
     store::Revision,
 };
 

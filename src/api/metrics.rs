@@ -11,13 +11,12 @@ use prometheus_client::{
 
 use super::{error::ApiResult, service::Service, view::View};
 use crate::{
-    cli::events::state,
     commands::Visibility,
     model::{
         BackupStatus, Diagnostic, ErrorKind,
         token::{Token, TokenRole},
     },
-    status::{Health, PoolRow, PoolState, Total, certificate_expiries},
+    status::{Health, PoolRow, PoolState, Total, certificate_expiries, events::state},
 };
 
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -4,7 +4,7 @@ use schemars::{SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
 use super::route::{Route, RouteDoc};
-use crate::cli::json::ErrorsJson;
+use crate::json::ErrorsJson;
 
 const ERRORS: [(&str, &str); 9] = [
     ("400", "The request is malformed or invalid"),

@@ -17,9 +17,9 @@ use super::{
     view::lock,
 };
 use crate::{
-    cli::json::{OperationJson, PlanJson},
     client,
     commands::Intent,
+    json::{OperationJson, PlanJson},
     model::{Diagnostic, ErrorKind, Note, name::TokenName},
     plan::{Plan, Request},
     store::{

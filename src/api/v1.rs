@@ -20,8 +20,8 @@ use super::{
     service::Call,
 };
 use crate::{
-    access::{GrantListJson, KubeconfigJson, PoolAccess},
-    cli::json::{
+    client::access::{GrantListJson, KubeconfigJson, PoolAccess},
+    json::{
         AlertListJson, HistoryJson, PoolDetailJson, PoolListJson, RunDetailJson, RunListJson,
         ServerDetailJson, ServerListJson, TokenJson,
     },

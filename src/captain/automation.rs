@@ -6,10 +6,10 @@ use jiff::Timestamp;
 
 use super::state::ControllerState;
 use crate::{
-    automation::Scanner,
     model::{Actor, Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
     plan::{Confirmation, plan},
     rules::hold::{Hold, JobKind},
+    services::automation::Scanner,
     store::{
         Commit, StoreError,
         audit::AuditEntry,

@@ -10,9 +10,12 @@ use tokio::time::timeout;
 
 use super::{jobs::Job, state::ControllerState};
 use crate::{
-    backup::{
-        self,
-        storage::{BackupKind, Storage},
+    external::{
+        backup::{
+            self,
+            storage::{BackupKind, Storage},
+        },
+        ssh::{Transport, UnitName, upload::run_upload},
     },
     model::{
         BackupFailure, BackupSettings, BackupTarget, Diagnostic, ErrorKind, Pool, PoolName, Role,
@@ -20,7 +23,6 @@ use crate::{
     },
     plan::{self, RunsOn},
     rules::hold::JobKind,
-    ssh::{Transport, UnitName, upload::run_upload},
 };
 
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(5);

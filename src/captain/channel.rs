@@ -4,13 +4,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{fence::FenceOutcome, prober::ProbeResult};
 use crate::{
+    external::ssh::TransportError,
     model::{
         ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName,
         control_plane::Inspection, script_output,
     },
     plan::StepId,
     run::{EventKind, Job},
-    ssh::TransportError,
 };
 
 /// A message for the event loop.

@@ -11,14 +11,16 @@ use tokio::{
 
 use super::{channel::ControllerInput, state::ControllerState};
 use crate::{
-    k8s::{ClusterApi, WatchError},
+    external::{
+        k8s::{ClusterApi, WatchError},
+        ssh::Transport,
+    },
     model::{
         FileLocation, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName,
         error::truncate,
     },
     plan::RunsOn,
     run::Run,
-    ssh::Transport,
     store::Revision,
 };
 

@@ -17,16 +17,18 @@ use super::{
     state::ControllerState, transfer, vms::VmControl,
 };
 use crate::{
-    automation::Scanner,
-    backup::storage::{self, Storage},
     commands::{Work, permit},
+    external::{
+        backup::storage::{self, Storage},
+        ssh::Transport,
+    },
     model::{
         Diagnostic, ErrorKind, PoolName, ServerName, control_plane::Inspection, logs::LogManifest,
         power::PowerAction, token::TokenRole,
     },
     plan::Plan,
     rules::hold::JobKind,
-    ssh::Transport,
+    services::automation::Scanner,
     store::{
         Commit, StoreError,
         command::{BackupQuery, CONFIRM_PROBE_TIMEOUT, Command, CommandKind, CommandResult},

@@ -38,17 +38,18 @@ use super::{
     workload_outcome,
 };
 use crate::{
-    automation::Scanner,
-    k8s::ClusterApi,
+    external::{
+        k8s::ClusterApi,
+        ssh::{Transport, TransportError},
+    },
     model::{
         BootId, Bytes, ClusterStatus, Diagnostic, Epoch, ErrorKind, MachineId, PoolName, RunId,
         ScriptVerb, ServerName, ServerStatus,
     },
-    notifications::Notifier,
     plan::Site,
     rules::hold::{Hold, JobKind},
     run::{Direction, EventKind, Run},
-    ssh::{Transport, TransportError},
+    services::{automation::Scanner, notifications::Notifier},
     store::{
         FREE_TO_COMMIT, Store, StoreError,
         heartbeat::{ControllerStatus, GatewayStatus},

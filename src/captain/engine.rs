@@ -23,7 +23,7 @@ use super::{
     transfer,
 };
 use crate::{
-    download::Downloader,
+    external::{download::Downloader, ssh::Transport},
     model::{
         RunId, Script, ScriptVerb, Server, ServerName,
         control_plane::ControlPlaneStatus,
@@ -31,7 +31,6 @@ use crate::{
     },
     plan::{Action, RunsOn, Step, StepId, policy::Transfer, script},
     run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepState},
-    ssh::Transport,
     steps::NodeEffect,
     store::Revision,
 };

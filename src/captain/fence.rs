@@ -12,10 +12,10 @@ use tokio::{
 
 use super::{channel::ControllerInput, options::ControllerOptions, state::ControllerState};
 use crate::{
+    external::ssh::{Transport, UnitName, UnitState},
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit, script_output::diagnose},
     plan::{RunsOn, script::RunEnv},
     run::Run,
-    ssh::{Transport, UnitName, UnitState},
     store::{Commit, StoreError, json, record::key::RECOVERED},
 };
 

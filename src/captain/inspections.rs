@@ -11,12 +11,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{channel::ControllerInput, state::ControllerState};
 use crate::{
+    external::ssh::Transport,
     model::{
         Pool, PoolName, Role, Script, Server,
         control_plane::{ControlPlaneStatus, Inspection},
         health::{FaultKind, INSPECTION_INTERVAL},
     },
-    ssh::Transport,
 };
 
 /// Time between inspections while something is down. It is short enough to observe the end of a

@@ -11,11 +11,14 @@ use secrecy::SecretString;
 
 use super::{jobs::Job, options::ControllerOptions, state::ControllerState};
 use crate::{
+    external::ssh::{Transport, UnitName, UnitState, upload::run_upload},
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
     plan::{RunsOn, script::RunEnv},
     rules::hold::JobKind,
-    run::{Run, manual, manual::ManualProcedure},
-    ssh::{Transport, UnitName, UnitState, upload::run_upload},
+    run::{
+        Run,
+        manual::{self, ManualProcedure},
+    },
 };
 
 /// Refresh interval for an active run. A stale procedure is safe: each step has a check.

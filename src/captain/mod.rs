@@ -44,9 +44,8 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 pub use self::allocator::use_one_malloc_arena;
 pub use self::options::{Clock, ControllerOptions, InventoryProvider, Retention};
 use crate::{
-    k8s::ClusterApi,
+    external::{k8s::ClusterApi, ssh::Transport},
     model::Epoch,
-    ssh::Transport,
     store::{Store, StoreError, migrate, record::key},
 };
 

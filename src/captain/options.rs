@@ -7,10 +7,12 @@ use tokio::sync::watch;
 
 use super::{gateway, gateway::GatewayProbe};
 use crate::{
-    download::{Downloader, NetworkDownloader},
+    external::{
+        download::{Downloader, NetworkDownloader},
+        power::{BmcConnector, NetworkBmcs},
+        proxmox::{NetworkProxmox, ProxmoxConnector},
+    },
     model::{MachineId, Server, ServerName},
-    power::{BmcConnector, NetworkBmcs},
-    proxmox::{NetworkProxmox, ProxmoxConnector},
 };
 
 /// Where the inventory comes from. The simulated ones keep the Proxmox settings in the store.

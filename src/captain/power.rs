@@ -12,12 +12,12 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{cache_writer::CacheWriter, jobs::Job, state::ControllerState};
 use crate::{
+    external::power::{BmcConnector, BmcSession},
     model::{
         Diagnostic, ErrorKind, Role, ServerName,
         hardware_id::Ownership,
         power::{Bmc, BmcReading, BmcStatus, PowerAction, PowerState},
     },
-    power::{BmcConnector, BmcSession},
     rules::hold::JobKind,
     store::{
         Commit, StoreError,

@@ -21,6 +21,10 @@ use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 use super::{channel::ControllerInput, options::Clock, state::ControllerState};
 use crate::{
+    external::ssh::{
+        ProbeOutput, Transport, TransportError,
+        probe::{self, Sample},
+    },
     model::{
         BootId, ClusterStatus, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, NodeStatus,
         PreflightReport, Repos, RunId, Script, ScriptVerb, Server, ServerName, ServerStatus,
@@ -29,10 +33,6 @@ use crate::{
         discovery::{DiscoveredCluster, Discovery},
     },
     plan::{RunsOn, preflight},
-    ssh::{
-        ProbeOutput, Transport, TransportError,
-        probe::{self, Sample},
-    },
     store::Revision,
 };
 

@@ -8,10 +8,10 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{jobs::Job, state::ControllerState};
 use crate::{
+    external::ssh::Transport,
     model::{Diagnostic, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server},
     plan::RunsOn,
     rules::hold::JobKind,
-    ssh::Transport,
 };
 
 /// Longer than the poll that shows the result, so that a request is normally approved only once.

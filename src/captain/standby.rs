@@ -17,10 +17,10 @@ use super::{
     state::ControllerState,
 };
 use crate::{
+    external::ssh::Transport,
     inventory::{self, Environment},
     model::{Epoch, Server, ServerName, plural::count},
     plan::format::list,
-    ssh::Transport,
     store::{
         Commit, Store, StoreError,
         failover::{CaptainHost, CaptainProcess, FailoverRecord, StandbyCheck},

@@ -6,10 +6,10 @@ use jiff::Timestamp;
 
 use super::{jobs::Job, state::ControllerState};
 use crate::{
+    external::ssh::Transport,
     model::{PoolName, ServerName},
-    recovery::backup::StateBackup,
     rules::hold::JobKind,
-    ssh::Transport,
+    services::recovery::backup::StateBackup,
 };
 
 #[derive(Default)]

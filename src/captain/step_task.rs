@@ -26,18 +26,23 @@ use super::{
     transfer,
 };
 use crate::{
-    download::Downloader,
+    external::{
+        download::Downloader,
+        ssh::{
+            ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, secrets, unit_name,
+        },
+    },
     model::{
         ConnectErrorKind, Diagnostic, ErrorKind, Pool, Script, ScriptVerb, Server, ServerName,
         script::exit,
-        script_output,
-        script_output::{RecordTag, diagnose},
+        script_output::{self, RecordTag, diagnose},
     },
-    plan::{RunsOn, Step, health::quorum_error, script, script::RunEnv},
+    plan::{
+        RunsOn, Step,
+        health::quorum_error,
+        script::{self, RunEnv},
+    },
     run::{BlockedPod, EventKind, Job},
-    ssh::{
-        ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, secrets, unit_name,
-    },
     steps::{AppliesTo, NodeEffect},
 };
 

@@ -6,14 +6,16 @@ use jiff::Timestamp;
 
 use super::state::ControllerState;
 use crate::{
-    backup::{self, Archive, Source, storage::BackupKind},
-    download::Downloader,
+    external::{
+        backup::{self, Archive, Source, storage::BackupKind},
+        download::Downloader,
+        ssh::{Stream, Transport, fence_env},
+    },
     model::{
         BackupLocation, Diagnostic, ErrorKind, PoolName, Script, ScriptVerb, Server, checksum,
         plural::count,
     },
     plan::policy::Transfer,
-    ssh::{Stream, Transport, fence_env},
 };
 
 /// A server that keeps a backup on its disk, and the script that prints it.

@@ -10,17 +10,19 @@ use tokio::time::timeout;
 
 use super::{cache_writer::CacheWriter, jobs::Job, state::ControllerState};
 use crate::{
+    external::{
+        proxmox::{
+            ProxmoxApi, ProxmoxConnector,
+            steps::{self, Progress},
+        },
+        ssh::Transport,
+    },
     model::{
         Diagnostic, ErrorKind, ServerName,
         proxmox::{Catalog, ProxmoxLogin, ProxmoxSettings, ProxmoxStatus},
         vm::{Vm, VmCommand, VmConnection, VmPhase, VmRequest},
     },
-    proxmox::{
-        ProxmoxApi, ProxmoxConnector,
-        steps::{self, Progress},
-    },
     rules::hold::JobKind,
-    ssh::Transport,
     store::{
         Commit, StoreError,
         audit::AuditEntry,

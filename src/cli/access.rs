@@ -7,13 +7,12 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{
-    CliContext, CliError, CliResult,
-    json::AccessPreviewJson,
-    pool, session,
+    CliContext, CliError, CliResult, pool, session,
     table::{Align::Left, field, table},
 };
 use crate::{
-    access::{GrantListJson, KubeconfigJson, PoolAccess},
+    client::access::{GrantListJson, KubeconfigJson, PoolAccess},
+    json::AccessPreviewJson,
     model::{
         Diagnostic, PoolName,
         access::{AccessRequest, AccessRole, Grant, parse_subject},

@@ -11,12 +11,11 @@ use clap::Subcommand;
 use super::{
     CliContext, CliError, CliResult,
     args::example,
-    command, flags,
-    json::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
-    pool, session,
+    command, flags, pool, session,
     table::{Align::Left, field, or_dash, table},
 };
 use crate::{
+    json::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
     model::{
         Diagnostic, ErrorKind, Pool, PoolName,
         addon::{AddonCatalog, AddonDefinition, AddonName},

@@ -6,9 +6,7 @@
 use jiff::Timestamp;
 
 use super::{
-    CliContext, CliError, CliExit, CliResult,
-    json::AlertListJson,
-    run, session,
+    CliContext, CliError, CliExit, CliResult, run, session,
     table::{
         Align::{Left, Right},
         or_dash, table,
@@ -16,6 +14,7 @@ use super::{
 };
 use crate::{
     client,
+    json::AlertListJson,
     model::Diagnostic,
     run::Run,
     status::{

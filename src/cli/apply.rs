@@ -16,16 +16,18 @@ use clap::Args;
 use super::{
     CliContext, CliError, CliExit, CliResult, confirm,
     diff::{self, FileArgs},
-    follow,
-    json::{AppliedChangeJson, ApplyJson, DiffJson},
-    operation, preview,
+    follow, operation, preview,
     session::{self, Accepted},
     style::{OutputStyle, StyledLine},
 };
 use crate::{
-    client::{MAX_FACTS_AGE, OpenStore, POLL_INTERVAL, stale_for_preview},
+    client::{
+        MAX_FACTS_AGE, OpenStore, POLL_INTERVAL,
+        declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
+        stale_for_preview,
+    },
     commands::Authorizer,
-    declarative::{self, Change, Effect, PoolDiff, PoolFile, Projection},
+    json::{AppliedChangeJson, ApplyJson, DiffJson},
     model::{Diagnostic, ErrorKind, PoolName, RunId, plural::count},
     plan::{Confirmation, Plan, Request, compare},
     run::StepTimings,

@@ -1,15 +1,14 @@
 //! `pooldeck pool backups`.
 
 use super::{
-    CliContext, CliError, CliResult,
-    json::BackupListJson,
-    session,
+    CliContext, CliError, CliResult, session,
     table::{
         Align::{Left, Right},
         table,
     },
 };
 use crate::{
+    json::BackupListJson,
     model::{BackupLocation, PoolName},
     status::format::exact_age,
     store::command::{BackupQuery, CommandKind, CommandResult},

@@ -10,10 +10,10 @@ use serde::Serialize;
 
 use super::{
     CommandFlags, GlobalFlags,
-    json::{ErrorsJson, MessageJson},
     style::{OutputStyle, StyledLine},
 };
 use crate::{
+    json::{ErrorsJson, MessageJson},
     model::{Diagnostic, ErrorKind},
     plan::command::replace_program,
     store::StoreError,

@@ -8,14 +8,15 @@ use std::{
 use clap::Args;
 
 use super::{
-    CliContext, CliError, CliExit, CliResult,
-    json::DiffJson,
-    pool, session,
+    CliContext, CliError, CliExit, CliResult, pool, session,
     style::{StyledLine, Tone},
 };
 use crate::{
-    client::{self, OpenStore},
-    declarative::{self, Difference, PoolDiff, PoolFile},
+    client::{
+        self, OpenStore,
+        declarative::{self, Difference, PoolDiff, PoolFile},
+    },
+    json::DiffJson,
     model::{Diagnostic, ErrorKind, PoolName},
     status::{FleetStatus, Health},
 };

@@ -3,14 +3,13 @@
 use jiff::Timestamp;
 
 use super::{
-    CliContext, CliError, CliExit, CliResult,
-    json::{DoctorJson, DoctorOverviewJson},
-    session,
+    CliContext, CliError, CliExit, CliResult, session,
     store::StoreStatusJson,
     table::{field, or_dash},
 };
 use crate::{
     client::{self, OpenStore},
+    json::{DoctorJson, DoctorOverviewJson},
     model::{ServerName, ServerState},
     status::{
         Alert, AlertKind, AlertTarget, FleetStatus,

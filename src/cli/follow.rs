@@ -11,9 +11,7 @@ use std::{
 };
 
 use super::{
-    CliContext, CliExit, CliResult, events,
-    events::BriefLog,
-    json::{OperationJson, PlanJson},
+    CliContext, CliExit, CliResult,
     progress::LiveProgress,
     session,
     slow_steps::{SAMPLE_INTERVAL, SlowSteps},
@@ -21,9 +19,13 @@ use super::{
 };
 use crate::{
     client::{self, OpenStore, POLL_INTERVAL, RunFollower, RunUpdate},
+    json::{OperationJson, PlanJson},
     model::RunId,
     run::{EventKind, Outcome, StepTimings},
-    status::Health,
+    status::{
+        Health,
+        events::{self, BriefLog},
+    },
 };
 
 /// Delay after a captain failed to start. The host may be overloaded.

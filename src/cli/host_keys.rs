@@ -6,10 +6,12 @@ use std::{collections::BTreeSet, fs, io::Write, path::Path, process::Command};
 
 use super::{CliContext, CliError, CliExit, CliResult, confirm, session};
 use crate::{
-    model::{Diagnostic, ErrorKind, ServerName, SshAccess, plural::count, vm::VmCommand},
-    ssh::{
-        host_keys, host_keys::HostKey, known_hosts, known_hosts::KeyImport, openssh::SshOptions,
+    external::ssh::{
+        host_keys::{self, HostKey},
+        known_hosts::{self, KeyImport},
+        openssh::SshOptions,
     },
+    model::{Diagnostic, ErrorKind, ServerName, SshAccess, plural::count, vm::VmCommand},
     store::command::CommandKind,
 };
 

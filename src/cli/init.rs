@@ -2,9 +2,10 @@
 
 use std::{fs, io, path::Path};
 
-use super::{CliContext, CliError, CliExit, CliResult, json::InventoryJson, session};
+use super::{CliContext, CliError, CliExit, CliResult, session};
 use crate::{
     inventory,
+    json::InventoryJson,
     model::{Diagnostic, ErrorKind, ServerName, plural::count},
     store::atomic_write::{self, WriteOptions},
 };

@@ -5,9 +5,7 @@ use std::{collections::BTreeSet, env};
 use super::{
     CliContext, CliError, CliExit, CliResult,
     args::{ExportFormat, InventoryCommand},
-    host_keys,
-    json::{CandidateListJson, InventoryJson},
-    session,
+    host_keys, session,
     table::{
         Align::{Left, Right},
         gib, or_dash, table,
@@ -15,6 +13,7 @@ use super::{
 };
 use crate::{
     inventory::{self, Environment, enable, export, salt},
+    json::{CandidateListJson, InventoryJson},
     model::{Diagnostic, ErrorKind, Server, ServerName, ServerState, plural::count, server_state},
     status::{OnboardingRow, Readiness, onboarding_rows},
     store::snapshot::Snapshot,

@@ -11,14 +11,12 @@ mod confirm;
 mod context;
 mod diff;
 mod doctor;
-pub mod events;
 mod flags;
 mod fleet;
 mod follow;
 mod host_keys;
 mod init;
 mod inventory;
-pub mod json;
 mod manual;
 mod notify;
 mod operation;
@@ -31,6 +29,7 @@ mod progress;
 mod recover;
 mod reference;
 mod run;
+mod schema;
 mod server;
 pub mod session;
 mod shell_support;
@@ -50,9 +49,9 @@ pub use self::{
     command::execute,
     context::{CliContext, CliError, CliExit, CliResult},
     flags::{CommandFlags, DisplayFlags, GlobalFlags},
-    json::schema,
     recover::recover,
     reference::reference,
+    schema::schema,
     shell_support::{completions, man_pages},
 };
 

@@ -5,13 +5,13 @@ use futures::future::join_all;
 use super::{
     CliContext, CliError, CliExit, CliResult,
     args::NotifyCommand,
-    json::{NotifyTestJson, ReceiverJson},
     session,
     table::{Align::Left, table},
 };
 use crate::{
     client,
-    notifications::{Config, Message},
+    json::{NotifyTestJson, ReceiverJson},
+    services::notifications::{Config, Message},
 };
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &NotifyCommand) -> CliResult {

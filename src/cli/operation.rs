@@ -3,14 +3,13 @@
 use std::{collections::BTreeSet, io};
 
 use super::{
-    CliContext, CliError, CliExit, CliResult, confirm, follow,
-    json::PlanJson,
-    preview,
+    CliContext, CliError, CliExit, CliResult, confirm, follow, preview,
     session::{self, Accepted},
     style::OutputStyle,
 };
 use crate::{
     client::{self, MAX_FACTS_AGE, OpenStore},
+    json::PlanJson,
     model::{Diagnostic, ErrorKind, ServerName},
     plan::{Plan, Request},
     run::StepTimings,

@@ -5,9 +5,7 @@ use jiff::Timestamp;
 use super::{
     CliContext, CliError, CliResult, access,
     args::PoolCommand,
-    backup,
-    json::{PoolDetailJson, PoolListJson},
-    pool_logs, pool_usage, run, server, session,
+    backup, pool_logs, pool_usage, run, server, session,
     table::{
         Align::{Left, Right},
         field, or_dash, percent, table,
@@ -15,6 +13,7 @@ use super::{
 };
 use crate::{
     client::OpenStore,
+    json::{PoolDetailJson, PoolListJson},
     model::{
         AutomationMode, BackupSettings, BackupStatus, Fleet, Pool, PoolName, Role, plural::count,
         usage::Ratio,

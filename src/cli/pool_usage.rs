@@ -10,7 +10,6 @@ use clap::{Args, ValueEnum};
 use super::{
     CliContext, CliResult,
     args::parse_range,
-    json::PoolUsageJson,
     pool, session,
     table::{
         Align::{Left, Right},
@@ -19,6 +18,7 @@ use super::{
 };
 use crate::{
     client,
+    json::PoolUsageJson,
     model::{
         PoolName,
         pool_usage::{Grouping, Metric, UsageSample},

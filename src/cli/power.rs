@@ -1,9 +1,10 @@
 //! `pooldeck server power`: reads and changes a server's power through its BMC.
 
-use super::{CliContext, CliResult, command, json::PowerJson, session, table::field};
+use super::{CliContext, CliResult, command, session, table::field};
 use crate::{
     client::OpenStore,
     commands,
+    json::PowerJson,
     model::{
         ServerName,
         power::{BmcStatus, PowerAction},

@@ -5,13 +5,14 @@ use std::{cmp::Reverse, io};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{
-    CliContext, CliResult, events,
+    CliContext, CliResult,
     style::{OutputStyle, StyledLine, Tone},
 };
 use crate::{
     plan::Phase,
     run::{Run, RunActivity, StepTimings},
     status::{
+        events,
         format::{count, elapsed},
         progress::{PhaseCell, PhaseState, RunProgress, ServerProgress},
     },

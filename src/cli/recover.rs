@@ -17,7 +17,7 @@ use super::{
 use crate::{
     client,
     model::{Diagnostic, ErrorKind, Quarantine, Server, ServerName, plural::count},
-    recovery::{
+    services::recovery::{
         Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, rebuild, require_empty, write,
     },
     store::{StoreError, actor::actor, snapshot::Snapshot},

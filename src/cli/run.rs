@@ -5,9 +5,7 @@ use jiff::Timestamp;
 use super::{
     CliContext, CliError, CliExit, CliResult,
     args::RunCommand,
-    command, events, follow,
-    json::{HistoryJson, LogLineJson, RunDetailJson, RunListJson, RunLogsJson},
-    manual, preview, progress, session,
+    command, follow, manual, preview, progress, session,
     style::OutputStyle,
     table::{
         Align::{Left, Right},
@@ -17,10 +15,11 @@ use super::{
 use crate::{
     client::{self, OpenStore},
     commands,
+    json::{HistoryJson, LogLineJson, RunDetailJson, RunListJson, RunLogsJson},
     model::{Diagnostic, RunId},
     run::{Outcome, PRUNED, Run, StepState},
     status::{
-        HistoryEntry,
+        HistoryEntry, events,
         format::{elapsed, exact_age},
         progress::RunProgress,
         workloads::WorkloadTable,

@@ -5,9 +5,7 @@ use jiff::Timestamp;
 use super::{
     CliContext, CliError, CliExit, CliResult,
     args::ServerCommand,
-    host_keys,
-    json::{ServerCheckJson, ServerDetailJson, ServerListJson},
-    run, session,
+    host_keys, run, session,
     table::{
         Align::{Left, Right},
         field, gib, or_dash, percent, table,
@@ -15,6 +13,7 @@ use super::{
 };
 use crate::{
     client,
+    json::{ServerCheckJson, ServerDetailJson, ServerListJson},
     model::{Bytes, Facts, PreflightFinding, Server, ServerName, ServerState, plural::count},
     status::{FleetStatus, ServerRow, format::exact_age, power::describe_bmc, runbook},
     store::command::CommandKind,

@@ -6,12 +6,11 @@ use jiff::SignedDuration;
 use super::{
     CliContext, CliError, CliResult,
     args::example,
-    flags,
-    json::{NewTokenJson, TokenJson, TokenListJson},
-    session,
+    flags, session,
     table::{Align::Left, field, table},
 };
 use crate::{
+    json::{NewTokenJson, TokenJson, TokenListJson},
     model::{
         Bytes, Capacity, Fleet, PoolName,
         automation::parse_duration,

@@ -8,7 +8,6 @@ use std::{
 use super::{
     CliContext, CliError, CliResult,
     args::UsageArgs,
-    json::UsageReportJson,
     session,
     table::{
         Align::{Left, Right},
@@ -17,6 +16,7 @@ use super::{
 };
 use crate::{
     client,
+    json::UsageReportJson,
     model::usage::{Resource, UsageScope, Utilization},
     status::{FleetStatus, format::amount},
 };

@@ -7,9 +7,7 @@ use clap::Subcommand;
 use super::{
     CliContext, CliError, CliResult,
     args::example,
-    command, flags,
-    json::{VmChangeJson, VmListJson},
-    session,
+    command, flags, session,
     table::{
         Align::{Left, Right},
         field, or_dash, table,
@@ -18,6 +16,7 @@ use super::{
 use crate::{
     client::OpenStore,
     commands,
+    json::{VmChangeJson, VmListJson},
     model::{
         Diagnostic, ErrorKind, ServerName,
         proxmox::Catalog,

@@ -14,9 +14,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{
-    http,
+    external::{http, secret},
     model::{Diagnostic, ErrorKind, credentials::PasswordSource, token::Token},
-    secret,
 };
 
 /// Request header with the client's version. The endpoints under `/internal` require it to match

@@ -4,9 +4,11 @@
 //! Clients talk to the captain only through the store, or a copy of it that the HTTP API serves.
 //! Nothing here prints or prompts.
 
+pub mod access;
 mod api;
 mod autostart;
 mod command;
+pub mod declarative;
 mod follow;
 mod freshness;
 mod logs;

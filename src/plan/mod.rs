@@ -31,6 +31,7 @@ pub mod removal;
 pub mod repos;
 mod reservation;
 pub(crate) mod rollout;
+pub mod scheduler;
 pub mod script;
 pub mod select;
 pub mod site;

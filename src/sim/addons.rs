@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use super::{Simulator, cluster::SimCluster};
 use crate::{
-    download::Downloader,
+    external::download::Downloader,
     model::{
         Diagnostic, ErrorKind, Pool,
         addon::{AddonHealth, AddonObservations, Capability, Consumers, InstalledAddon},

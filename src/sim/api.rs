@@ -11,7 +11,7 @@ use super::{
     simulator::{SimState, Simulator},
 };
 use crate::{
-    k8s::{ClusterApi, WatchError},
+    external::k8s::{ClusterApi, WatchError},
     model::{
         ClusterStatus, NodeStatus, Pool, STARTUP_TAINT, Server, ServerName,
         cluster_health::WarningEvent, pods::Resources, pool_usage::SAMPLE_INTERVAL,

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::Simulator;
 use crate::{
+    external::power::{BmcConnector, BmcFuture, BmcSession, PowerSwitch},
     model::{
         Diagnostic, ErrorKind, ServerName,
         credentials::{Credentials, PasswordSource},
         power::{Bmc, PowerState},
     },
-    power::{BmcConnector, BmcFuture, BmcSession, PowerSwitch},
 };
 
 const LATENCY: Duration = Duration::from_millis(200);

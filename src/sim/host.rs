@@ -14,11 +14,11 @@ use tokio::{
 
 use super::fault::HostFaults;
 use crate::{
+    external::ssh::UnitName,
     model::{
         BootId, Bytes, Capacity, Claim, MachineId, PreflightFinding, Role, ServerName,
         hardware_id::HardwareId, usage::CpuTimes,
     },
-    ssh::UnitName,
 };
 
 /// Delay between sshd and the control plane's static pods coming up after a boot. An estimate.

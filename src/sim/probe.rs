@@ -10,7 +10,7 @@ use super::{
     load::{LoadCurve, share},
     simulator::SimState,
 };
-use crate::{model::ServerName, ssh::ProbeOutput};
+use crate::{external::ssh::ProbeOutput, model::ServerName};
 
 /// Enough bytes for a pool member's output.
 const OUTPUT_CAPACITY: usize = 2048;
@@ -160,7 +160,7 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
         let certificate = super::steps::backup::ca_certificate(kubernetes.cluster);
         lines.out(
             "cluster_ca",
-            crate::backup::archive::sha256(certificate.as_bytes()),
+            crate::external::backup::archive::sha256(certificate.as_bytes()),
         );
     }
     if let Some(kubernetes) = disk.kubernetes.as_ref().filter(|_| control_plane) {

@@ -13,13 +13,13 @@ use super::{
     simulator::SimState,
 };
 use crate::{
+    external::proxmox::{Change, Guest, ProxmoxApi, ProxmoxConnector, ProxmoxFuture},
     model::{
         BootId, Bytes, Capacity, Diagnostic, ErrorKind, MachineId, Server,
         credentials::PasswordSource,
         proxmox::{Catalog, ProxmoxLogin, ProxmoxNode, ProxmoxSettings, StaticRange, Template},
         vm::{Vm, VmSize, VmSpec},
     },
-    proxmox::{Change, Guest, ProxmoxApi, ProxmoxConnector, ProxmoxFuture},
 };
 
 /// Simulated delay of a request, and again of its response.

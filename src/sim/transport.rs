@@ -10,12 +10,13 @@ use super::{
     steps::ScriptCall,
 };
 use crate::{
+    external::ssh::{
+        self, ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
+    },
     model::{
         BootId, ConnectErrorKind, Script, Server, ServerName, control_plane::ControlPlaneStatus,
         script::exit,
     },
-    ssh,
-    ssh::{ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState},
 };
 
 /// One command's SSH session and its scheduled disconnect.

@@ -10,6 +10,7 @@ mod certificates;
 pub mod doctor;
 mod downtime;
 pub mod drill;
+pub mod events;
 pub mod failover;
 pub mod fleet_map;
 pub mod format;

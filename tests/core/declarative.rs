@@ -3,7 +3,7 @@
 use std::{env, fs, path::Path};
 
 use pooldeck::{
-    declarative::{ChangeKind, Effect, PoolDiff, PoolFile, Projection},
+    client::declarative::{ChangeKind, Effect, PoolDiff, PoolFile, Projection},
     model::{AutomationMode, BackupSettings, Role},
     plan::{Plan, Request, Resize},
 };

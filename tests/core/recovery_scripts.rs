@@ -4,9 +4,9 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use pooldeck::{
+    external::ssh::scripts,
     model::{FlannelRelease, RunId, Script, ScriptVerb},
-    recovery::{ClusterDescription, HostHistory},
-    ssh::scripts,
+    services::recovery::{ClusterDescription, HostHistory},
 };
 
 const FLEET: &str = "91c2aabbccddeeff";

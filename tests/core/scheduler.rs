@@ -7,7 +7,7 @@ use pooldeck::{
         Bytes, ClusterStatus, NodeStatus,
         scheduling::{AffinityTerm, PodTemplate, Selector, SpreadConstraint, Taint},
     },
-    scheduler::{Cluster, NodeFate},
+    plan::scheduler::{Cluster, NodeFate},
     sim::prng::Prng,
 };
 

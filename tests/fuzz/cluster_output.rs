@@ -1,11 +1,13 @@
 //! Fuzzes the parsers for cluster output: drain results, API lists, quantities and certificates.
 
 use pooldeck::{
-    k8s::snapshot,
-    model::cluster_health::{Certificate, PressureKind},
-    model::quantity::parse_milli,
-    recovery::{ClusterDescription, HostHistory},
+    external::k8s::snapshot,
+    model::{
+        cluster_health::{Certificate, PressureKind},
+        quantity::parse_milli,
+    },
     run::BlockedPod,
+    services::recovery::{ClusterDescription, HostHistory},
 };
 
 use super::{now, text};

@@ -1,8 +1,8 @@
 //! Fuzzes the probe output parser.
 
 use pooldeck::{
+    external::ssh::probe::{ProbeError, parse},
     model::{Facts, Usage, preflight},
-    ssh::probe::{ProbeError, parse},
 };
 
 use super::{now, text};

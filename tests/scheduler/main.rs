@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use pooldeck::{
-    k8s::snapshot::from_objects,
-    scheduler::{Cluster, NodeFate},
+    external::k8s::snapshot::from_objects,
+    plan::scheduler::{Cluster, NodeFate},
 };
 use serde::Deserialize;
 use serde_json::Value;

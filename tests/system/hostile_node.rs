@@ -16,7 +16,13 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     captain::{ControllerOptions, InventoryProvider, captain},
-    k8s::{ClusterApi, WatchError, watch::stream_snapshots},
+    external::{
+        k8s::{ClusterApi, WatchError, watch::stream_snapshots},
+        ssh::{
+            ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
+            openssh::OpenSsh,
+        },
+    },
     model::{
         BackupLocation, BackupSettings, BackupTarget, ClusterStatus, Pool, Script, ScriptVerb,
         Server, ServerName,
@@ -25,10 +31,6 @@ use pooldeck::{
     plan::{Confirmation, IfBlocked, Request, Resize, Site, plan},
     run::{Outcome, Run},
     sim::{Clock, Simulator, fleet, populate::populate},
-    ssh::{
-        ProbeOutput, ScriptOutput, Stream, Transport, TransportError, UnitName, UnitState,
-        openssh::OpenSsh,
-    },
     status::FleetStatus,
     store::{
         Commit, Store,
@@ -304,12 +306,7 @@ fn write_bomb(sshd: &TestSshd) {
 async fn submit(store: &dyn Store, submission: impl Into<command::Submission>) -> CommandResult {
     let at = Timestamp::now();
     let name = key::command(&at.as_nanosecond().to_string());
-    let command = command::Command {
-        by: "ops1@jump1".to_owned(),
-        at,
-        kind,
-        result: None,
-    };
+    let command = command::Command::new("ops1@jump1".into(), at, submission);
     let mut commit = Commit::default();
     let value = serde_json::to_string(&command).unwrap();
     commit.writes.insert(name.clone(), Some(value));
@@ -364,14 +361,13 @@ fn backup_schedule(sshd: &TestSshd) -> CommandKind {
         destination: BackupLocation::Path(sshd.dir.path().to_owned()),
         recipients: vec![recipient.parse().unwrap()],
     };
-    CommandKind::UpdateMetadata(MetadataUpdate::Backups {
-        pool: HOSTILE_POOL.parse().unwrap(),
-        settings: Some(BackupSettings {
-            target,
-            every: SignedDuration::from_mins(1),
-            keep: 2,
-        }),
-    })
+    let mut update = pooldeck::model::PoolUpdate::new(HOSTILE_POOL.parse().unwrap());
+    update.backups = pooldeck::model::pool_update::BackupUpdate::to(Some(BackupSettings {
+        target,
+        every: SignedDuration::from_mins(1),
+        keep: 2,
+    }));
+    CommandKind::SetPool(Box::new(update))
 }
 
 /// Starts a captain whose hostile pool is served by `sshd`.

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use pooldeck::{
-    k8s::{ClusterApi, watch::KubeApi},
+    external::{
+        k8s::{ClusterApi, watch::KubeApi},
+        ssh::Transport,
+    },
     model::{AutomationSettings, Capacity, Cni, FlannelRelease, Pool, Repos},
-    ssh::Transport,
 };
 use secrecy::SecretString;
 

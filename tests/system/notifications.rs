@@ -13,7 +13,7 @@ use std::{
 use jiff::Timestamp;
 use pooldeck::{
     model::FleetId,
-    notifications::{Config, Message},
+    services::notifications::{Config, Message},
 };
 use serde_json::{Value, json};
 

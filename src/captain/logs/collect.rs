@@ -11,11 +11,11 @@ use tokio::time::{Instant, timeout_at};
 use super::archive::ArchiveBuilder;
 use crate::{
     captain::state::ControllerState,
+    external::ssh::{Transport, fence_env},
     model::{
         ConnectErrorKind, Diagnostic, ErrorKind, Pool, Script, ScriptVerb, Server, ServerName,
         logs::{LogManifest, LogRequest, LogSource},
     },
-    ssh::{Transport, fence_env},
 };
 
 /// Limit on the sum of all logs, which pass through the captain's memory and the store.

@@ -33,7 +33,7 @@ use crate::{
         Capacity, Pool, ServerName,
         pods::{EvictablePods, NamedPod, Resources},
     },
-    scheduler::NodeFate,
+    plan::scheduler::NodeFate,
 };
 
 /// Accepts the loss of any workload. Used when the pool is destroyed.

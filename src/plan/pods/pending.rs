@@ -11,7 +11,7 @@ use crate::{
         ClusterStatus, NodeStatus,
         scheduling::{HOSTNAME_LABEL, Taint, Unmodelled},
     },
-    scheduler::Cluster,
+    plan::scheduler::Cluster,
 };
 
 /// Numbers of Pending pods. Displays as `4 wait for capacity, 6 wait for a volume`.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{ActualPods, AffectedPod, PoolLoad, WorkloadImpact};
 use crate::{
     model::{ClusterStatus, NodeStatus, Pool, ServerName, scheduling::Workload},
-    scheduler::{Cluster, NodeFate},
+    plan::scheduler::{Cluster, NodeFate},
 };
 
 /// The predicted result of rescheduling evicted pods.

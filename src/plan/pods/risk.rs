@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::{
     model::{ClusterStatus, NodeStatus, Pool, Role, ServerName},
-    plan::PlanContext,
-    scheduler::{Cluster, NodeFate},
+    plan::{
+        PlanContext,
+        scheduler::{Cluster, NodeFate},
+    },
 };
 
 /// An unschedulable pod or a lost volume weighs as much as this many pods with an emptyDir.

@@ -10,8 +10,11 @@ use crate::{
         Capacity, ClusterStatus, NodeStatus, Pool, ServerName,
         scheduling::{HOSTNAME_LABEL, PodTemplate, TemplateId, Unmodelled},
     },
-    plan::{PlanContext, select::CapacityWeights},
-    scheduler::{Cluster, NodeFate, Reason},
+    plan::{
+        PlanContext,
+        scheduler::{Cluster, NodeFate, Reason},
+        select::CapacityWeights,
+    },
 };
 
 /// Pods of a lower priority are expendable and never cause a scale-up.
@@ -347,7 +350,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        k8s::snapshot::from_objects,
+        external::k8s::snapshot::from_objects,
         model::{Bytes, Fleet, Observed},
         plan::{Site, pods::PendingCauses},
         sim::{Clock, fleet, populate::populate},

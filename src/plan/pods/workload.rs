@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     model::scheduling::{Workload, is_default},
-    plan::format::list,
-    scheduler::Prediction,
+    plan::{format::list, scheduler::Prediction},
 };
 
 /// The prediction for the pods that a workload has on the drained nodes.

@@ -6,6 +6,7 @@ use jiff::SignedDuration;
 
 use super::{past_pool_usage, past_runs, past_usage, site::OUTAGE_AGE};
 use crate::{
+    external::ssh,
     model::{
         AutomationMode, AutomationSettings, Bytes, Capacity, ConnectErrorKind, Observed, Pool,
         Server, ServerStatus,
@@ -18,7 +19,6 @@ use crate::{
         probe, proxmox,
         simulator::SimState,
     },
-    ssh,
     store::{
         Commit, Store, StoreError, json,
         record::{InventoryRecord, ServerRecord, cache_key, key},

@@ -9,7 +9,7 @@ use flate2::{Compression, write::GzEncoder};
 
 use super::{ScriptCall, ScriptExit, Shell};
 use crate::{
-    backup::archive::sha256,
+    external::backup::archive::sha256,
     sim::{host::SimHost, prng::CANARY, simulator::SimState},
 };
 

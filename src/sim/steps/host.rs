@@ -6,9 +6,9 @@ use secrecy::ExposeSecret;
 
 use super::{ScriptCall, ScriptExit, Shell, claim as own_claim, shell};
 use crate::{
+    external::ssh::UnitName,
     model::{Bytes, Claim},
     sim::host::{ManualFile, Prepared, SimHost},
-    ssh::UnitName,
 };
 
 pub fn is_claimed(machine: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {

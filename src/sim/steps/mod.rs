@@ -36,8 +36,8 @@ use super::{
     simulator::{SimState, Simulator},
 };
 use crate::{
+    external::ssh::ScriptOutput,
     model::{Claim, Script, ScriptVerb, ServerName, script::exit},
-    ssh::ScriptOutput,
     steps::{Action, RunsOn},
 };
 

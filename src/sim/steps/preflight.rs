@@ -2,11 +2,11 @@
 
 use super::shell::{ScriptExit, Shell};
 use crate::{
+    external::ssh::ScriptOutput,
     model::{
         PreflightFinding, Script, preflight::SIGNING_KEY, script::exit, script_output::RecordTag,
     },
     sim::host::SimHost,
-    ssh::ScriptOutput,
 };
 
 fn findings(machine: &SimHost) -> Vec<PreflightFinding> {

@@ -6,7 +6,7 @@ use flate2::read::GzDecoder;
 
 use super::{ScriptCall, ScriptExit, Shell, kubeadm::require_own_cluster, node};
 use crate::{
-    backup::archive::sha256,
+    external::backup::archive::sha256,
     model::{Role, ScriptVerb},
     sim::{
         host::{KubeadmState, SimHost},

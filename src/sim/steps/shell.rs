@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::{ScriptCall, ScriptKind, api_delay, host, step};
 use crate::{
+    external::ssh::UnitName,
     model::{script::exit, script_output::RecordTag},
     sim::{
         fault::ScriptFault,
         host::SimHost,
         simulator::{SimState, Simulator, StartedUnit},
     },
-    ssh::UnitName,
 };
 
 /// The context of a running script.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use pooldeck::{
+    external::ssh::secrets,
     inventory,
     model::{Repos, RunId, Script, ScriptVerb, credentials::PasswordSource, release},
     ops::SetSources,
@@ -17,7 +18,6 @@ use pooldeck::{
         lint::lint,
         script::{RunEnv, script},
     },
-    ssh::secrets,
     steps,
 };
 use secrecy::ExposeSecret;

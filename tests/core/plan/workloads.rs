@@ -1,7 +1,7 @@
 //! Previews from API objects. Those in `clusters/` were read from kube-apiserver 1.37.
 
 use pooldeck::{
-    k8s::snapshot::from_objects,
+    external::k8s::snapshot::from_objects,
     plan::{Confirmation, Plan, Request, compare::regressions},
 };
 use serde_json::{Value, json};

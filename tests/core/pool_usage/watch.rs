@@ -7,7 +7,7 @@ use std::{
 };
 
 use pooldeck::{
-    k8s::watch::stream_snapshots,
+    external::k8s::watch::stream_snapshots,
     model::{
         ClusterStatus, ErrorKind, Pool,
         pool_usage::{Groups, Metric, UsageSample},

@@ -5,8 +5,8 @@ mod rules;
 use pooldeck::{plan::Action, ssh::scripts};
 
 use self::rules::{
-    Files, embedded, engine_special_cases, forbidden_imports, ignored_tests, impure,
-    missing_module_docs, read, stale_patches,
+    Files, captain_cycles, embedded, engine_special_cases, forbidden_imports, ignored_tests,
+    impure, missing_module_docs, read, stale_patches,
 };
 
 #[test]
@@ -44,6 +44,15 @@ fn engine_is_independent_of_operations_and_steps() {
     assert!(engine_special_cases(&sample("src/ops/a.rs", bad)).is_empty());
 
     assert_none(&engine_special_cases(&read("src", &["rs"])));
+}
+
+#[test]
+fn captain_has_no_import_cycle() {
+    let mut bad = sample("src/captain/a.rs", "use super::{b::B};");
+    bad.extend(sample("src/captain/b.rs", "use super::a::A;"));
+    assert_eq!(captain_cycles(&bad), ["a", "b"]);
+
+    assert_none(&captain_cycles(&read("src", &["rs"])));
 }
 
 #[test]

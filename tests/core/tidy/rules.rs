@@ -12,53 +12,28 @@ use pooldeck::plan::Action;
 pub type Files = BTreeMap<String, String>;
 
 /// Each top-level module and the modules it may import.
+#[rustfmt::skip]
 const LAYERS: &[(&str, &str)] = &[
     ("model", ""),
     ("inventory", "model"),
     ("steps", "model"),
-    ("scheduler", "model"),
-    ("plan", "model scheduler steps ops"),
+    ("plan", "model steps ops"),
     ("ops", "model steps plan"),
     ("run", "model steps plan"),
     ("store", "model steps plan ops run"),
-    ("automation", "model plan ops run store"),
-    ("ssh", "model steps"),
-    ("backup", "model ssh"),
-    ("k8s", "model ssh"),
-    ("power", "model"),
-    ("proxmox", "model ssh"),
-    ("notifications", "model store status client"),
-    ("recovery", "model inventory steps plan ops run store ssh"),
-    (
-        "captain",
-        "model inventory steps plan ops run store ssh backup k8s power proxmox automation notifications recovery rules commands",
-    ),
-    ("status", "model inventory steps plan ops run store"),
-    ("declarative", "model inventory plan ops run store status"),
-    (
-        "client",
-        "model inventory steps plan ops run store status commands",
-    ),
-    (
-        "tui",
-        "model inventory steps plan ops run store status client commands",
-    ),
-    ("wall", "model steps plan run store status client tui"),
-    (
-        "cli",
-        "model inventory steps plan ops run store status client declarative ssh access commands notifications recovery",
-    ),
-    ("access", "model plan store ssh"),
     ("rules", "model run store"),
+    ("status", "model inventory steps plan ops run store"),
     ("commands", "model plan ops run store rules status"),
-    (
-        "api",
-        "model plan ops run store status client access commands cli",
-    ),
-    (
-        "sim",
-        "model inventory steps plan ops run store ssh backup k8s power proxmox captain",
-    ),
+    ("external", "model steps"),
+    ("client", "model inventory steps plan ops run store status commands external"),
+    ("services", "model inventory steps plan ops run store status external client"),
+    ("captain", "model inventory steps plan ops run store rules commands external services"),
+    ("json", "model inventory steps plan ops run store status client"),
+    ("tui", "model inventory steps plan ops run store status commands client"),
+    ("wall", "model steps plan run store status client tui"),
+    ("cli", "model inventory steps plan ops run store status commands external client services json"),
+    ("api", "model plan run store status commands client json"),
+    ("sim", "model inventory steps plan ops run store external captain"),
 ];
 
 pub fn forbidden_imports(files: &Files) -> Vec<String> {
@@ -146,11 +121,11 @@ pub fn impure(files: &Files) -> Vec<String> {
     let mut violations = Vec::new();
     for (path, text) in files {
         let pure = [
-            "src/automation/",
-            "src/declarative/",
+            "src/services/automation/",
+            "src/client/declarative/",
             "src/model/",
             "src/inventory/",
-            "src/scheduler/",
+            "src/rules/",
             "src/steps/",
             "src/ops/",
             "src/plan/",
@@ -349,4 +324,24 @@ pub fn stale_patches(patches: &Files, sources: &Files) -> Vec<String> {
         }
     }
     violations
+}
+
+/// Returns the files of the captain that import each other, directly or through others.
+pub fn captain_cycles(files: &Files) -> Vec<String> {
+    let mut imports: BTreeMap<&str, Vec<String>> = files
+        .iter()
+        .filter_map(|(path, text)| {
+            let name = path.strip_prefix("src/captain/")?.strip_suffix(".rs")?;
+            // `channel` only lists the message types of the files that send on it.
+            (name != "channel").then(|| (name, first_names(&code(text), "super::")))
+        })
+        .collect();
+    // What remains after repeatedly removing the files without imports is in or above a cycle.
+    loop {
+        let names: BTreeSet<_> = imports.keys().copied().collect();
+        imports.retain(|_, used| used.iter().any(|it| names.contains(it.as_str())));
+        if imports.len() == names.len() {
+            return names.into_iter().map(str::to_owned).collect();
+        }
+    }
 }

@@ -13,9 +13,9 @@ use std::{
 
 use pooldeck::{
     captain::captain,
+    external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
     model::{Script, Server},
     sim::Disconnect,
-    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
     store::Store,
 };
 use secrecy::SecretString;
@@ -201,7 +201,7 @@ impl Transport for CrashingTransport {
         &self,
         server: &Server,
         script: &Script,
-        stream: pooldeck::ssh::Stream<'_>,
+        stream: pooldeck::external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
         // Unlike a command, a transfer does not outlive the controller.
         match self.next_command() {

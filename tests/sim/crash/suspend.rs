@@ -14,9 +14,9 @@ use std::{
 
 use pooldeck::{
     captain::{ExitReason, captain},
+    external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
     model::{Script, Server},
     sim::Simulator,
-    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
     store::{Store, StoreError},
 };
 use secrecy::SecretString;
@@ -86,7 +86,7 @@ impl Transport for SuspendingTransport {
         &self,
         server: &Server,
         script: &Script,
-        stream: pooldeck::ssh::Stream<'_>,
+        stream: pooldeck::external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
         self.pass(self.sim.transfer(server, script, stream)).await
     }

@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use jiff::SignedDuration;
 use pooldeck::{
-    backup::{Archive, Source},
+    external::backup::{Archive, Source},
     model::{BackupLocation, BackupSettings, BackupStatus, Role, ScriptVerb, ServerName},
     run::Outcome,
     sim::{LinkFault, ScriptFault, prng::CANARY},
@@ -82,7 +82,7 @@ async fn backup_is_encrypted_and_recorded() {
     let archive = Archive::open(&site.sim, Source::Stored(&location, Some(&identity))).await;
     let members = archive.unwrap().contents.pool.members;
     assert_eq!(members, site.pool("web").unwrap().members);
-    let digest = pooldeck::backup::archive::sha256(&bytes);
+    let digest = pooldeck::external::backup::archive::sha256(&bytes);
     site.wait_until("backup reported", |snapshot| {
         let last = snapshot.observed.last_backup(&snapshot.fleet.pools["web"]);
         matches!(last, BackupStatus::Taken { sha256, .. } if sha256 == digest).then_some(())

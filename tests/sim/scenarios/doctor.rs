@@ -4,9 +4,9 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use jiff::SignedDuration;
 use pooldeck::{
+    external::ssh::UnitName,
     model::{Claim, MachineId, NodeStatus, PendingCleanup, RunId, ServerName},
     run::Outcome,
-    ssh::UnitName,
     status::{
         Alert, AlertKind, FleetStatus,
         doctor::{LocalChecks, findings},
@@ -120,7 +120,7 @@ async fn reports_stray_unit_and_unexpected_claim() {
     assert_eq!(fresh_findings(&site).await, []);
     let snapshot = site.snapshot();
     let (fleet, spare) = (snapshot.fleet.id.0.clone(), clean_spare(&snapshot));
-    let unit = pooldeck::ssh::unit_name(&snapshot.fleet.id, 812, 3, 1, "apply");
+    let unit = pooldeck::external::ssh::unit_name(&snapshot.fleet.id, 812, 3, 1, "apply");
     let inject = |server: &ServerName, unit: UnitName| {
         let at = site.sim.clock.now();
         let boot = |machine: &mut pooldeck::sim::host::SimHost| {

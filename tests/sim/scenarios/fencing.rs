@@ -9,11 +9,11 @@ use std::{
 
 use pooldeck::{
     captain::{ExitReason, captain},
+    external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
     model::{RunId, Script, Server},
     plan::{Action, Step},
     run::{Outcome, StepProgress, StepState},
     sim::Simulator,
-    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
     store::{Store, StoreError},
 };
 use secrecy::SecretString;
@@ -49,7 +49,7 @@ impl Transport for DelayingTransport {
         &self,
         server: &Server,
         script: &Script,
-        stream: pooldeck::ssh::Stream<'_>,
+        stream: pooldeck::external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
         self.sim.transfer(server, script, stream).await
     }

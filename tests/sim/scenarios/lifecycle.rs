@@ -8,7 +8,7 @@ use std::{
 
 use pooldeck::{
     captain::captain,
-    k8s::{ClusterApi, WatchError},
+    external::k8s::{ClusterApi, WatchError},
     model::{Claim, ClusterStatus, Pool, PoolName, Role, RunId, ScriptVerb, Server, ServerName},
     plan::{Action, Destroy, Request},
     run::{Outcome, StepState},

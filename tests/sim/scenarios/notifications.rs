@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     model::{ConnectErrorKind, Role, ServerName},
-    notifications::{Evaluation, Ledger, ReceiverKind},
+    services::notifications::{Evaluation, Ledger, ReceiverKind},
     sim::ApiFault,
     status::{AlertTarget, FleetStatus},
     store::{

@@ -14,10 +14,10 @@ use pooldeck::{
         ServerState, server_state,
     },
     plan::{Clean, Destroy, Request},
-    recovery::{
+    run::Outcome,
+    services::recovery::{
         BackupFile, Evidence, Recovery, collect::collect_evidence, rebuild, require_empty, write,
     },
-    run::Outcome,
     sim::ScriptFault,
     store::{
         Store,

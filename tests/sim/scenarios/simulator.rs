@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pooldeck::{
+    external::ssh::{Transport, UnitName, UnitState},
     model::{Bytes, Capacity, ConnectErrorKind, MachineId, Script, ScriptVerb, Server, ServerName},
     sim::{
         Clock, Disconnect, ScriptFault, Simulator,
         host::{SimHardware, SimHost},
     },
-    ssh::{Transport, UnitName, UnitState},
 };
 
 fn name(text: &str) -> ServerName {

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use pooldeck::{
     model::{Maintenance, Note, ScriptVerb, ServerName},
-    recovery::BackupFile,
     run::Outcome,
+    services::recovery::BackupFile,
     sim::ScriptFault,
     store::metadata::maintenance_key,
 };

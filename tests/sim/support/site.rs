@@ -11,11 +11,11 @@ use std::{
 
 use pooldeck::{
     captain::{ControllerOptions, ExitReason, InventoryProvider, Retention, captain},
+    external::ssh::Transport,
     model::{BootId, Diagnostic, ErrorKind, FleetId, Pool, PoolName, Role, RunId, ServerName},
     plan::{Action, Confirmation, Plan, PlanError, Request, Site as Place, plan},
     run::{Outcome, Run, StepState},
     sim::{Clock, Simulator, fleet, populate},
-    ssh::Transport,
     store::{
         Commit, Store, StoreError,
         command::{Command, CommandKind, CommandResult, Submission},

@@ -3,9 +3,9 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use pooldeck::{
+    external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
     model::{Script, Server},
     sim::Simulator,
-    ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
 };
 use secrecy::SecretString;
 use tokio::sync::watch;
@@ -74,7 +74,7 @@ impl Transport for CheckedTransport {
         &self,
         server: &Server,
         script: &Script,
-        stream: pooldeck::ssh::Stream<'_>,
+        stream: pooldeck::external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
         self.before_send(script).await;
         let output = self.sim.transfer(server, script, stream).await;

@@ -3,9 +3,9 @@
 use std::fs;
 
 use pooldeck::{
+    external::ssh::{Transport, host_keys, operator_command},
     inventory,
     model::{ConnectErrorKind, ScriptVerb},
-    ssh::{Transport, host_keys, operator_command},
 };
 
 use super::{script, scripts, sshd::TestSshd};

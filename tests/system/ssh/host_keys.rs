@@ -3,8 +3,8 @@
 use std::fs;
 
 use pooldeck::{
+    external::ssh::{Transport, host_keys},
     model::ScriptVerb,
-    ssh::{Transport, host_keys},
 };
 
 use super::{script, scripts, sshd::TestSshd};

@@ -9,8 +9,8 @@ mod sudo;
 use std::{fs, sync::Arc};
 
 use pooldeck::{
+    external::ssh::{Transport, UnitName, UnitState, relay::Relay},
     model::{ConnectErrorKind, Script, ScriptVerb},
-    ssh::{Transport, UnitName, UnitState, relay::Relay},
 };
 use secrecy::{ExposeSecret, SecretString};
 

@@ -8,8 +8,8 @@ use std::{
 };
 
 use pooldeck::{
+    external::ssh::{Transport, probe::parse_sample},
     model::ScriptVerb,
-    ssh::{Transport, probe::parse_sample},
 };
 use rustix::process::Signal;
 

@@ -10,8 +10,8 @@ use std::{
 };
 
 use pooldeck::{
+    external::ssh::openssh::{OpenSsh, SshOptions},
     model::{ExpectedHardware, FileLocation, Repos, Server, SshAccess},
-    ssh::openssh::{OpenSsh, SshOptions},
 };
 
 /// A running sshd, stopped on drop.

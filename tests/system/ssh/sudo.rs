@@ -11,10 +11,10 @@ use std::{
 
 use futures::future::join_all;
 use pooldeck::{
+    external::ssh::{Stream, Transport, TransportError, openssh::OpenSsh},
     model::{
         ConnectErrorKind, Script, ScriptVerb, Server, SudoPassword, credentials::PasswordSource,
     },
-    ssh::{Stream, Transport, TransportError, openssh::OpenSsh},
 };
 
 use super::sshd::{TestSshd, wait_until};

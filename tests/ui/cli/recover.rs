@@ -4,9 +4,8 @@ use std::{fs, io::Cursor, path::Path};
 
 use jiff::Timestamp;
 use pooldeck::{
-    cli,
-    cli::{Cli, CliCommand, CliContext, CliError, CliExit},
-    recovery::collect::collect_evidence,
+    cli::{self, Cli, CliCommand, CliContext, CliError, CliExit},
+    services::recovery::collect::collect_evidence,
     sim::Simulator,
 };
 use serde_json::Value;

@@ -1,0 +1,10 @@
+//! Clients for everything outside pooldeck: servers, clusters, BMCs, Proxmox and storage.
+
+pub mod backup;
+pub mod download;
+pub(crate) mod http;
+pub mod k8s;
+pub mod power;
+pub mod proxmox;
+pub(crate) mod secret;
+pub mod ssh;

@@ -1,0 +1,89 @@
+//! The documents that `-o json` prints, and their JSON Schema.
+//!
+//! These types are the public interface for scripts, so they are separate from the stored records.
+//! Field names include their unit, unknown values are `null`, and doc comments become the schema's
+//! descriptions.
+
+mod access;
+mod addon;
+mod automation;
+mod declarative;
+mod health;
+mod inventory;
+mod notify;
+mod plan;
+mod pool;
+mod pool_usage;
+mod power;
+mod run;
+mod server;
+mod token;
+mod usage;
+mod vm;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+pub use self::{
+    access::AccessPreviewJson,
+    addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
+    declarative::{AppliedChangeJson, ApplyJson, DiffJson},
+    health::{AlertListJson, DoctorJson, DoctorOverviewJson},
+    inventory::{CandidateListJson, InventoryJson},
+    notify::{NotifyTestJson, ReceiverJson},
+    plan::PlanJson,
+    pool::{BackupListJson, PoolDetailJson, PoolListJson},
+    pool_usage::PoolUsageJson,
+    power::PowerJson,
+    run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
+    server::{ServerCheckJson, ServerDetailJson, ServerListJson},
+    token::{NewTokenJson, TokenJson, TokenListJson},
+    usage::UsageReportJson,
+    vm::{VmChangeJson, VmListJson},
+};
+use crate::model::{Capacity, Diagnostic};
+
+/// Output of commands that only report success, such as `stop`, `pool set` and `alert ack`.
+#[derive(Serialize, JsonSchema)]
+pub struct MessageJson {
+    pub message: String,
+}
+
+/// Output of a command that was rejected or could not be executed.
+#[derive(Serialize, JsonSchema)]
+pub struct ErrorsJson {
+    pub errors: Vec<Diagnostic>,
+}
+
+/// Hardware capacity.
+#[derive(Serialize, JsonSchema)]
+pub struct CapacityJson {
+    cores: u32,
+    memory_bytes: u64,
+}
+
+impl From<Capacity> for CapacityJson {
+    fn from(capacity: Capacity) -> Self {
+        Self {
+            cores: capacity.cores,
+            memory_bytes: capacity.memory.0,
+        }
+    }
+}
+
+/// Minimum total capacity of a pool's workers. `null` means no minimum.
+#[derive(Serialize, JsonSchema)]
+struct DesiredJson {
+    cores: Option<u32>,
+    memory_bytes: Option<u64>,
+}
+
+impl From<Capacity> for DesiredJson {
+    fn from(desired: Capacity) -> Self {
+        let (cores, memory) = desired.constraints();
+        Self {
+            cores,
+            memory_bytes: memory.map(|memory| memory.0),
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The logic of the captain's background services. The CLI uses parts of it too.
+
+pub mod automation;
+pub mod notifications;
+pub mod recovery;
