@@ -3,6 +3,7 @@
 # POOLDECK_ETCD: a control plane's own address. Its etcd member and other components must then work too.
 # POOLDECK_MARK_ROLE=1: adds the control-plane label and taint, which a Node lacks after it has registered again.
 # POOLDECK_AWAITS_NETWORK=1: a later step restores the pod network, so the Node only has to exist.
+# POOLDECK_ALWAYS=1: also restarts them on a healthy node, once per run.
 # Facts: containers outlive both services. A kubelet registers its Node only at startup, and forgets restart backoffs.
 failed=/run/pooldeck/restart-failed
 role=node-role.kubernetes.io/control-plane
@@ -14,11 +15,20 @@ is_up() {
 }
 is_marked() { [ -z "${POOLDECK_MARK_ROLE:-}" ] || k get nodes -l "$role" -o name | grep -qxF "node/$POOLDECK_NODE" || unsatisfied 'the Node lacks its role'; }
 
-check() { is_up && is_marked; }
+needs_restart() { [ -n "${POOLDECK_ALWAYS:-}" ] && ! has_marker "restart-$POOLDECK_RUN"; }
+
+check() {
+    ! needs_restart || { unsatisfied 'this run has not restarted the services'; return; }
+    is_up && is_marked
+}
 
 apply() {
     require_our_cluster
-    is_up >/dev/null 2>&1 || restart
+    if needs_restart || ! is_up >/dev/null 2>&1; then
+        restart
+        clear_marker 'restart-.*'
+        set_marker "restart-$POOLDECK_RUN"
+    fi
     rm -f "$failed"
     is_marked >/dev/null || { k taint node "$POOLDECK_NODE" --overwrite "$role:NoSchedule" &&
         k label node "$POOLDECK_NODE" --overwrite "$role=" node.kubernetes.io/exclude-from-external-load-balancers=; } ||
@@ -48,7 +58,9 @@ $reason" "check \`journalctl -u $unit\` on $POOLDECK_NODE"
     done
     limit=60
     [ -z "${POOLDECK_ETCD:-}" ] || limit=120
-    await "$limit" is_up && return 0
+    # A healthy Node stays Ready for 40 s or more after its kubelet has stopped, so give a failing one time to exit.
+    [ -z "${POOLDECK_ALWAYS:-}" ] || sleep 10
+    await "$limit" is_up && { [ -z "${POOLDECK_ALWAYS:-}" ] || [ "$(systemctl show kubelet -p NRestarts --value)" = 0 ]; } && return 0
     errors=$(kubelet_errors "$restarted")
     # A reboot does not help a kubelet that exits because of its configuration or credentials.
     systemctl -q is-active kubelet && [ "$(systemctl show kubelet -p NRestarts --value)" = 0 ] ||

@@ -221,6 +221,8 @@ pub struct BootState {
     pub kubelet: bool,
     /// `/run/pooldeck/restart-failed`.
     pub restart_failed: Option<Timestamp>,
+    /// The last run that restarted containerd and the kubelet.
+    pub restarted_in: String,
     /// Fault injection: keepalived is stopped.
     pub keepalived_stopped: bool,
     pub units: BTreeMap<UnitName, SimUnit>,
@@ -348,6 +350,7 @@ impl BootState {
             restarting_until: Timestamp::MIN,
             kubelet: false,
             restart_failed: None,
+            restarted_in: String::new(),
             keepalived_stopped: false,
             units: BTreeMap::new(),
             lock: Arc::new(Mutex::new(())),

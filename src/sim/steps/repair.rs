@@ -25,6 +25,12 @@ fn own_cluster<'a>(world: &'a mut SimState, call: &ScriptCall) -> Option<&'a mut
 }
 
 pub fn is_up(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let host = world.machines.get(&call.server);
+    let has_restarted = host.is_some_and(|it| it.boot.restarted_in == call.env("POOLDECK_RUN"));
+    ScriptExit::require(
+        has_restarted || call.env("POOLDECK_ALWAYS").is_empty(),
+        "this run has not restarted the services",
+    )?;
     let serves = call.env("POOLDECK_ETCD").is_empty() || world.api_on(&call.server).is_some();
     ScriptExit::require(
         serves && generic::is_ready(world, call),
@@ -35,7 +41,11 @@ pub fn is_up(world: &SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
 pub async fn restart_kubelet(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
     shell.sleep(1_500).await;
-    shell.machine(|host| host.boot.kubelet = host.disk.kubelet);
+    shell.machine(|host| {
+        host.boot.kubelet = host.disk.kubelet;
+        call.env("POOLDECK_RUN")
+            .clone_into(&mut host.boot.restarted_in);
+    });
     shell.world(|world| world.register(&call.server));
     for _ in 0..60 {
         if shell.world(|world| is_up(world, call)).is_ok() {
