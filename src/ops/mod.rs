@@ -21,6 +21,7 @@ pub mod repair_pool;
 pub mod replace;
 pub mod resize;
 pub mod resize_control_planes;
+pub mod restart;
 pub mod restore;
 pub mod set_endpoint;
 pub mod set_sources;
@@ -117,6 +118,7 @@ operations! {
     set_endpoint::SetEndpoint: Operator,
     destroy::Destroy: Operator,
     reboot::Reboot: Operator,
+    restart::Restart: Operator,
     drill::Drill: Operator,
     renew_certs::RenewCerts: Operator,
     upgrade::Upgrade: Operator,

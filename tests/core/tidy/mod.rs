@@ -2,7 +2,7 @@
 
 mod rules;
 
-use pooldeck::{plan::Action, ssh::scripts};
+use pooldeck::{external::ssh::scripts, plan::Action};
 
 use self::rules::{
     Files, captain_cycles, embedded, engine_special_cases, forbidden_imports, ignored_tests,

@@ -312,7 +312,7 @@ fn answer_command(
     server: &ServerName,
     reply: Reply,
     typed: Option<&str>,
-) -> CommandKind {
+) -> pooldeck::store::command::Submission {
     CommandKind::Decide(AnswerRequest {
         run,
         server: server.clone(),
@@ -334,7 +334,10 @@ fn force(
     )
 }
 
-async fn expect_rejection(site: &TestSite, command: CommandKind) -> String {
+async fn expect_rejection(
+    site: &TestSite,
+    command: impl Into<pooldeck::store::command::Submission>,
+) -> String {
     match site.submit(command).await {
         CommandResult::Rejected(reason) => reason.to_string(),
         other => panic!("{other:?}"),

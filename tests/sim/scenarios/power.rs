@@ -34,7 +34,10 @@ fn confirmed(server: &ServerName, action: PowerAction) -> pooldeck::store::comma
     .typed(Some(server.to_string()))
 }
 
-async fn rejection(site: &TestSite, command: CommandKind) -> Option<ErrorKind> {
+async fn rejection(
+    site: &TestSite,
+    command: impl Into<pooldeck::store::command::Submission>,
+) -> Option<ErrorKind> {
     match site.submit(command).await {
         CommandResult::Rejected(error) => Some(error.kind),
         _ => None,
@@ -170,7 +173,8 @@ async fn preview_counts_a_control_plane_that_was_just_powered_off_as_down() {
             .for_each(|it| it.error = None);
         let now = site.sim.clock.now();
         let status = FleetStatus::new(snapshot, now);
-        let preview = PowerPreview::new(&status, &names[2], PowerAction::Off, now).unwrap();
+        let preview =
+            PowerPreview::new(&status.snapshot, &names[2], PowerAction::Off, now).unwrap();
         preview.warnings.concat().contains("keeps etcd quorum")
     };
     assert!(keeps_quorum(site.snapshot()));
@@ -188,11 +192,11 @@ async fn preview_reports_quorum_loss_and_protects_the_captain() {
     let now = site.sim.clock.now();
     let mut status = FleetStatus::new(site.snapshot(), now);
     status.snapshot.observed.servers.retain(|it, _| *it == name);
-    let preview = PowerPreview::new(&status, &name, PowerAction::Cycle, now).unwrap();
+    let preview = PowerPreview::new(&status.snapshot, &name, PowerAction::Cycle, now).unwrap();
     assert!(
         preview.risk.is_some() && preview.warnings.concat().contains("loses etcd quorum"),
         "{preview:?}"
     );
     status.snapshot.inventory.captain_host = Some(name.clone());
-    assert!(PowerPreview::new(&status, &name, PowerAction::Cycle, now).is_err());
+    assert!(PowerPreview::new(&status.snapshot, &name, PowerAction::Cycle, now).is_err());
 }

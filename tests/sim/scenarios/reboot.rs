@@ -314,3 +314,28 @@ async fn control_plane_outage_is_reported_only_after_its_reboot_fails() {
         captain.abort();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn restart_reaches_every_healthy_member_without_a_drain() {
+    let site = TestSite::new(18, 3);
+    site.captain();
+    let pool = site.pool("lab").unwrap();
+    let request = pooldeck::ops::Restart {
+        pool: pool.name,
+        max_unavailable: std::num::NonZeroUsize::MIN,
+    };
+    let run = site.start(request.into()).await;
+    assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
+    for name in pool.members.keys() {
+        let restarted_in = site.sim.machine(name, |it| it.boot.restarted_in.clone());
+        assert_eq!(restarted_in, Some(run.to_string()), "{name}");
+    }
+    assert!(
+        site.run(run)
+            .plan()
+            .steps
+            .iter()
+            .all(|it| it.action != Action::Drain)
+    );
+    site.assert_consistent();
+}

@@ -109,7 +109,7 @@ impl Fixture {
 fn is_risky_to_start(site: &TestSite, name: &ServerName) -> bool {
     let now = site.sim.clock.now();
     let status = FleetStatus::new(site.snapshot(), now);
-    let preview = PowerPreview::new(&status, name, PowerAction::On, now).unwrap();
+    let preview = PowerPreview::new(&status.snapshot, name, PowerAction::On, now).unwrap();
     preview.risk.is_some()
 }
 

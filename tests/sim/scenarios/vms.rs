@@ -271,7 +271,7 @@ async fn lost_responses_and_concurrent_requests_create_each_vm_once() {
     site.captain();
     let second = async {
         sleep(Duration::from_millis(50)).await;
-        site.vm_command(VmCommand::Create(VmRequest::default()))
+        site.vm_command(VmCommand::Create(VmRequest::default()), None)
             .await
     };
     assert_eq!(tokio::join!(site.create_vm(), second), (Ok(()), Ok(())));

@@ -1,0 +1,74 @@
+//! `pool restart`: restarts containerd and the kubelet on each member in turn.
+//!
+//! Containers outlive both services, so nothing is drained. The run pauses at the first failure.
+
+use std::num::NonZeroUsize;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Operation, reboot::parse_batch_size};
+use crate::{
+    model::PoolName,
+    plan::{
+        OnFailure, PlanContext, PlanError, UndoRule, builder::StepBuilder, command::CommandLine,
+        draft::Draft, env, format, rollout::Rollout,
+    },
+    steps::Action,
+};
+
+/// Restarts containerd and the kubelet on the control planes, a canary worker and the other workers.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+pub struct Restart {
+    /// Pool name
+    #[arg(value_name = "NAME")]
+    pub pool: PoolName,
+    /// Number of workers to restart at a time, after the canary
+    #[arg(long, value_name = "N", default_value = "1", value_parser = parse_batch_size)]
+    pub max_unavailable: NonZeroUsize,
+}
+
+impl Operation for Restart {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let pool = context.pool(&self.pool)?;
+        let rollout = Rollout::new(context, pool, "restart", self.max_unavailable, |_| true)?;
+        let (mut builder, mut previous) = (StepBuilder::new(OnFailure::Pause), Vec::new());
+        for batch in rollout.batches() {
+            let last_steps = batch.iter().flat_map(|name| {
+                let mut variables = rollout.node_env(name);
+                variables.extend(env::env([("ALWAYS", "1".to_owned())]));
+                let restart = [(Action::RestartKubelet, variables)].into_iter();
+                let test = rollout
+                    .canary_test(name)
+                    .map(|(_, it)| (Action::VerifyNode, it));
+                builder.chain(name, &previous, restart.chain(test))
+            });
+            previous = last_steps.collect();
+        }
+        for step in &mut builder.steps {
+            step.policy.undo = UndoRule::Never;
+        }
+        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
+        rollout.describe(&mut draft, context, None);
+        let servers = format::count(pool.members.len(), "server");
+        draft.summary.title = format!(
+            "restart {}: containerd and the kubelet on {servers}",
+            pool.name
+        );
+        let caution = "containers keep running, but `kubectl exec` and `kubectl logs` sessions end";
+        draft.summary.cautions.push(caution.to_owned());
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        let max_unavailable = Some(self.max_unavailable).filter(|count| count.get() > 1);
+        CommandLine::new("pool restart", &self.pool).option("max-unavailable", max_unavailable)
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        Some(&self.pool)
+    }
+
+    fn activity(&self) -> &'static str {
+        "restarting"
+    }
+}
