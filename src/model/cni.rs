@@ -53,8 +53,8 @@ impl FlannelRelease {
     /// The release of new pools.
     pub const LATEST: Self = Self::V0_28_11;
 
-    /// Returns the images of the daemon and of the CNI plugin, as paired in the release's
-    /// `Documentation/kube-flannel.yml`.
+    /// Returns the container images of flanneld and of the Flannel CNI plugin, in that order. The tags
+    /// come from `Documentation/kube-flannel.yml` in that Flannel release.
     pub fn images(self) -> [&'static str; 2] {
         match self {
             Self::V0_28_4 => [

@@ -196,7 +196,8 @@ pub trait Transport: Send + Sync + 'static {
         let _ = server;
     }
 
-    /// Restores the block that an earlier captain recorded for the server's sudo password.
+    /// Keeps the sudo password from being sent to `server`, because a previous captain recorded a
+    /// rejection. [`Self::retry_sudo_password`] allows it again.
     fn block_sudo_password(&self, server: &Server, block: crate::model::SudoBlock) {
         let _ = (server, block);
     }

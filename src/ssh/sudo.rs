@@ -75,7 +75,8 @@ pub(super) fn allow_retry(server: &Server) {
     }
 }
 
-/// Blocks the server's current password as an earlier process did.
+/// Keeps the sudo password from being sent to `server` after a captain restart, because the previous
+/// captain recorded a rejection. Another failed attempt could lock the account.
 pub(super) fn restore_block(server: &Server, block: SudoBlock) {
     if let Ok(password) = read_password(server) {
         Attempts::of(server.access.user.as_deref(), &password).restore(&server.name, block);

@@ -21,8 +21,8 @@ use crate::model::{ServerName, SudoBlock};
 
 /// For this long after a server accepts the password, servers use it concurrently.
 const VERIFIED_FOR: Duration = Duration::from_secs(10);
-/// Maximum time that one attempt holds the fleet-wide lock. Longer than PAM's delay after a failure
-/// (2 to 6 s), and shorter than the timeout of a probe.
+/// Maximum time that one sudo call can delay the calls on other servers with the same user and
+/// password. Longer than PAM's delay after a failure (2 to 6 s), and shorter than a probe's timeout.
 const MAX_TURN: Duration = Duration::from_secs(8);
 /// If this many servers in a row reject a password that they used to accept, it has been changed.
 /// `pam_faillock` locks an account at three failures by default.
@@ -48,8 +48,8 @@ pub(super) struct Attempts {
 pub(super) enum Blocked {
     /// The server rejected it; contains sudo's message, which may be empty.
     Rejected(String),
-    /// Another server rejected it, and none has accepted it since. The name is unknown after a
-    /// restart.
+    /// Another server rejected the sudo password, and no server has accepted it since. Contains that
+    /// server's name, or `None` if the rejection predates a restart of the captain.
     RejectedBy(Option<ServerName>),
 }
 
@@ -137,7 +137,8 @@ impl Attempts {
         }
     }
 
-    /// Applies a block that an earlier process recorded, unless this one has tried `server` since.
+    /// Marks the sudo password as blocked on `server`, from the status that a previous captain stored.
+    /// Does nothing if this captain already has a result for that server.
     pub(super) fn restore(&self, server: &ServerName, block: SudoBlock) {
         let outcome = match block {
             SudoBlock::Rejected => {
