@@ -661,7 +661,7 @@ async fn every_answer_works_for_every_cause() {
                     reply(Reply::Skip),
                     Outcome::SucceededWithout(vec![server.clone()]),
                 ),
-                "cancel" => (CommandKind::Cancel(run), Outcome::Cancelled),
+                "cancel" => (CommandKind::Cancel(run).into(), Outcome::Cancelled),
                 _ => (reply(Reply::Force(drain.overrides())), Outcome::Succeeded),
             };
             site.submit(command).await;
@@ -699,7 +699,7 @@ async fn hung_drain_of_a_reboot_can_be_skipped_or_cancelled() {
                 Outcome::SucceededWithout(vec![worker.clone()]),
             )
         } else {
-            (CommandKind::Cancel(run), Outcome::Cancelled)
+            (CommandKind::Cancel(run).into(), Outcome::Cancelled)
         };
         let asked = site.sim.clock.now();
         site.submit(command).await;

@@ -2,7 +2,7 @@
 
 use pooldeck::{
     model::{Diagnostic, ErrorKind, RunId},
-    store::command::{COMMAND_RESULT_TIMEOUT, CommandKind, CommandResult},
+    store::command::{COMMAND_RESULT_TIMEOUT, CommandResult},
     tui::{Effect, Msg},
 };
 

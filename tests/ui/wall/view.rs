@@ -89,7 +89,7 @@ fn fleet_with_canaries() -> FleetStatus {
                 .with_cause(leaky_message())
                 .with_hint(leaky_message()),
         );
-        run.record.by = format!("ops1@jump1 from {}", "203.0.113.79");
+        run.record.by = "ops1@jump1 from 203.0.113.79".into();
         std::sync::Arc::make_mut(&mut run.record.plan).summary.title =
             format!("grow batch, {}", leaky_message());
     }
