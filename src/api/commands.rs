@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     commands::{self, FieldKind, Intent, Preview, Spec, State, Values, registry},
-    model::Diagnostic,
+    model::{Diagnostic, RunId, token::TokenRole},
     store::command::CommandResult,
 };
 
@@ -55,10 +55,21 @@ impl CommandBody {
             let words = words.ok_or_else(|| invalid(format!("`{id}` has the wrong type")))?;
             values.insert(id, words);
         }
-        // Resolving reveals a server's pool, so hidden servers must not get that far.
-        let mut servers = values.get("server").into_iter().flatten();
-        if let Some(name) = servers.find(|it| !call.visible().server(it)) {
-            return Err(ApiError::not_found("server", name));
+        // Errors from resolving describe the objects, so hidden ones must not get that far.
+        let visible = call.visible();
+        if spec.path.starts_with("vm ") && !visible.is_global() {
+            call.token.require_role(TokenRole::Admin, "manage VMs")?;
+        }
+        for (id, text) in values.iter().filter_map(|(id, it)| Some((id, it.first()?))) {
+            let is_hidden = match id.as_str() {
+                "server" => !visible.server(text),
+                "run" => text.parse().is_ok_and(|it| !visible.run_id(RunId(it))),
+                "alert" => text.parse().is_ok_and(|it| !visible.owns_alert(&it)),
+                _ => false,
+            };
+            if is_hidden {
+                return Err(ApiError::not_found(id, text));
+            }
         }
         let arguments = spec.parse(&values).map_err(|it| it.error)?;
         let state = State {

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     commands,
     model::{Diagnostic, ErrorKind},
-    plan::{Plan, Request},
+    ops::{Plan, Request},
     store::{
         command::{Command, CommandKind, Submission},
         record::cache_key,

@@ -21,7 +21,7 @@ use crate::{
     commands::Intent,
     json::{OperationJson, PlanJson},
     model::{Diagnostic, ErrorKind, Note, name::TokenName},
-    plan::{Plan, Request},
+    ops::{Plan, Request},
     store::{
         command::{CommandKind, CommandResult},
         snapshot::Snapshot,
@@ -123,7 +123,7 @@ pub fn create(call: &Call, body: CommandBody) -> ApiResult<PlanJson> {
     Ok(document)
 }
 
-/// Confirms a plan or a cancellation.
+/// Confirms a plan.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmRequest {

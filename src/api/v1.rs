@@ -14,8 +14,7 @@ use serde::Deserialize;
 use super::{
     commands,
     error::{ApiError, ApiResult},
-    events,
-    plans::{self, ConfirmRequest},
+    events, plans,
     route::Route,
     service::Call,
 };
@@ -29,7 +28,7 @@ use crate::{
         Diagnostic, ErrorKind, ServerName,
         access::{AccessRequest, AccessRole, parse_subject},
     },
-    store::{command::CommandKind, record::key},
+    store::record::key,
 };
 
 #[rustfmt::skip]
@@ -50,9 +49,6 @@ pub fn routes() -> Vec<Route> {
         Route::new(get("/v1/runs"), ("listRuns", "List runs, newest first"), runs).cached(),
         Route::new(get("/v1/runs/{run}"), ("getRun", "Show a run and its steps"), run),
         Route::new(get("/v1/runs/{run}/events"), ("listRunEvents", "List a run's events, or follow them with `Accept: text/event-stream`"), events::list).streaming_events(),
-        Route::new(post("/v1/runs/{run}/pause"), ("pauseRun", "Pause a run after its current steps"), pause).for_operators(),
-        Route::new(post("/v1/runs/{run}/resume"), ("resumeRun", "Resume a paused run"), resume).for_operators(),
-        Route::post("/v1/runs/{run}/cancel", ("cancelRun", "Cancel a run; resetting nodes that have joined needs the pool's name"), cancel).for_operators(),
         Route::new(post("/v1/pools/{pool}/kubeconfig"), ("downloadKubeconfig", "Download the cluster-admin kubeconfig, which cannot be revoked"), kubeconfig).for_operators(),
         Route::post("/v1/pools/{pool}/grants", ("createGrant", "Issue a limited, expiring kubeconfig"), issue).for_operators(),
         Route::new(get("/v1/pools/{pool}/grants"), ("listGrants", "List the limited kubeconfigs"), grants).for_operators(),
@@ -120,19 +116,6 @@ fn runs(call: &Call) -> ApiResult<RunListJson> {
 
 fn run(call: &Call) -> ApiResult<RunDetailJson> {
     Ok(call.run()?.into())
-}
-
-fn pause(call: &Call) -> ApiResult<RunDetailJson> {
-    Ok((&call.submit_for_run(CommandKind::Pause(call.run()?.id()))?).into())
-}
-
-fn resume(call: &Call) -> ApiResult<RunDetailJson> {
-    Ok((&call.submit_for_run(CommandKind::Resume(call.run()?.id()))?).into())
-}
-
-fn cancel(call: &Call, body: ConfirmRequest) -> ApiResult<RunDetailJson> {
-    let command = CommandKind::Cancel(call.run()?.id()).typed(body.confirm);
-    Ok((&call.submit_for_run(command)?).into())
 }
 
 /// Limited access to a pool's cluster.

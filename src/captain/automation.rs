@@ -7,7 +7,8 @@ use jiff::Timestamp;
 use super::state::ControllerState;
 use crate::{
     model::{Actor, Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
-    plan::{Confirmation, plan},
+    ops::plan,
+    plan::Confirmation,
     rules::hold::{Hold, JobKind},
     services::automation::Scanner,
     store::{

@@ -30,7 +30,7 @@ const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_hours(1);
 /// Each backup takes a CPU core and temporary disk space on the captain's host.
 const MAX_CONCURRENT_BACKUPS: usize = 2;
-/// A backup that takes longer continues, but no longer delays those of other pools.
+/// How long a backup counts against [`MAX_CONCURRENT_BACKUPS`]. A slower one continues.
 const SLOT_TIME: SignedDuration = SignedDuration::from_mins(2);
 
 /// The stored backup and the error. There are both if only the retention failed.
@@ -155,7 +155,7 @@ fn finish_attempt(status: &mut ScheduleStatus, error: Option<Diagnostic>, at: Ti
     });
 }
 
-/// A time in the future means that the clock was set back, and counts as long ago.
+/// Returns whether `wait` has elapsed since `at`, or the clock was set back to before `at`.
 fn has_passed(at: Timestamp, wait: SignedDuration, now: Timestamp) -> bool {
     !(SignedDuration::ZERO..wait).contains(&now.duration_since(at))
 }

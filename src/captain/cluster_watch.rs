@@ -27,7 +27,7 @@ use crate::{
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(3);
 /// The delay after a cluster has exceeded a limit. Each attempt lists the whole cluster again.
 const OVER_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
-/// The reason for a failure can quote a whole response.
+/// Size limit for a watch error, which may quote a whole response.
 const MAX_REASON_BYTES: usize = 1024;
 
 /// The running watch tasks, by pool.

@@ -23,10 +23,10 @@ use crate::{
         ssh::Transport,
     },
     model::{
-        Diagnostic, ErrorKind, PoolName, ServerName, control_plane::Inspection, logs::LogManifest,
-        power::PowerAction, token::TokenRole,
+        Actor, Diagnostic, ErrorKind, PoolName, ServerName, control_plane::Inspection,
+        logs::LogManifest, power::PowerAction, token::TokenRole,
     },
-    plan::Plan,
+    ops::Plan,
     rules::hold::JobKind,
     services::automation::Scanner,
     store::{
@@ -103,10 +103,26 @@ impl CommandQueue {
             if is_expired && !has_started && !self.0.contains_key(&key) {
                 let error =
                     Diagnostic::new(ErrorKind::Timeout, "command expired; nothing was changed")
-                        .with_cause("no captain started it within 60s, or its captain restarted");
+                        .with_cause("no captain started it in time, or its captain restarted");
                 handler
                     .state
                     .reject(&key, error.with_hint("run the command again"))?;
+                continue;
+            }
+            let is_query = matches!(
+                command.kind,
+                CommandKind::ReadBackups(_) | CommandKind::CollectLogs(_)
+            );
+            // Queries have few slots, so a token gets only one of them.
+            let is_own_job = |(other, it): (&String, &Progress)| {
+                let other = handler.state.snapshot.commands.get(other);
+                it.job.is_some() && other.is_some_and(|it| it.by == command.by)
+            };
+            if is_query
+                && command.by.token().is_some()
+                && !self.0.contains_key(&key)
+                && self.0.iter().any(is_own_job)
+            {
                 continue;
             }
             let handled = match permit(&handler.state.conditions(), &command) {
@@ -116,9 +132,13 @@ impl CommandQueue {
             };
             match handled {
                 Err(error @ StoreError::TooLarge { .. }) => {
-                    retention::reject_oversized(handler.state, &key, error)?
+                    retention::reject_oversized(handler.state, &key, error)?;
                 }
                 handled => handled?,
+            }
+            // A query that got no slot has not started, and can still expire.
+            if is_query && self.0.get(&key).is_some_and(|it| it.job.is_none()) {
+                self.0.remove(&key);
             }
         }
         Ok(())
@@ -161,7 +181,7 @@ impl<T: Transport> Handler<'_, T> {
             None => (),
             Some(Ok(Answer::Downloaded)) => progress.has_downloads = true,
             Some(Ok(Answer::Logs(manifest, archive))) => {
-                return self.store_logs(key, manifest, &archive);
+                return self.store_logs(key, &command.by, manifest, &archive);
             }
             Some(Ok(Answer::Result(result))) => {
                 return self.state.complete(key, result, Commit::default());
@@ -299,10 +319,20 @@ impl<T: Transport> Handler<'_, T> {
     fn store_logs(
         &mut self,
         key: &str,
+        by: &Actor,
         manifest: LogManifest,
         archive: &[u8],
     ) -> Result<(), StoreError> {
         let store = Arc::clone(&self.state.store);
+        // Each token can fill the store with only one archive.
+        for (earlier, command) in &self.state.snapshot.commands {
+            if by.token().is_some()
+                && command.by == *by
+                && matches!(command.result, Some(CommandResult::Logs(_)))
+            {
+                log_archive::delete(&*store, earlier)?;
+            }
+        }
         let result = match log_archive::write(&*store, key, manifest, archive) {
             Ok(()) => CommandResult::Logs(key.to_owned()),
             Err(error) => CommandResult::Rejected(error.into()),

@@ -12,7 +12,7 @@ use tokio::{
 
 use super::{channel::ControllerInput, options::ControllerOptions, state::ControllerState};
 use crate::{
-    external::ssh::{Transport, UnitName, UnitState},
+    external::ssh::{OutputTail, Transport, UnitName, UnitState},
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit, script_output::diagnose},
     plan::{RunsOn, script::RunEnv},
     run::Run,
@@ -190,14 +190,14 @@ async fn try_fence<T: Transport>(
     script: &Script,
     sender: &mpsc::Sender<ControllerInput>,
 ) -> FenceOutcome {
-    let mut lines = Vec::new();
+    let mut lines = OutputTail::default();
     let mut collect = |line| lines.push(line);
     let code = match transport.run(server, unit, script, &mut collect).await {
         Ok(UnitState::Finished { code, .. }) => Some(code),
         Ok(UnitState::Absent) => None,
         Err(_) => return FenceOutcome::Unknown,
     };
-    let reason = diagnose(&lines.join("\n")).message;
+    let reason = diagnose(&lines.text()).message;
     let outcome = match code {
         Some(exit::FENCED) => FenceOutcome::Unknown,
         Some(exit::RETRY) => FenceOutcome::Busy(reason.clone()),

@@ -163,7 +163,7 @@ mod tests {
                     partition = Some(SuspectedPartition {
                         since: Timestamp::UNIX_EPOCH,
                         reason: String::new(),
-                    })
+                    });
                 }
                 Hold::LowDisk => (),
             }

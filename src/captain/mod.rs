@@ -32,7 +32,6 @@ mod serving_certificates;
 mod standby;
 pub mod state;
 mod state_backup;
-mod step_output;
 mod step_task;
 mod transfer;
 mod usage_recorder;

@@ -11,10 +11,9 @@ use super::state::ControllerState;
 use crate::{
     commands::Work,
     model::{Actor, Housekeeping, PendingCleanup, Role, ServerName, ServerStatus},
-    ops::Prewarm,
+    ops::{Clean, Plan, Prewarm, Request, plan},
     plan::{
-        Clean, Confirmation, Plan, PlanContext, Request, candidates::Survey, placement, plan,
-        select::CapacityWeights, warm,
+        Confirmation, PlanContext, candidates::Survey, placement, select::CapacityWeights, warm,
     },
     run::{Outcome, Run},
     store::{

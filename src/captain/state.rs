@@ -19,7 +19,8 @@ use crate::{
         PoolName, RunId, Script, ServerName, control_plane::Inspection, hardware_id::HardwareId,
         health::PoolHealth,
     },
-    plan::{IfBlocked, Plan, PlanContext, Site, StateChange, script::RunEnv},
+    ops::Plan,
+    plan::{IfBlocked, PlanContext, Site, StateChange, script::RunEnv},
     rules::hold::{Conditions, JobKind},
     run::{
         Departure, Event, EventKind, Outcome, Reply, Run, RunRecord,
@@ -330,18 +331,23 @@ impl ControllerState {
         self.write_record(server, &record)
     }
 
-    /// Pins the DMI identity from a successful probe if none is known, and returns whether it did.
+    /// Records a changed DMI identity from a successful probe, and returns whether it did.
     ///
-    /// A server that could change it could make the BMC of another server look unverified.
+    /// A known identity is never replaced with that of another server, whose BMC would then look
+    /// unverified.
     pub(super) fn sync_hardware(&mut self, server: &ServerName) -> Result<bool, StoreError> {
-        match (
-            self.snapshot.records.get(server),
-            self.probed_hardware(server),
-        ) {
+        let records = &self.snapshot.records;
+        let is_taken = |id: &HardwareId| {
+            records
+                .iter()
+                .any(|(name, it)| name != server && it.hardware.overlaps(id))
+        };
+        match (records.get(server), self.probed_hardware(server)) {
             (Some(record), Some(probed))
                 if record.hardware != *probed
-                    && record.hardware == HardwareId::default()
-                    && record.tenancy.is_none() =>
+                    && *probed != HardwareId::default()
+                    && (record.hardware == HardwareId::default() && record.tenancy.is_none()
+                        || !is_taken(probed)) =>
             {
                 let record = ServerRecord {
                     hardware: probed.clone(),
@@ -488,7 +494,7 @@ impl ControllerState {
         let mut next_run = Commit::default();
         if let Some(mut outcome) = run.final_outcome() {
             if run.is_open() {
-                if let (Outcome::Succeeded, Some(next)) = (&outcome, &before.plan().policy.next) {
+                if let (Outcome::Succeeded, Some(next)) = (&outcome, &before.plan().next) {
                     if let Some(plan) = self.refresh_next_plan(next) {
                         let next = self.create_run(&mut next_run, plan, &run.record.by, now)?;
                         append_event(
@@ -616,7 +622,7 @@ impl ControllerState {
             {
                 record.previous_pool = Some(pool.name.clone());
             }
-            let next = run.plan().policy.next.as_ref();
+            let next = run.plan().next.as_ref();
             if next.is_none_or(|next| !next.reserved().contains(name)) {
                 record.busy = None;
             }

@@ -22,14 +22,14 @@ use super::{
     inspections,
     options::Clock,
     state::ControllerState,
-    step_output::OutputTail,
     transfer,
 };
 use crate::{
     external::{
         download::Downloader,
         ssh::{
-            ScriptOutput, Transport, TransportError, UnitName, UnitState, probe, secrets, unit_name,
+            OutputTail, ScriptOutput, Transport, TransportError, UnitName, UnitState, probe,
+            secrets, unit_name,
         },
     },
     model::{

@@ -29,7 +29,8 @@ use crate::{
     commands::Authorizer,
     json::{AppliedChangeJson, ApplyJson, DiffJson},
     model::{Diagnostic, ErrorKind, PoolName, RunId, plural::count},
-    plan::{Confirmation, Plan, Request, compare},
+    ops::{Plan, Request},
+    plan::{Confirmation, compare},
     run::StepTimings,
     status::review::PlanReview,
     store::{
@@ -64,9 +65,9 @@ struct PlannedChange {
 
 impl PlannedChange {
     /// Returns why the pool name must be typed, if it must.
-    fn typed_reason(&self) -> Option<&str> {
+    fn typed_reason(&self) -> Option<String> {
         match self.plan.as_ref().map(|it| &it.summary.confirm) {
-            Some(Confirmation::TypeName { reason, .. }) => Some(reason),
+            Some(Confirmation::TypeName { reason, .. }) => Some(reason.clone()),
             _ => match &self.change.effect {
                 Effect::Update(update) => update.risk(),
                 Effect::Run(_) => None,
@@ -302,7 +303,7 @@ impl Apply<'_> {
     /// Asks for the name of each pool with a destructive change, and once for all other changes.
     fn confirm(&self, ctx: &mut CliContext<'_>, changes: &[PlannedChange]) -> CliResult<()> {
         let is_confirmed = |pool: &PoolName| self.confirmed.iter().any(|it| it == pool.as_str());
-        let mut reasons: BTreeMap<&PoolName, Vec<&str>> = BTreeMap::new();
+        let mut reasons: BTreeMap<&PoolName, Vec<String>> = BTreeMap::new();
         for change in changes.iter().filter(|it| !is_confirmed(&it.pool)) {
             if let Some(reason) = change.typed_reason() {
                 reasons.entry(&change.pool).or_default().push(reason);

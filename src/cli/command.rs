@@ -9,6 +9,7 @@ use crate::{
     client::OpenStore,
     commands::{self, Arguments, Intent, Preview, Spec, State},
     model::{Diagnostic, ErrorKind},
+    run::Run,
     status::time_zone,
     store::{
         command::{CommandKind, CommandResult},
@@ -18,12 +19,16 @@ use crate::{
 
 pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments) -> CliResult {
     let has_preview = spec.flags.contains("plan-only");
-    if spec.path == "stop" && ctx.global.api.is_none() {
-        // Fail if there is no store: a stop in a new one would halt nothing.
-        OpenStore::read_only(ctx.global.store.as_deref())?;
+    if spec.path == "stop" {
+        return stop(ctx, arguments);
     }
+    // These are harmless to another fleet, so a mismatch of the inventory only warns.
+    let is_harmless = matches!(spec.path, "server check" | "run pause") && !ctx.global.read_only;
     // A power status can be read from the store.
-    let opened = if ctx.flags.plan_only || ctx.global.read_only && spec.path == "server power" {
+    let opened = if ctx.flags.plan_only
+        || is_harmless
+        || ctx.global.read_only && spec.path == "server power"
+    {
         session::open(ctx)?
     } else {
         session::open_writable(ctx)?
@@ -72,11 +77,7 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
             if let CommandKind::SetPool(update) = &kind {
                 pool::explain_settings(ctx, &opened, &update.pool)?;
             }
-            ctx.done(accepted.to_string())?;
-            if matches!(kind, CommandKind::Stop { .. } | CommandKind::ClearStop) {
-                explain_stop(ctx, &opened.snapshot()?)?;
-            }
-            Ok(CliExit::Success)
+            ctx.done(accepted.to_string())
         }
     }
 }
@@ -130,8 +131,29 @@ fn classify(error: Diagnostic) -> CliError {
     }
 }
 
-/// Lists the automatic runs that the emergency stop halts or releases.
-fn explain_stop(ctx: &mut CliContext<'_>, snapshot: &Snapshot) -> CliResult<()> {
+/// Sets or clears the emergency stop, and lists the automatic runs that it halts or releases.
+fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
+    ctx.require_writable()?;
+    if ctx.global.api.is_none() {
+        // Fail if there is no store: a stop in a new one would halt nothing.
+        OpenStore::read_only(ctx.global.store.as_deref())?;
+    }
+    let opened = session::open(ctx)?;
+    let state = State {
+        snapshot: &Snapshot::empty(&*opened.store),
+        now: ctx.now(),
+        zone: &time_zone::local(),
+    };
+    let Intent::Command(kind) = arguments.resolve(&state)? else {
+        return Err(session::unexpected_result());
+    };
+    let accepted = session::submit(ctx, &opened, kind)?;
+    ctx.done(accepted.to_string())?;
+    let snapshot = opened.snapshot()?;
+    // Only a captain copies the stop to the state backups, but it would also continue open runs.
+    if !snapshot.fleet.pools.is_empty() && !snapshot.runs.values().any(Run::is_open) {
+        drop(session::try_ensure_captain(ctx, &opened));
+    }
     let runs = snapshot.runs.values();
     for run in
         runs.filter(|it| it.is_open() && it.rollback.is_none() && it.record.by.is_automatic())
@@ -146,5 +168,5 @@ fn explain_stop(ctx: &mut CliContext<'_>, snapshot: &Snapshot) -> CliResult<()> 
     if snapshot.stop.is_some() {
         ctx.hint("clear it with `pooldeck stop --clear`")?;
     }
-    Ok(())
+    Ok(CliExit::Success)
 }

@@ -3,7 +3,8 @@
 use super::{CliContext, CliError, CliResult, flags::shell_word};
 use crate::{
     model::{Diagnostic, ErrorKind},
-    plan::{Confirmation, Plan},
+    ops::Plan,
+    plan::Confirmation,
 };
 
 /// Obtains the confirmation that `plan` requires. Returns the name, if the operator gave one.

@@ -82,11 +82,7 @@ impl CliError {
 
     /// `noun` is the command that lists such objects: `pool`, `server` or `alert`.
     pub(super) fn not_found(noun: &str, name: impl Display) -> Self {
-        Self::failed(
-            ErrorKind::NotFound,
-            format!("{noun} \"{name}\" not found"),
-            format!("list {noun}s with `pooldeck {noun} list`"),
-        )
+        Diagnostic::not_found(noun, name).into()
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     client::{self, MAX_FACTS_AGE, OpenStore},
     json::PlanJson,
     model::{Diagnostic, ErrorKind, ServerName},
-    plan::{Plan, Request},
+    ops::{Plan, Request},
     run::StepTimings,
     status::review::PlanReview,
     store::{command::CommandKind, snapshot::SnapshotReader},

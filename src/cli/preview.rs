@@ -5,7 +5,8 @@ use super::{
     style::{OutputStyle, StyledLine, Tone},
 };
 use crate::{
-    plan::{MemberChange, Plan, command::with_program},
+    ops::Plan,
+    plan::{MemberChange, command::with_program},
     status::{
         Health,
         format::count,

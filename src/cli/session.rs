@@ -381,7 +381,11 @@ pub(super) fn submit_for_result(
 ) -> CliResult<CommandResult> {
     ctx.require_writable()?;
     let submission = submission.into();
-    if !matches!(submission.kind, CommandKind::Check(_)) {
+    // These are harmless to another fleet, and the last two may be urgent.
+    if !matches!(
+        submission.kind,
+        CommandKind::Check(_) | CommandKind::Pause(_) | CommandKind::Stop { .. }
+    ) {
         wrong_fleet::refuse(ctx, opened)?;
     }
     let subject = match submission.kind {

@@ -8,7 +8,7 @@ use super::POLL_INTERVAL;
 use crate::{
     commands,
     model::{Actor, Diagnostic, ErrorKind},
-    plan::{self, Plan, Request},
+    ops::{Plan, Request},
     store::{
         Store, StoreError,
         command::{Command, CommandResult, Submission},
@@ -24,7 +24,7 @@ pub fn preview(snapshot: &Snapshot, request: &Request, now: Timestamp) -> Result
         .as_ref()
         .map(ControllerStatus::site)
         .unwrap_or_default();
-    Ok(plan::plan(
+    Ok(crate::ops::plan(
         &snapshot.fleet,
         &snapshot.observed,
         request,

@@ -24,10 +24,7 @@ pub fn read_run(store: &dyn Store, id: RunId) -> Result<(Run, Vec<Event>), Diagn
             events.push(decode::<Event>(&key, &stored.value)?);
         }
     }
-    let record = record.ok_or_else(|| {
-        Diagnostic::new(ErrorKind::NotFound, format!("run {id} not found"))
-            .with_hint("list runs with `pooldeck run list`")
-    })?;
+    let record = record.ok_or_else(|| Diagnostic::not_found("run", id))?;
     let run = Run::replay(record, events.iter().cloned()).map_err(|error| {
         Diagnostic::new(
             ErrorKind::Store,

@@ -14,7 +14,7 @@ use reqwest::Method;
 use super::ApiClient;
 use crate::{
     model::{Diagnostic, Epoch, ErrorKind, FleetId},
-    plan::{Plan, Request},
+    ops::{Plan, Request},
     store::{
         Commit, Lease, Remote, RestoredState, Revision, Store, StoreError, Versioned,
         command::Submission,

@@ -6,7 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::{
     model::{Facts, Role, ServerName, ServerState, server_state},
-    plan::{Plan, Request},
+    ops::{Plan, Request},
+    plan::PlanRequest,
     store::snapshot::Snapshot,
 };
 

@@ -99,7 +99,7 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
     }
     let mut retries = 0;
     loop {
-        let (snapshot, at) = (Snapshot::read_durable(store)?, command.at);
+        let (snapshot, at) = (read_state(store, command)?, command.at);
         let work = admit(&Conditions::of(&snapshot), &Site::default(), command, at)?;
         let Work::Write(mut commit, message) = work else {
             return Err(Diagnostic::new(
@@ -122,6 +122,19 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
             result => return Ok(result.map(|()| message)?),
         }
     }
+}
+
+/// Reads the records that a direct command depends on.
+fn read_state(store: &dyn Store, command: &Command) -> Result<Snapshot, StoreError> {
+    if !matches!(command.kind, CommandKind::Stop { .. }) || command.by.token().is_some() {
+        return Snapshot::read_durable(store);
+    }
+    // An emergency stop must work even if another record is corrupt.
+    let mut snapshot = Snapshot::empty(store);
+    if let Some(stop) = store.get(key::STOP)? {
+        snapshot.apply_record(key::STOP, Some(&stop.value), stop.revision)?;
+    }
+    Ok(snapshot)
 }
 
 fn gate(conditions: &Conditions<'_>, kind: &CommandKind) -> Result<(), Diagnostic> {

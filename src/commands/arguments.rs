@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 
-use super::{Arguments, Intent, State, not_found, runs};
+use super::{Arguments, Intent, State, runs};
 use crate::{
     model::{
         Bytes, Capacity, Cni, Diagnostic, ErrorKind, FleetSettingsUpdate, Note, PoolName,
@@ -18,8 +18,8 @@ use crate::{
         power::PowerAction,
         vm::{VmCommand, VmRequest},
     },
-    ops::{self, IfBlocked, Request},
-    plan::{addons::AddonSelection, endpoint::EndpointRequest},
+    ops::{self, Request},
+    plan::{IfBlocked, addons::AddonSelection, endpoint::EndpointRequest},
     run::{AnswerRequest, Reply},
     status::FleetStatus,
     store::{
@@ -50,7 +50,7 @@ impl State<'_> {
     fn pool_of(&self, server: &ServerName) -> Result<Option<PoolName>, Diagnostic> {
         let fleet = &self.snapshot.fleet;
         if !fleet.servers.contains_key(server) {
-            return Err(not_found("server", server));
+            return Err(Diagnostic::not_found("server", server));
         }
         Ok(fleet.pool_of(server).map(|it| it.name.clone()))
     }
@@ -201,7 +201,7 @@ impl Arguments for Resize {
     }
 }
 
-/// The captain verifies the backup first, and answers with the request to plan.
+/// Resolves to an inspection of the backup, whose result is the request to plan.
 impl Arguments for ops::Restore {
     fn resolve(&self, _: &State<'_>) -> Resolved {
         command(CommandKind::ReadBackups(BackupQuery::Inspect(Box::new(
@@ -222,7 +222,7 @@ impl Arguments for FleetSettingsUpdate {
     }
 }
 
-/// Fixes the name, node and address, so that the captain creates the VM that was previewed.
+/// Pins the name, node and address, so that the captain creates the VM that was previewed.
 impl Arguments for VmRequest {
     fn resolve(&self, state: &State<'_>) -> Resolved {
         let request = state.snapshot.plan_vm(self)?.request();
@@ -249,18 +249,6 @@ impl Arguments for SetDefaultAddons {
             self.addons.clone(),
             self.set.clone(),
         ))
-    }
-}
-
-#[derive(Debug, Args)]
-pub struct RemoveAddon {
-    /// Add-on name
-    addon: AddonName,
-}
-
-impl Arguments for RemoveAddon {
-    fn resolve(&self, _: &State<'_>) -> Resolved {
-        command(CommandKind::RemoveAddon(self.addon.clone()))
     }
 }
 
@@ -443,32 +431,6 @@ impl Arguments for Power {
 }
 
 #[derive(Debug, Args)]
-pub struct Forget {
-    /// Server name
-    #[arg(value_name = "NAME")]
-    server: ServerName,
-}
-
-impl Arguments for Forget {
-    fn resolve(&self, _: &State<'_>) -> Resolved {
-        command(CommandKind::Forget(self.server.clone()))
-    }
-}
-
-#[derive(Debug, Args)]
-pub struct Release {
-    /// Server name
-    #[arg(value_name = "NAME")]
-    server: ServerName,
-}
-
-impl Arguments for Release {
-    fn resolve(&self, _: &State<'_>) -> Resolved {
-        command(CommandKind::Release(self.server.clone()))
-    }
-}
-
-#[derive(Debug, Args)]
 pub struct DeleteVm {
     /// VM name
     #[arg(value_name = "NAME")]
@@ -485,25 +447,35 @@ impl Arguments for DeleteVm {
     }
 }
 
-/// Defines the commands whose only argument is a run.
-macro_rules! run_commands {
-    ($($name:ident),*) => {$(
+/// Defines commands that have one positional argument, from which `$kind` builds the command.
+macro_rules! simple_commands {
+    ($($name:ident($field:ident: $type:ty, $value:literal, $help:literal) => $kind:expr,)*) => {$(
         #[derive(Debug, Args)]
         pub struct $name {
-            /// Run ID
-            #[arg(value_name = "ID")]
-            run: u64,
+            #[arg(value_name = $value, help = $help)]
+            $field: $type,
         }
 
         impl Arguments for $name {
             fn resolve(&self, _: &State<'_>) -> Resolved {
-                command(CommandKind::$name(RunId(self.run)))
+                command($kind(self.$field.clone()))
             }
         }
     )*};
 }
 
-run_commands!(Pause, Resume, Cancel, Rollback);
+simple_commands! {
+    Pause(run: u64, "ID", "Run ID") => |id| CommandKind::Pause(RunId(id)),
+    Resume(run: u64, "ID", "Run ID") => |id| CommandKind::Resume(RunId(id)),
+    Cancel(run: u64, "ID", "Run ID") => |id| CommandKind::Cancel(RunId(id)),
+    Rollback(run: u64, "ID", "Run ID") => |id| CommandKind::Rollback(RunId(id)),
+    Forget(server: ServerName, "NAME", "Server name") => CommandKind::Forget,
+    Release(server: ServerName, "NAME", "Server name") => CommandKind::Release,
+    RemoveAddon(addon: AddonName, "ADDON", "Add-on name") => CommandKind::RemoveAddon,
+    RevokeToken(token: TokenName, "NAME", "Token name") => CommandKind::RevokeToken,
+    Unacknowledge(alert: AlertId, "ID", "Alert ID, as shown by `pooldeck alert list`")
+        => |id| CommandKind::UpdateMetadata(MetadataUpdate::Unacknowledge(id)),
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ResolveAction {
@@ -584,7 +556,7 @@ impl Arguments for Acknowledge {
         let status = FleetStatus::new(state.snapshot.clone(), state.now);
         let severity = status
             .alert(&alert)
-            .ok_or_else(|| not_found("alert", &alert))?
+            .ok_or_else(|| Diagnostic::not_found("alert", &alert))?
             .severity();
         update(MetadataUpdate::Acknowledge {
             alert,
@@ -592,32 +564,6 @@ impl Arguments for Acknowledge {
             until,
             reason,
         })
-    }
-}
-
-#[derive(Debug, Args)]
-pub struct Unacknowledge {
-    /// Alert ID, as shown by `pooldeck alert list`
-    #[arg(value_name = "ID")]
-    alert: AlertId,
-}
-
-impl Arguments for Unacknowledge {
-    fn resolve(&self, _: &State<'_>) -> Resolved {
-        update(MetadataUpdate::Unacknowledge(self.alert.clone()))
-    }
-}
-
-#[derive(Debug, Args)]
-pub struct RevokeToken {
-    /// Token name
-    #[arg(value_name = "NAME")]
-    token: TokenName,
-}
-
-impl Arguments for RevokeToken {
-    fn resolve(&self, _: &State<'_>) -> Resolved {
-        command(CommandKind::RevokeToken(self.token.clone()))
     }
 }
 

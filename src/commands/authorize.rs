@@ -12,7 +12,7 @@ use crate::{
         pool_update::BackupUpdate,
         token::{Token, TokenRole},
     },
-    plan::Request,
+    ops::Request,
     run::AnswerRequest,
     store::{
         command::{BackupQuery, CommandKind},
@@ -142,6 +142,9 @@ impl Authorizer<'_> {
     /// Limits a probe to distinct servers that the token can see, which also bounds its size.
     fn probes(&self, servers: &[ServerName]) -> Verdict {
         let (visible, mut seen) = (Visibility::new(self.token, self.snapshot), BTreeSet::new());
+        if servers.is_empty() && !visible.is_global() {
+            return self.admin("probe every server; name the servers instead");
+        }
         let is_allowed = |it: &&ServerName| {
             self.snapshot.fleet.servers.contains_key(*it) && visible.server(it.as_str())
         };
@@ -150,7 +153,7 @@ impl Authorizer<'_> {
             .find(|it| !is_allowed(it) || !seen.insert(*it))
         {
             Some(name) if self.token.role != TokenRole::Admin => {
-                Err(super::not_found("server", name))
+                Err(Diagnostic::not_found("server", name))
             }
             _ => Ok(()),
         }
@@ -163,10 +166,7 @@ impl Authorizer<'_> {
             Some(run) if Visibility::new(self.token, self.snapshot).run(run) => {
                 self.request(&run.plan().request)
             }
-            _ => Err(Diagnostic::new(
-                ErrorKind::NotFound,
-                format!("run {id} not found"),
-            )),
+            _ => Err(Diagnostic::not_found("run", id)),
         }
     }
 

@@ -28,7 +28,7 @@ pub use self::{
     visibility::Visibility,
 };
 use crate::{
-    model::{Diagnostic, ErrorKind, Pool, PoolName},
+    model::{Diagnostic, Pool, PoolName},
     ops::Request,
     store::{command::CommandKind, snapshot::Snapshot},
 };
@@ -42,7 +42,7 @@ pub trait Arguments: fmt::Debug {
     fn resolve(&self, state: &State<'_>) -> Result<Intent, Diagnostic>;
 }
 
-/// What arguments are resolved against.
+/// The snapshot, time and time zone for [`Arguments::resolve`].
 pub struct State<'a> {
     pub snapshot: &'a Snapshot,
     pub now: Timestamp,
@@ -52,19 +52,14 @@ pub struct State<'a> {
 
 /// What a command asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "one value exists at a time")]
+#[allow(clippy::large_enum_variant, reason = "one value exists at a time")]
 pub enum Intent {
     /// A run. The client plans it and submits the plan as [`CommandKind::Confirm`].
     Run(Request),
     Command(CommandKind),
 }
 
-fn not_found(noun: &str, name: impl fmt::Display) -> Diagnostic {
-    Diagnostic::new(ErrorKind::NotFound, format!("{noun} \"{name}\" not found"))
-        .with_hint(format!("list {noun}s with `pooldeck {noun} list`"))
-}
-
 fn find_pool<'a>(snapshot: &'a Snapshot, name: &PoolName) -> Result<&'a Pool, Diagnostic> {
     let pool = snapshot.fleet.pools.get(name);
-    pool.ok_or_else(|| not_found("pool", name))
+    pool.ok_or_else(|| Diagnostic::not_found("pool", name))
 }

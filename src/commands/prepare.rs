@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{
     model::{Actor, Diagnostic, RunId, token::TokenRole, vm::VmCommand},
-    plan::{Confirmation, Plan, Site},
+    ops::Plan,
+    plan::{Confirmation, Site},
     run::EventKind,
     status::{
         power::{PowerPreview, describe_bmc},
@@ -28,7 +29,7 @@ pub struct Preview {
     /// `None` if the CLI does not ask for confirmation.
     #[serde(skip)]
     pub confirm: Option<Confirmation>,
-    /// A reason for rejection that the captain's fresh probes may remove.
+    /// An error that `admit` enforces. Previews only warn, because fresh probes may remove it.
     #[serde(skip)]
     pub(super) blocker: Option<Diagnostic>,
 }
@@ -106,8 +107,8 @@ pub(super) fn prepare(
             let removes_safeguard = update.unprotected && pool.protected
                 || update.backups.no_backups && pool.backups.is_some();
             if let Some(risk) = update.risk().filter(|_| removes_safeguard) {
-                preview.warnings.push(risk.to_owned());
-                preview.require_name(&update.pool, risk);
+                preview.require_name(&update.pool, &risk);
+                preview.warnings.push(risk);
             }
             writer.set_pool(update)?
         }
@@ -123,6 +124,12 @@ pub(super) fn prepare(
                     .is_some_and(|it| it.error.is_some())
             {
                 let warning = "is still unreachable; pools can use it as soon as it is back";
+                preview.warnings.push(format!("{server} {warning}"));
+            }
+            if let MetadataUpdate::EndMaintenance(server) = update
+                && snapshot.fleet.quarantined.contains_key(server)
+            {
+                let warning = "is also quarantined; repeat this command to end the quarantine";
                 preview.warnings.push(format!("{server} {warning}"));
             }
             writer.update_metadata(update)?

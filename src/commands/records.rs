@@ -98,10 +98,9 @@ impl Writer<'_> {
     /// other quota limits. Otherwise, revoking a leaked token would let its pools take every spare.
     pub fn revoke_token(&mut self, name: &TokenName) -> Message {
         let Snapshot { tokens, fleet, .. } = self.snapshot;
-        let token = tokens.get(name).ok_or_else(|| {
-            Diagnostic::new(ErrorKind::NotFound, format!("token \"{name}\" not found"))
-                .with_hint("list tokens with `pooldeck token list`")
-        })?;
+        let token = tokens
+            .get(name)
+            .ok_or_else(|| Diagnostic::not_found("token", name))?;
         self.delete(key::token(name));
         let mut switched = Vec::new();
         for pool in fleet.pools.values() {
@@ -354,10 +353,7 @@ fn check_start_maintenance(
 ) -> Result<Option<RunId>, Diagnostic> {
     let fleet = &snapshot.fleet;
     let Some(listed) = fleet.servers.get(server) else {
-        return Err(
-            Diagnostic::new(ErrorKind::NotFound, format!("server `{server}` not found"))
-                .with_hint("list servers with `pooldeck server list`"),
-        );
+        return Err(Diagnostic::not_found("server", server));
     };
     if let Some(run) = fleet.busy.get(server) {
         return Err(Diagnostic::new(

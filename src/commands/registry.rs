@@ -47,7 +47,7 @@ fn commands() -> Vec<Spec> {
         operation::<ops::Adopt>("pool adopt", "Take over an existing kubeadm cluster without restarting anything", "legacy --from s01 --plan-only"),
         Spec::new::<args::Resize>("pool resize", PLAN, "Resize a pool by cores, memory, control planes or specific servers", "web --cores +16 --plan-only"),
         operation::<ops::Backup>("pool backup", "Back up etcd, the cluster certificates and the configuration now", "web --yes --wait").menu("Back up").current(backups),
-        Spec::new::<ops::Restore>("pool restore", PLAN, "Restore etcd from a backup, on the same control planes or on spares", "web --from s3://backups/web --identity backup.key --plan-only").menu("Restore or test a backup of").current(backups),
+        Spec::new::<ops::Restore>("pool restore", PLAN, "Restore etcd from a backup, on the same control planes or on spares", "web --from s3://backups/web --identity backup.key --plan-only").menu("Restore").current(backups),
         operation::<ops::Reboot>("pool reboot", "Drain, reboot and uncordon a pool's servers in turn", "web --update-os").menu("Reboot"),
         operation::<ops::Restart>("pool restart", "Restart containerd and the kubelet on a pool's servers in turn, without stopping containers", "web").menu("Restart the kubelets of"),
         operation::<ops::RenewCerts>("pool renew-certs", "Renew the control planes' certificates, even if they have expired", "web").menu("Renew certificates of"),

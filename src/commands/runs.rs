@@ -3,7 +3,8 @@
 use super::{Preview, Work, prepare::Context};
 use crate::{
     model::{Diagnostic, ErrorKind, RunId},
-    plan::{Confirmation, Plan, compare, format, lint, plan},
+    ops::{Plan, plan},
+    plan::{Confirmation, compare, format, lint},
     run::{AnswerRequest, EventKind, Reply, RollbackCause, Run},
     store::snapshot::Snapshot,
 };
@@ -162,7 +163,7 @@ pub(super) fn decide(context: &Context<'_>, answer: &AnswerRequest) -> Prepared 
 /// Returns the run, unless it is unknown or has ended.
 pub(super) fn open_run(snapshot: &Snapshot, id: RunId) -> Result<&Run, Diagnostic> {
     let run = snapshot.runs.get(&id);
-    let run = run.ok_or_else(|| super::not_found("run", id))?;
+    let run = run.ok_or_else(|| Diagnostic::not_found("run", id))?;
     match &run.outcome {
         Some(outcome) => Err(refusal(
             id,

@@ -73,7 +73,7 @@ impl<'a> Visibility<'a> {
         self.is_global() || pool.is_some_and(|it| self.pool(it.as_str()))
     }
 
-    fn run_id(&self, id: RunId) -> bool {
+    pub fn run_id(&self, id: RunId) -> bool {
         self.snapshot.runs.get(&id).is_some_and(|it| self.run(it))
     }
 
@@ -181,7 +181,7 @@ impl<'a> Visibility<'a> {
             _ if self.is_global() => return Ok(None),
             name if self.hides_next_run(name) => {
                 let mut record: RunRecord = decode(name, &entry.value)?;
-                Arc::make_mut(&mut record.plan).policy.next = None;
+                Arc::make_mut(&mut record.plan).next = None;
                 json(&record)?
             }
             key::INVENTORY => {

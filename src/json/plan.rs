@@ -6,8 +6,9 @@ use serde::Serialize;
 use super::{CapacityJson, DesiredJson};
 use crate::{
     model::{Diagnostic, FleetLabel, Role, pods::Resources},
+    ops::Plan,
     plan::{
-        Action, Confirmation, ExcludedServer, MemberChange, NearMatch, Phase, Plan, Step,
+        Action, Confirmation, ExcludedServer, MemberChange, NearMatch, Phase, Step,
         pods::{AffectedPod, PoolLoad, Rescheduling, WorkloadImpact, WorkloadResult},
     },
 };
@@ -97,11 +98,7 @@ impl From<&Plan> for PlanJson {
                 Confirmation::TypeName { name, reason } => ConfirmationJson::Name { name, reason },
             },
             steps: plan.steps.iter().map(Into::into).collect(),
-            next: plan
-                .policy
-                .next
-                .as_deref()
-                .map(|next| Box::new(next.into())),
+            next: plan.next.as_deref().map(|next| Box::new(next.into())),
         }
     }
 }

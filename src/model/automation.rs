@@ -228,12 +228,3 @@ pub fn parse_duration(text: &str) -> Result<SignedDuration, Diagnostic> {
         )
     })
 }
-
-/// Parses a memory limit. `0` needs no unit.
-pub fn parse_memory_limit(text: &str) -> Result<Bytes, Diagnostic> {
-    if text == "0" {
-        Ok(Bytes(0))
-    } else {
-        text.parse()
-    }
-}

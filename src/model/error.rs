@@ -80,6 +80,12 @@ impl Diagnostic {
         Self::new(ErrorKind::InvalidInput, message).with_hint(hint)
     }
 
+    /// Reports a missing object. `noun` is the command that lists such objects, such as `pool`.
+    pub fn not_found(noun: &str, name: impl fmt::Display) -> Self {
+        Self::new(ErrorKind::NotFound, format!("{noun} \"{name}\" not found"))
+            .with_hint(format!("list {noun}s with `pooldeck {noun} list`"))
+    }
+
     #[must_use]
     pub fn with_cause(mut self, cause: impl fmt::Display) -> Self {
         self.cause = Some(cause.to_string());

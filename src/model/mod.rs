@@ -54,6 +54,7 @@ mod ssh_option;
 mod sudo_password;
 pub mod tenancy;
 pub mod token;
+pub mod units;
 pub mod usage;
 pub mod vm;
 

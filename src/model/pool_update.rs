@@ -7,10 +7,11 @@ use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AutomationMode, AutomationSettings, BackupLocation, BackupSettings, BackupTarget, Bytes,
-    Capacity, Diagnostic, Pool, PoolName, Recipient,
-    automation::{parse_duration, parse_memory_limit},
+    AutomationMode, AutomationSettings, BackupLocation, BackupSettings, BackupTarget, Capacity,
+    Diagnostic, Pool, PoolName, Recipient,
+    automation::parse_duration,
     pool_usage::parse_label_key,
+    units::{Interval, Memory},
 };
 
 /// A change to some of a pool's settings.
@@ -89,16 +90,15 @@ impl PoolUpdate {
     }
 
     /// Returns why the pool's name must be typed if the update changes the pool.
-    pub fn risk(&self) -> Option<&'static str> {
+    pub fn risk(&self) -> Option<String> {
         let unprotected =
             "removing less than a quarter of the pool will no longer require its name";
         let risks = [
             (self.unprotected, unprotected),
             (self.backups.no_backups, "scheduled backups stop"),
         ];
-        risks
-            .into_iter()
-            .find_map(|(applies, risk)| applies.then_some(risk))
+        let risks: Vec<_> = risks.iter().filter(|it| it.0).map(|it| it.1).collect();
+        (!risks.is_empty()).then(|| risks.join("; "))
     }
 }
 
@@ -122,8 +122,11 @@ impl Pool {
     }
 }
 
-/// A change to some of the [`AutomationSettings`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Args)]
+/// A change to some of the settings for auto-heal, autoscaling and certificate renewal.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, Args, schemars::JsonSchema,
+)]
+#[schemars(deny_unknown_fields)]
 #[command(next_help_heading = "Autoscaling")]
 pub struct AutomationUpdate {
     /// Repair or replace NotReady workers: off, propose (initially) or auto
@@ -131,9 +134,9 @@ pub struct AutomationUpdate {
     #[arg(help_heading = "Auto-heal")]
     pub auto_heal: Option<AutomationMode>,
     /// Grace period before a NotReady worker is healed (initially 5m)
-    #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, group = "change", value_name = "DURATION")]
     #[arg(help_heading = "Auto-heal")]
-    pub heal_after: Option<SignedDuration>,
+    pub heal_after: Option<Interval>,
     /// The pool with the higher priority gets the last spare (initially 0)
     #[arg(
         long,
@@ -153,23 +156,25 @@ pub struct AutomationUpdate {
     #[arg(long, group = "change", value_name = "N")]
     pub max_cores: Option<u32>,
     /// Least worker memory that autoscaling keeps, such as 64GiB
-    #[arg(long, group = "change", value_name = "SIZE", value_parser = parse_memory_limit)]
-    pub min_memory: Option<Bytes>,
+    #[arg(long, group = "change", value_name = "SIZE")]
+    pub min_memory: Option<Memory>,
     /// Most worker memory that autoscaling grows to; 0 is unlimited
-    #[arg(long, group = "change", value_name = "SIZE", value_parser = parse_memory_limit)]
-    pub max_memory: Option<Bytes>,
+    #[arg(long, group = "change", value_name = "SIZE")]
+    pub max_memory: Option<Memory>,
     /// Grow to keep this share of CPU and memory unrequested (initially 0)
     #[arg(long, group = "change", value_name = "PERCENT", value_parser = parse_percent)]
+    #[schemars(range(max = 80))]
     pub headroom: Option<u8>,
     /// Consider removing workers whose requests are below this share (initially 50); 0 never shrinks
     #[arg(long, group = "change", value_name = "PERCENT", value_parser = parse_percent)]
+    #[schemars(range(max = 100))]
     pub scale_down_utilization: Option<u8>,
     /// How long a worker must be underused before it is removed (initially 10m)
-    #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
-    pub scale_down_unneeded_time: Option<SignedDuration>,
+    #[arg(long, group = "change", value_name = "DURATION")]
+    pub scale_down_unneeded_time: Option<Interval>,
     /// How long after adding a worker none is removed (initially 10m)
-    #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
-    pub scale_down_delay_after_add: Option<SignedDuration>,
+    #[arg(long, group = "change", value_name = "DURATION")]
+    pub scale_down_delay_after_add: Option<Interval>,
     /// Renew certificates 30 days before they expire: off, propose (initially) or auto
     #[arg(long, group = "change", value_name = "MODE")]
     #[arg(help_heading = "Certificate renewal")]
@@ -177,53 +182,57 @@ pub struct AutomationUpdate {
 }
 
 impl AutomationUpdate {
-    /// Returns the update that sets only the values in which `new` differs from `old`.
-    pub fn between(old: AutomationSettings, new: AutomationSettings) -> Self {
+    /// Returns the update that sets the values in which `new` differs from `old`, or all of them.
+    pub fn between(old: Option<AutomationSettings>, new: AutomationSettings) -> Self {
         macro_rules! changed {
             ($($field:ident).+) => {
-                (old.$($field).+ != new.$($field).+).then_some(new.$($field).+)
+                old.is_none_or(|it| it.$($field).+ != new.$($field).+).then_some(new.$($field).+)
             };
         }
         Self {
             auto_heal: changed!(auto_heal),
-            heal_after: changed!(heal_after),
+            heal_after: changed!(heal_after).map(Interval),
             priority: changed!(priority),
             autoscale: changed!(autoscale),
             min_cores: changed!(min.cores),
             max_cores: changed!(max.cores),
-            min_memory: changed!(min.memory),
-            max_memory: changed!(max.memory),
+            min_memory: changed!(min.memory).map(Memory),
+            max_memory: changed!(max.memory).map(Memory),
             headroom: changed!(headroom),
             scale_down_utilization: changed!(scale_down_utilization),
-            scale_down_unneeded_time: changed!(scale_down_unneeded_time),
-            scale_down_delay_after_add: changed!(scale_down_delay_after_add),
+            scale_down_unneeded_time: changed!(scale_down_unneeded_time).map(Interval),
+            scale_down_delay_after_add: changed!(scale_down_delay_after_add).map(Interval),
             renew_certs: changed!(renew_certs),
         }
     }
 
-    fn apply(&self, old: AutomationSettings) -> AutomationSettings {
+    /// Returns `old` with the given fields applied. The result is not validated.
+    pub fn apply(&self, old: AutomationSettings) -> AutomationSettings {
+        let time = |new: Option<Interval>, old| new.map_or(old, |it| it.0);
         AutomationSettings {
             auto_heal: self.auto_heal.unwrap_or(old.auto_heal),
-            heal_after: self.heal_after.unwrap_or(old.heal_after),
+            heal_after: time(self.heal_after, old.heal_after),
             autoscale: self.autoscale.unwrap_or(old.autoscale),
             min: Capacity::new(
                 self.min_cores.unwrap_or(old.min.cores),
-                self.min_memory.unwrap_or(old.min.memory),
+                self.min_memory.map_or(old.min.memory, |it| it.0),
             ),
             max: Capacity::new(
                 self.max_cores.unwrap_or(old.max.cores),
-                self.max_memory.unwrap_or(old.max.memory),
+                self.max_memory.map_or(old.max.memory, |it| it.0),
             ),
             headroom: self.headroom.unwrap_or(old.headroom),
             scale_down_utilization: self
                 .scale_down_utilization
                 .unwrap_or(old.scale_down_utilization),
-            scale_down_unneeded_time: self
-                .scale_down_unneeded_time
-                .unwrap_or(old.scale_down_unneeded_time),
-            scale_down_delay_after_add: self
-                .scale_down_delay_after_add
-                .unwrap_or(old.scale_down_delay_after_add),
+            scale_down_unneeded_time: time(
+                self.scale_down_unneeded_time,
+                old.scale_down_unneeded_time,
+            ),
+            scale_down_delay_after_add: time(
+                self.scale_down_delay_after_add,
+                old.scale_down_delay_after_add,
+            ),
             renew_certs: self.renew_certs.unwrap_or(old.renew_certs),
             priority: self.priority.unwrap_or(old.priority),
         }

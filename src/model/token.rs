@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Bytes, Capacity, Diagnostic, ErrorKind, Fleet, Pool, PoolName, ServerName, checksum,
     name::{TokenName, is_label},
+    tenancy::Scope,
 };
 
 /// Prefix of every token secret, which lets secret scanners recognize it.
@@ -216,6 +217,9 @@ impl Token {
 
     /// Fails with `PermissionDenied` if the `planned` pool records add a server and thereby exceed
     /// the quota. Pools that are already over it can still be changed in other ways.
+    ///
+    /// A plan that takes a server from the shared spares is also charged for the spares that are
+    /// restricted to this scope. Otherwise a token could restrict every spare, one after another.
     pub fn check_quota<'a>(
         &self,
         fleet: &'a Fleet,
@@ -223,10 +227,42 @@ impl Token {
     ) -> Result<(), Diagnostic> {
         let before = self.charges(fleet, fleet.pools.values());
         let during = self.charges(fleet, fleet.pools.values().chain(planned));
-        let total: Capacity = during.values().copied().sum();
-        if during.len() == before.len() || self.upper_limit().covers(total) {
+        let added: Vec<_> = during
+            .keys()
+            .filter(|it| !before.contains_key(*it))
+            .collect();
+        let scope = Scope::of(self);
+        let is_own = |name: &ServerName| {
+            let tenancy = fleet.tenancies.get(name).zip(scope.as_ref());
+            tenancy.is_some_and(|(it, scope)| it.scopes.contains(scope))
+        };
+        let takes_shared = added.iter().any(|it| !is_own(it));
+        let idle = fleet.tenancies.iter().filter(|(name, _)| {
+            takes_shared
+                && is_own(name)
+                && !during.contains_key(name)
+                && fleet.servers.contains_key(*name)
+        });
+        let total = during
+            .values()
+            .copied()
+            .chain(idle.clone().map(|(_, it)| it.capacity))
+            .sum();
+        if added.is_empty() || self.upper_limit().covers(total) {
             return Ok(());
         }
+        let hint = match idle
+            .map(|(name, _)| name.as_str())
+            .collect::<Vec<_>>()
+            .join(", ")
+        {
+            names if names.is_empty() => {
+                "request less, shrink another pool, or ask for a larger quota".to_owned()
+            }
+            names => format!(
+                "spares that its pools have used count too; use {names} first, or ask an admin to release them"
+            ),
+        };
         let message = format!("the plan exceeds the quota of token \"{}\"", self.name);
         Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
             .with_cause(format!(
@@ -235,7 +271,7 @@ impl Token {
                 total.memory,
                 self.limit()
             ))
-            .with_hint("request less, shrink another pool, or ask for a larger quota"))
+            .with_hint(hint))
     }
 
     fn upper_limit(&self) -> Capacity {

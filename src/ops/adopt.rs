@@ -9,7 +9,7 @@ use ipnet::{IpNet, Ipv4Net};
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
-use super::{Create, Operation};
+use super::{Create, Draft, Operation};
 use crate::{
     model::{
         AutomationSettings, Capacity, Cni, Diagnostic, Endpoint, ErrorKind, Facts, FlannelRelease,
@@ -23,7 +23,6 @@ use crate::{
         Action, MemberChange, OnFailure, PlanContext, PlanError, Quorum, Step, StepScope,
         builder::StepBuilder,
         command::CommandLine,
-        draft::Draft,
         env::{self, env},
         format,
         repos::{ResolvedRepos, parse_version, untested},

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{
         BackupLocation, BackupSettings, BackupTarget, Pool, PoolName, Recipient, Role, ServerName,
@@ -11,7 +11,6 @@ use crate::{
         OnFailure, PlanContext, PlanError, backup,
         builder::StepBuilder,
         command::{CommandLine, quoted},
-        draft::Draft,
     },
 };
 

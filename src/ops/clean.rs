@@ -7,18 +7,16 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation, Request};
 use crate::{
     model::{
         Claim, Facts, Member, PendingCleanup, Pool, PoolName, Role, Server, ServerName,
         ServerState, server_state,
     },
     plan::{
-        Action, PlanContext, PlanError, PlanSummary, Request, RunPolicy, StateChange, Step,
-        WarningKind,
+        Action, PlanContext, PlanError, PlanSummary, RunPolicy, StateChange, Step, WarningKind,
         builder::{self, StepBuilder},
         command::CommandLine,
-        draft::Draft,
         env::{Env, env, space_separated},
     },
 };
@@ -148,6 +146,7 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
     }
     let mut draft = Draft {
         request: Request::Clean(request.clone()),
+        next: None,
         pool: None,
         policy: RunPolicy {
             must_be_enabled: [name.clone()].into(),
@@ -295,6 +294,7 @@ fn release_adopted(request: &Clean) -> Draft {
 fn empty_plan(request: &Clean) -> Draft {
     Draft {
         request: Request::Clean(request.clone()),
+        next: None,
         pool: None,
         steps: Vec::new(),
         policy: RunPolicy::default(),

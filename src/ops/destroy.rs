@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation, Request};
 use crate::{
     model::{BackupStatus, Diagnostic, Pool, PoolName, Role, ServerName},
     plan::{
-        IfBlocked, PlanContext, PlanError, PlanSummary, Request, RunPolicy, ServerGroup,
-        WarningKind, builder, command::CommandLine, draft::Draft, format, pods::PodImpact, removal,
+        IfBlocked, PlanContext, PlanError, PlanSummary, RunPolicy, ServerGroup, WarningKind,
+        builder, command::CommandLine, format, pods::PodImpact, removal,
     },
 };
 

@@ -8,16 +8,13 @@ use std::num::NonZeroUsize;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
-use super::{Operation, Reboot, reboot};
+use super::{Draft, Operation, Reboot, reboot};
 use crate::{
-    model::{
-        Bytes, NodeStatus, Pool, PoolName, Repos, Role, ServerName, automation::parse_duration,
-    },
+    model::{Bytes, NodeStatus, Pool, PoolName, Role, ServerName, automation::parse_duration},
     plan::{
         OnFailure, PlanContext, PlanError, Step,
         builder::{self, StepBuilder},
         command::CommandLine,
-        draft::Draft,
         env::{self, Env},
         pods::{self, PodImpact},
         removal,
@@ -34,13 +31,6 @@ const PODS_DURING_REBOOT: u32 = 3;
 const REDUNDANT_CONTROL_PLANES: usize = 3;
 const MIN_DURATION: SignedDuration = SignedDuration::from_mins(1);
 const MAX_DURATION: SignedDuration = SignedDuration::from_hours(1);
-
-/// Returns the image of the sample service and the load generator: `drill_image`, or else the
-/// official Apache httpd image, which includes ApacheBench.
-pub fn drill_image(repos: &Repos) -> &str {
-    let image = repos.drill_image.as_deref();
-    image.unwrap_or("docker.io/library/httpd:2.4.65-alpine")
-}
 
 /// Measures how a sample service fares while a server reboots.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
@@ -99,7 +89,7 @@ impl Operation for Drill {
                 "load: ApacheBench on {generator}, 20 requests a second for at most {:#}",
                 self.max_duration
             ),
-            format!("both nodes pull {}", drill_image(&pool.repos)),
+            format!("both nodes pull {}", env::drill_image(&pool.repos)),
         ];
         if pool.is_control_plane(target) {
             reboot::require_ready_control_planes(&draft, target)?;
@@ -186,7 +176,7 @@ impl Drill {
         let variables = env::env([
             ("NODE", generator.to_string()),
             ("DRILL_NODE", target.to_string()),
-            ("DRILL_IMAGE", drill_image(&pool.repos).to_owned()),
+            ("DRILL_IMAGE", env::drill_image(&pool.repos).to_owned()),
             ("LOAD_SECONDS", self.max_duration.as_secs().to_string()),
         ]);
         let start = builder.add(Action::StartDrill, generator, &[], variables);

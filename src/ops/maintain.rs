@@ -6,16 +6,14 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation, Request};
 use crate::{
     model::{Capacity, Maintenance, Pool, PoolName, Role, ServerName},
     plan::{
-        IfBlocked, PlanError, Request, builder,
+        IfBlocked, OnFailure, PlanError, StateChange, Step, builder,
         command::{CommandLine, quoted},
         context::PlanContext,
-        draft::Draft,
-        pods,
-        pods::PodImpact,
+        pods::{self, PodImpact},
         removal,
     },
 };
@@ -83,7 +81,7 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
     let mut draft = Draft::for_pool(
         Request::Maintain(request.clone()),
         pool.clone(),
-        builder::maintain(pool, request, &pods.accepted_losses()),
+        maintenance_steps(pool, request, &pods.accepted_losses()),
     );
     draft.baseline(context, pool);
     draft.note_rollback("cancelling uncordons the node; evicted pods do not move back");
@@ -230,4 +228,18 @@ fn worker_capacity(pool: &Pool, name: &ServerName, verb: &str) -> Result<Capacit
     let reason = format!("it is {relation} of pool \"{pool}\"");
     let hint = format!("maintenance applies to workers only; see `pooldeck pool show {pool}`");
     Err(PlanError::cannot(verb, name, reason, hint))
+}
+
+/// Returns the steps that drain a worker and put it into maintenance.
+fn maintenance_steps(pool: &Pool, request: &Maintain, accepted_losses: &str) -> Vec<Step> {
+    let mut builder = builder::StepBuilder::new(OnFailure::RollBack);
+    let drained = builder::drain(&mut builder, pool, &request.server, &[], accepted_losses);
+    builder
+        .policy(drained)
+        .on_success
+        .push(StateChange::StartMaintenance {
+            until: request.until,
+            reason: request.reason.clone(),
+        });
+    builder.steps
 }

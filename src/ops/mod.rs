@@ -25,17 +25,41 @@ pub mod restart;
 pub mod restore;
 pub mod set_endpoint;
 pub mod set_sources;
+mod surge;
 pub mod upgrade;
 
 use std::{collections::BTreeSet, fmt};
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use self::resize::IfBlocked;
 use crate::{
-    model::{Diagnostic, PoolName, ServerName, token::TokenRole},
-    plan::{Plan, PlanContext, PlanError, command::CommandLine, draft::Draft},
+    model::{Diagnostic, Fleet, Observed, PoolName, ServerName, token::TokenRole},
+    plan::{self, PlanContext, PlanError, PlanRequest, Site, command::CommandLine},
 };
+
+pub type Plan = plan::Plan<Request>;
+pub(crate) type Draft = plan::draft::Draft<Request>;
+
+/// Computes the plan for `request`.
+///
+/// # Errors
+/// [`PlanError`] if the request is invalid or cannot be fulfilled.
+pub fn plan(
+    fleet: &Fleet,
+    observed: &Observed,
+    request: &Request,
+    now: Timestamp,
+    site: &Site,
+) -> Result<Plan, PlanError> {
+    let context = PlanContext {
+        fleet,
+        observed,
+        now,
+        site,
+    };
+    plan::complete(request.operation().plan(&context)?, &context)
+}
 
 /// Implemented by the arguments of each operation.
 pub(crate) trait Operation {
@@ -145,11 +169,6 @@ impl Request {
         self.operation().pool()
     }
 
-    /// Returns the server of a request that concerns only one.
-    pub fn server(&self) -> Option<&ServerName> {
-        self.operation().server()
-    }
-
     /// Returns the server that the captain must check by name before the request can be planned.
     pub fn inspects(&self) -> Option<&ServerName> {
         self.operation().inspects()
@@ -174,6 +193,12 @@ impl Request {
     pub fn maintenance_target(&self) -> Option<&ServerName> {
         self.server()
             .filter(|_| matches!(self, Self::Maintain(_) | Self::Return(_)))
+    }
+}
+
+impl PlanRequest for Request {
+    fn server(&self) -> Option<&ServerName> {
+        self.operation().server()
     }
 }
 

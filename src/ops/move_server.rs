@@ -4,10 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Operation, Resize};
+use super::{Draft, Operation, Plan, Resize, plan};
 use crate::{
     model::{PoolName, ServerName},
-    plan::{Plan, PlanContext, PlanError, command::CommandLine, draft::Draft, plan},
+    plan::{PlanContext, PlanError, command::CommandLine},
 };
 
 /// Moves a worker between pools.
@@ -44,7 +44,7 @@ impl Operation for Move {
         draft.request = self.clone().into();
         draft.summary.title = format!("move {server} (1 of 2): leave {from}");
         draft.policy.has_alternatives = false;
-        draft.policy.next = Some(Box::new(addition));
+        draft.next = Some(Box::new(addition));
         Ok(draft)
     }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{ErrorKind, PoolName, ServerName},
     plan::{
         Action, PlanContext, PlanError, PlanSummary, RunPolicy, StateChange, builder::StepBuilder,
-        candidates, command::CommandLine, draft::Draft, env::env, format, warm::NodeSoftware,
+        candidates, command::CommandLine, env::env, format, warm::NodeSoftware,
     },
 };
 
@@ -72,6 +72,7 @@ impl Operation for Prewarm {
         };
         let mut draft = Draft {
             request: self.clone().into(),
+            next: None,
             pool: None,
             steps: builder.steps,
             policy: RunPolicy {

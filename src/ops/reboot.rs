@@ -6,13 +6,12 @@ use std::num::NonZeroUsize;
 
 use serde::{Deserialize, Serialize};
 
-use super::{IfBlocked, Operation, Request};
+use super::{Draft, Operation, Request};
 use crate::{
     model::{Pool, PoolName, Role, ServerName},
     plan::{
-        PlanContext, PlanError, builder,
+        IfBlocked, PlanContext, PlanError, builder,
         command::CommandLine,
-        draft::Draft,
         env::{self, Env},
         format,
         pods::{self, PodImpact},

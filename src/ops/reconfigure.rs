@@ -10,7 +10,7 @@ use std::num::NonZeroUsize;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Operation, reboot::parse_batch_size};
+use super::{Draft, Operation, reboot::parse_batch_size};
 use crate::{
     model::{Pool, PoolName, Repos, ServerName},
     plan::{
@@ -19,7 +19,6 @@ use crate::{
         command::CommandLine,
         config_patch,
         context::current_version,
-        draft::Draft,
         env::{self, Env},
         format, kubeadm,
         pods::PodImpact,

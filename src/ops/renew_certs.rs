@@ -6,14 +6,13 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{Member, Pool, PoolName, Role, ServerName, observed::NodeStatus},
     plan::{
         Action, OnFailure, PlanContext, PlanError, Step, WarningKind,
         builder::StepBuilder,
         command::CommandLine,
-        draft::Draft,
         env::{Env, env, node_name},
         format,
     },

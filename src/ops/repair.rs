@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{
         Pool, PoolName, ServerName,
@@ -12,7 +12,6 @@ use crate::{
         Action, PlanContext, PlanError, UndoRule, WarningKind,
         builder::StepBuilder,
         command::CommandLine,
-        draft::Draft,
         env::{self, Env},
     },
 };

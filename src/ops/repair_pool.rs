@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{
         Pool, PoolName, Role, ServerName,
@@ -13,7 +13,6 @@ use crate::{
         Action, OnFailure, PlanContext, PlanError, StepId, UndoRule, WarningKind, backup,
         builder::StepBuilder,
         command::CommandLine,
-        draft::Draft,
         endpoint,
         env::{self, Env},
         format,

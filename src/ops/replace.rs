@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{
         Bytes, Capacity, Pool, PoolName, Role, ServerName,
@@ -20,7 +20,6 @@ use crate::{
         command::CommandLine,
         context::join_version,
         control_planes::ControlPlaneChange,
-        draft::Draft,
         format, placement,
         pods::{self, PodImpact},
         removal,

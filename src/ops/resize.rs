@@ -5,34 +5,29 @@
 
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation, Plan, Request, plan};
 use crate::{
     model::{
         Bytes, Capacity, Pool, PoolName, Role, ServerName, SizeChange,
         error::{Diagnostic, ErrorKind},
     },
     plan::{
-        Plan, PlanError, Request, Step, builder,
+        IfBlocked, PlanError, Step, builder,
         candidates::{Exclusion, Survey},
         cidr,
         command::CommandLine,
-        context,
-        context::PlanContext,
-        draft::Draft,
+        context::{self, PlanContext},
         error::Shortage,
-        format, placement,
-        placement::worker_option,
-        plan,
+        format,
+        placement::{self, worker_option},
         pods::{PodImpact, risk},
-        removal, repos,
-        repos::ResolvedRepos,
-        select,
-        select::{CapacityWeights, WorkerOption},
-        warm, workers,
-        workers::{WorkerQuery, WorkerSelection},
+        removal,
+        repos::{self, ResolvedRepos},
+        select::{self, CapacityWeights, WorkerOption},
+        warm,
+        workers::{self, WorkerQuery, WorkerSelection},
     },
 };
 
@@ -66,33 +61,6 @@ impl Resize {
             if_blocked: IfBlocked::Revert,
         }
     }
-}
-
-/// What to do when a drain is still blocked at its timeout.
-#[derive(
-    Debug,
-    Clone,
-    Copy,
-    Default,
-    PartialEq,
-    Eq,
-    Hash,
-    Serialize,
-    Deserialize,
-    JsonSchema,
-    clap::ValueEnum,
-)]
-#[serde(rename_all = "snake_case")]
-pub enum IfBlocked {
-    /// Wait for `pooldeck run resolve`.
-    Wait,
-    /// Uncordon the server and keep it in the pool.
-    #[serde(rename = "skip")]
-    #[value(name = "skip")]
-    #[default]
-    Revert,
-    /// Keep the server and suggest another one to remove.
-    Suggest,
 }
 
 impl Operation for Resize {
@@ -546,6 +514,7 @@ fn select_workers<'a>(
             capacity: member.capacity,
             zone: zone(name),
             member: true,
+            is_restricted: false,
             unschedulable: unschedulable(name),
             disrupted_pods: disrupted_pods(name),
         });

@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{PoolName, ServerName},
     plan::{
         PlanContext, PlanError,
         command::CommandLine,
         control_planes::{self, ControlPlaneChange},
-        draft::Draft,
     },
 };
 

@@ -6,12 +6,12 @@ use std::num::NonZeroUsize;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Operation, reboot::parse_batch_size};
+use super::{Draft, Operation, reboot::parse_batch_size};
 use crate::{
     model::PoolName,
     plan::{
         OnFailure, PlanContext, PlanError, UndoRule, builder::StepBuilder, command::CommandLine,
-        draft::Draft, env, format, rollout::Rollout,
+        env, format, rollout::Rollout,
     },
     steps::Action,
 };

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{Endpoint, Pool, PoolName, Role},
     plan::{
@@ -13,7 +13,6 @@ use crate::{
         builder::StepBuilder,
         command::CommandLine,
         control_planes,
-        draft::Draft,
         endpoint::{self, EndpointRequest},
         env,
     },

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use super::{Draft, Operation};
 use crate::{
     model::{Cni, Pool, PoolName, Repos, Role, ServerName},
     plan::{
@@ -13,7 +13,6 @@ use crate::{
         builder::{self, StepBuilder},
         command::CommandLine,
         context::current_version,
-        draft::Draft,
         env, format,
         repos::{ResolvedRepos, parse_version},
     },

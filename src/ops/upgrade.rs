@@ -8,19 +8,17 @@ use std::{collections::BTreeMap, num::NonZeroUsize};
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
-use super::{Operation, reboot::parse_batch_size};
+use super::{Draft, Operation, reboot::parse_batch_size, surge::Surge};
 use crate::{
     model::{Pool, PoolName, Role, ServerName, release},
     plan::{
         OnFailure, PlanContext, PlanError, StateChange, Step,
         builder::{self, StepBuilder},
         command::CommandLine,
-        draft::Draft,
         env, format,
         pods::PodImpact,
         repos::{self, ResolvedRepos, parse_version},
         rollout::Rollout,
-        surge::Surge,
     },
     steps::Action,
 };

@@ -7,7 +7,10 @@ use super::{Action, PlanError, RunsOn, Step, context::PlanContext, draft::Draft,
 use crate::model::{ConnectErrorKind, Role, ServerName, ServerStatus};
 
 /// Fails if a step must connect to a server whose host key is unknown or has changed.
-pub(crate) fn check_host_keys(draft: &Draft, context: &PlanContext<'_>) -> Result<(), PlanError> {
+pub(crate) fn check_host_keys<R>(
+    draft: &Draft<R>,
+    context: &PlanContext<'_>,
+) -> Result<(), PlanError> {
     let needs_ssh = |step: &&Step| step.action.runs_on() == RunsOn::Target;
     let untrusted = draft.steps.iter().filter(needs_ssh).find_map(|step| {
         let status = context.observed.servers.get(&step.target)?;
@@ -31,7 +34,7 @@ pub(crate) fn check_host_keys(draft: &Draft, context: &PlanContext<'_>) -> Resul
 }
 
 /// Warns about unreachable targets and control planes that are not Ready.
-pub(crate) fn warn_unavailable(draft: &mut Draft, context: &PlanContext<'_>) {
+pub(crate) fn warn_unavailable<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let needs_ssh = |step: &&Step| step.action.runs_on() == RunsOn::Target;
     let needs_ssh = draft.steps.iter().filter(needs_ssh);
     let mut targets: Vec<&ServerName> = needs_ssh.map(|step| &step.target).collect();
@@ -59,7 +62,7 @@ pub(crate) fn warn_unavailable(draft: &mut Draft, context: &PlanContext<'_>) {
 }
 
 /// Notes the unavailable members that the run leaves alone.
-fn note_verification(draft: &mut Draft, context: &PlanContext<'_>) {
+fn note_verification<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let mut steps = draft.steps.iter();
     let Some(verify) = steps.find(|step| step.action == Action::VerifyPool) else {
         return;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::{
-    Action, Maintain, OnFailure, StateChange, Step, StepId, StepPolicy, StepScope, UndoRule,
+    Action, OnFailure, StateChange, Step, StepId, StepPolicy, StepScope, UndoRule,
     addons::{self, Installation},
     endpoint, env,
     env::Env,
@@ -548,20 +548,6 @@ pub(crate) fn roll(
         previous_batch = uncordons;
     }
     previous_batch
-}
-
-/// Returns the steps that drain a worker and put it into maintenance.
-pub(crate) fn maintain(pool: &Pool, request: &Maintain, accepted_losses: &str) -> Vec<Step> {
-    let mut builder = StepBuilder::new(OnFailure::RollBack);
-    let drained = drain(&mut builder, pool, &request.server, &[], accepted_losses);
-    builder
-        .policy(drained)
-        .on_success
-        .push(StateChange::StartMaintenance {
-            until: request.until,
-            reason: request.reason.clone(),
-        });
-    builder.steps
 }
 
 /// Returns the step that removes the cordon set by `run` and ends the maintenance.

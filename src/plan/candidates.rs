@@ -23,6 +23,8 @@ pub(crate) struct Candidate<'a> {
     /// The node IP.
     pub address: Ipv4Addr,
     pub facts: &'a Facts,
+    /// Whether only the pools of a scoped token may use it.
+    pub is_restricted: bool,
 }
 
 impl Candidate<'_> {
@@ -131,11 +133,12 @@ pub(crate) fn classify<'a>(
     let facts = status
         .and_then(|status| status.facts.as_ref())
         .ok_or_else(|| ServerState::Unknown("not probed yet".to_owned()))?;
-    check_eligible(server, facts, site).map_err(ServerState::Ineligible)
+    check_eligible(fleet, server, facts, site).map_err(ServerState::Ineligible)
 }
 
 /// Checks the node requirements that apply to every pool.
 fn check_eligible<'a>(
+    fleet: &Fleet,
     server: &'a Server,
     facts: &'a Facts,
     site: &Site,
@@ -163,6 +166,7 @@ fn check_eligible<'a>(
         ));
     }
     Ok(Candidate {
+        is_restricted: fleet.tenancies.contains_key(&server.name),
         server,
         machine,
         capacity: facts.capacity,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Confirmation, Plan};
+use super::{Confirmation, Plan, PlanRequest};
 
 /// The program name used in generated commands.
 pub const PROGRAM: &str = "pooldeck";
@@ -23,7 +23,7 @@ pub fn replace_program(program: &str, text: &str) -> String {
     replaced.replace(&format!("`{program} demo`"), &format!("`{PROGRAM} demo`"))
 }
 
-impl Plan {
+impl<R: PlanRequest> Plan<R> {
     /// Returns a command that runs this plan and fails if the plan has changed, such as `pooldeck
     /// pool resize web --cores 112 --plan 7f3a --yes`.
     pub fn command_line(&self) -> String {

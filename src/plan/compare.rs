@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Confirmation, MemberChange, Plan, Warning, WarningKind};
+use super::{Confirmation, MemberChange, Plan, PlanRequest, Warning, WarningKind};
 use crate::model::{Pool, ServerName};
 
 type Setting = fn(&Pool) -> String;
@@ -18,7 +18,7 @@ const SETTINGS: [(&str, Setting); 3] = [
 ];
 
 /// Describes every way in which `new` is worse than `old`. Empty if `new` may run.
-pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
+pub fn regressions<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>) -> Vec<String> {
     let mut found = Vec::new();
     if old.request != new.request {
         found.push("the request has changed".to_owned());
@@ -35,7 +35,7 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
         new,
         &mut found,
     );
-    if let (Some(old), Some(new)) = (&old.policy.next, &new.policy.next) {
+    if let (Some(old), Some(new)) = (&old.next, &new.next) {
         found.extend(regressions(old, new));
     }
     generations(old, new, &mut found);
@@ -76,10 +76,10 @@ pub fn regressions(old: &Plan, new: &Plan) -> Vec<String> {
 }
 
 /// Reports differences between two lists of joining or leaving servers.
-fn member_changes(
+fn member_changes<R: PlanRequest>(
     direction: &str,
     [old, new]: [&Vec<MemberChange>; 2],
-    plan: &Plan,
+    plan: &Plan<R>,
     found: &mut Vec<String>,
 ) {
     let names = |moves: &[MemberChange]| -> BTreeSet<(ServerName, _)> {
@@ -103,7 +103,7 @@ fn member_changes(
 }
 
 /// Reports a pool or server that another run has changed since the preview.
-fn generations(old: &Plan, new: &Plan, found: &mut Vec<String>) {
+fn generations<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String>) {
     if old.generations.pool != new.generations.pool {
         found.push("another run has changed the pool".to_owned());
     }
@@ -120,7 +120,7 @@ fn generations(old: &Plan, new: &Plan, found: &mut Vec<String>) {
 }
 
 /// Reports members whose machine ID or address has changed.
-fn identity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
+fn identity<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String>) {
     let (Some(old), Some(new)) = (&old.pool, &new.pool) else {
         return;
     };
@@ -135,7 +135,7 @@ fn identity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
     }
 }
 
-fn capacity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
+fn capacity<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String>) {
     let (before, after) = (old.summary.after, new.summary.after);
     if after.cores < before.cores {
         found.push(format!(
@@ -153,7 +153,7 @@ fn capacity(old: &Plan, new: &Plan, found: &mut Vec<String>) {
 }
 
 /// Reports warnings that the operator has not seen.
-fn warnings(old: &Plan, new: &Plan, found: &mut Vec<String>) {
+fn warnings<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String>) {
     let confirmed: BTreeSet<_> = old.summary.warnings.iter().map(Warning::key).collect();
     for warning in &new.summary.warnings {
         if !confirmed.contains(&warning.key()) {

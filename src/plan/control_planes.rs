@@ -8,8 +8,8 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use jiff::Timestamp;
 
 use super::{
-    Action, CONTROL_PLANES, IfBlocked, OnFailure, PlanContext, PlanError, Request, ServerGroup,
-    StateChange, Step, StepId, WarningKind,
+    Action, IfBlocked, OnFailure, PlanContext, PlanError, ServerGroup, StateChange, Step, StepId,
+    WarningKind,
     builder::{self, MembershipChange, StepBuilder},
     candidates::Candidate,
     cidr,
@@ -22,6 +22,9 @@ use super::{
     select::CapacityWeights,
 };
 use crate::model::{Capacity, ConnectErrorKind, Endpoint, Observed, Pool, Role, ServerName};
+
+/// Supported control-plane counts. An even count adds no etcd fault tolerance.
+pub const CONTROL_PLANES: [u8; 3] = [1, 3, 5];
 
 /// Returns how many etcd members can fail without losing quorum.
 ///
@@ -139,7 +142,11 @@ pub(crate) fn spare_hint(pool: &Pool) -> String {
 
 /// Lists the failures that the control planes of `pool` survive, and warns of a zone that holds too
 /// many of them.
-pub(crate) fn note_fault_tolerance(draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool) {
+pub(crate) fn note_fault_tolerance<R>(
+    draft: &mut Draft<R>,
+    context: &PlanContext<'_>,
+    pool: &Pool,
+) {
     let (summary, names) = (&mut draft.summary, builder::control_planes(pool));
     let (count, tolerance) = (names.len(), fault_tolerance(names.len()));
     if tolerance == 0 {
@@ -193,7 +200,7 @@ struct Partition {
 }
 
 impl ControlPlaneChange<'_> {
-    pub fn plan(&self, context: &PlanContext<'_>, request: Request) -> Result<Draft, PlanError> {
+    pub fn plan<R>(&self, context: &PlanContext<'_>, request: R) -> Result<Draft<R>, PlanError> {
         let pool = self.pool;
         context.require_managed_control_plane(pool)?;
         let present = self.partition(context)?;
@@ -416,9 +423,9 @@ impl ControlPlaneChange<'_> {
         builder.steps
     }
 
-    fn describe(
+    fn describe<R>(
         &self,
-        draft: &mut Draft,
+        draft: &mut Draft<R>,
         context: &PlanContext<'_>,
         present: &Partition,
         after: &Pool,

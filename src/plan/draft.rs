@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Action, Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanContext,
-    PlanSummary, Quorum, Request, RunPolicy, Step, Warning, WarningKind, builder,
+    PlanRequest, PlanSummary, Quorum, RunPolicy, Step, Warning, WarningKind, builder,
     candidates::Survey,
     env, format,
     repos::{ResolvedRepos, untested},
@@ -18,18 +18,19 @@ use crate::model::{
 };
 
 /// A plan without its ID.
-pub(crate) struct Draft {
-    pub request: Request,
+pub(crate) struct Draft<R> {
+    pub request: R,
     pub pool: Option<Pool>,
     pub steps: Vec<Step>,
     pub policy: RunPolicy,
     pub summary: PlanSummary,
+    pub next: Option<Box<Plan<R>>>,
     /// Servers on which kubectl may run.
     pub control_planes: Vec<ServerName>,
 }
 
-impl Draft {
-    pub fn for_pool(request: Request, pool: Pool, steps: Vec<Step>) -> Self {
+impl<R> Draft<R> {
+    pub fn for_pool(request: R, pool: Pool, steps: Vec<Step>) -> Self {
         Self {
             request,
             control_planes: builder::control_planes(&pool),
@@ -37,6 +38,7 @@ impl Draft {
             steps,
             policy: RunPolicy::default(),
             summary: PlanSummary::default(),
+            next: None,
         }
     }
 
@@ -303,7 +305,10 @@ impl Draft {
     }
 
     /// Applies the fleet's settings, records the current generations and computes the plan ID.
-    pub fn finish(mut self, fleet: &Fleet) -> Plan {
+    pub fn finish(mut self, fleet: &Fleet) -> Plan<R>
+    where
+        R: PlanRequest,
+    {
         self.apply_ready_timeout(fleet.settings.ready_timeout);
         self.note_previous_pools(fleet);
         self.summary.fleet = fleet.label();
@@ -326,6 +331,7 @@ impl Draft {
                 desired_before: stored.map(|pool| pool.desired).unwrap_or_default(),
                 ..self.policy
             },
+            next: self.next,
             generations,
             pool: self.pool,
             control_planes: self.control_planes,
@@ -342,7 +348,7 @@ const ID_DIGITS: usize = 16;
 ///
 /// Starting a run increments the generations, so an ID can be used only once. Values that change on
 /// their own, such as ages, are not hashed, and neither is any message.
-fn fingerprint(plan: &Plan) -> PlanId {
+fn fingerprint(plan: &Plan<impl PlanRequest>) -> PlanId {
     let summary = &plan.summary;
     let moves = |moves: &[MemberChange]| {
         let each = moves
@@ -352,7 +358,6 @@ fn fingerprint(plan: &Plan) -> PlanId {
     };
     let policy = RunPolicy {
         node_networks: Vec::new(),
-        next: None,
         ..plan.policy.clone()
     };
     let mut content = json!({
@@ -370,7 +375,7 @@ fn fingerprint(plan: &Plan) -> PlanId {
         "pool": plan.pool,
         "generations": plan.generations,
     });
-    if let Some(next) = &plan.policy.next {
+    if let Some(next) = &plan.next {
         content["next"] = json!(next.id);
     }
     // serde_json sorts object keys, so the text is canonical.

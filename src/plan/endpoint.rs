@@ -373,7 +373,7 @@ pub(crate) fn sync(
 
 /// Adds to the preview what the endpoint of `pool` needs from the operator, and holds the run if a
 /// server that the endpoint's steps change is disabled.
-pub(crate) fn describe(draft: &mut Draft, context: &PlanContext<'_>, pool: &Pool) {
+pub(crate) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>, pool: &Pool) {
     let api = pool.api();
     match &pool.endpoint {
         Endpoint::Vip { router_id, .. } => draft.summary.notes.push(format!(

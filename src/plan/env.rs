@@ -194,6 +194,13 @@ pub(super) fn smoke_image(repos: &Repos) -> &str {
     image.unwrap_or("registry.k8s.io/e2e-test-images/busybox:1.36.1-1")
 }
 
+/// Returns the image of the sample service and the load generator: `drill_image`, or else the
+/// official Apache httpd image, which includes ApacheBench.
+pub fn drill_image(repos: &Repos) -> &str {
+    let image = repos.drill_image.as_deref();
+    image.unwrap_or("docker.io/library/httpd:2.4.65-alpine")
+}
+
 /// Returns the images that a new node needs besides those of kubeadm.
 pub(crate) fn extra_images(pool: &Pool, awaits_cni: bool) -> Vec<&str> {
     let mut images = Vec::new();

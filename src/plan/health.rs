@@ -23,7 +23,10 @@ const LISTED_FAULTS: usize = 3;
 ///
 /// # Errors
 /// If a larger pool would lose quorum, or etcd's state is unknown.
-pub(super) fn check_quorum(draft: &mut Draft, context: &PlanContext<'_>) -> Result<(), PlanError> {
+pub(super) fn check_quorum<R>(
+    draft: &mut Draft<R>,
+    context: &PlanContext<'_>,
+) -> Result<(), PlanError> {
     let Some(pool) = existing_pool(draft, context) else {
         return Ok(());
     };
@@ -100,7 +103,7 @@ pub fn quorum_error(
     }
 }
 
-fn confirm_downtime(draft: &mut Draft, pool: &Pool, server: &ServerName, role: &str) {
+fn confirm_downtime<R>(draft: &mut Draft<R>, pool: &Pool, server: &ServerName, role: &str) {
     let message =
         format!("API downtime while {server}, {role}, restarts; pods on workers keep running");
     draft.summary.warn(WarningKind::Disruption, server, message);
@@ -111,8 +114,8 @@ fn confirm_downtime(draft: &mut Draft, pool: &Pool, server: &ServerName, role: &
 ///
 /// # Errors
 /// If the run has to write to the cluster, and etcd rejects writes.
-pub(super) fn account_for_faults(
-    draft: &mut Draft,
+pub(super) fn account_for_faults<R>(
+    draft: &mut Draft<R>,
     context: &PlanContext<'_>,
 ) -> Result<(), PlanError> {
     let Some(pool) = existing_pool(draft, context).filter(|_| !draft.steps.is_empty()) else {
@@ -209,6 +212,6 @@ pub(super) fn abandoned_members<'a>(
 }
 
 /// Returns the stored record of the plan's pool, which has no joining members.
-fn existing_pool<'a>(draft: &Draft, context: &PlanContext<'a>) -> Option<&'a Pool> {
+fn existing_pool<'a, R>(draft: &Draft<R>, context: &PlanContext<'a>) -> Option<&'a Pool> {
     context.fleet.pools.get(&draft.pool.as_ref()?.name)
 }

@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Confirmation, OnCancel, Plan, Step, StepId, pods::ANY_WORKLOAD};
+use super::{Confirmation, OnCancel, Plan, PlanRequest, Step, StepId, pods::ANY_WORKLOAD};
 use crate::{
     model::{Capacity, Pool, Role, ServerName},
     steps::{Action, AppliesTo, Phase, RunsOn},
 };
 
 /// Describes every violated invariant. Empty for a valid plan.
-pub fn lint(plan: &Plan) -> Vec<String> {
+pub fn lint<R: PlanRequest>(plan: &Plan<R>) -> Vec<String> {
     // Adopted nodes are previewed as incoming, but nothing joins the cluster.
     let joining = plan.summary.incoming.iter().filter(|_| !plan.policy.adopts);
     let mut linter = Linter {
@@ -29,7 +29,7 @@ pub fn lint(plan: &Plan) -> Vec<String> {
     linter.check_drains();
     linter
         .violations
-        .extend(plan.policy.next.iter().flat_map(|next| lint(next)));
+        .extend(plan.next.iter().flat_map(|next| lint(next)));
     if let Some(pool) = &plan.pool {
         linter.check_members(pool);
         linter.check_confirmation(pool);
@@ -45,19 +45,19 @@ pub fn lint(plan: &Plan) -> Vec<String> {
     linter.violations
 }
 
-struct Linter<'a> {
-    plan: &'a Plan,
+struct Linter<'a, R> {
+    plan: &'a Plan<R>,
     joining: BTreeSet<&'a ServerName>,
     leaving: BTreeSet<&'a ServerName>,
     violations: Vec<String>,
 }
 
-impl<'a> Linter<'a> {
+impl<'a, R: PlanRequest> Linter<'a, R> {
     fn report(&mut self, violation: impl Into<String>) {
         self.violations.push(violation.into());
     }
 
-    fn steps(&self, action: Action) -> impl Iterator<Item = &'a Step> + use<'a> {
+    fn steps(&self, action: Action) -> impl Iterator<Item = &'a Step> + use<'a, R> {
         self.plan
             .steps
             .iter()
@@ -421,7 +421,7 @@ impl<'a> Linter<'a> {
             self.report("servers are taken out of service without typed confirmation");
         }
         let drains = self.steps(Action::Drain).next().is_some();
-        let is_harmless = !drains && summary.warnings.is_empty() && self.plan.policy.next.is_none();
+        let is_harmless = !drains && summary.warnings.is_empty() && self.plan.next.is_none();
         if typed && removed == 0 && is_harmless {
             self.report("typed confirmation is required although nothing is at risk");
         }
@@ -429,7 +429,7 @@ impl<'a> Linter<'a> {
 }
 
 /// Returns every step that must finish before `step` starts.
-fn ancestors_of(plan: &Plan, step: &Step) -> BTreeSet<StepId> {
+fn ancestors_of<R: PlanRequest>(plan: &Plan<R>, step: &Step) -> BTreeSet<StepId> {
     let mut ancestors = BTreeSet::new();
     let mut pending = step.needs.clone();
     while let Some(id) = pending.pop() {

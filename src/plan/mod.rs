@@ -37,20 +37,23 @@ pub mod select;
 pub mod site;
 pub mod step;
 pub mod summary;
-pub(crate) mod surge;
 pub(crate) mod warm;
 pub mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::context::PlanContext;
+use self::draft::Draft;
 pub use self::{
     error::PlanError,
     policy::{
-        OnCancel, OnFailure, RunPolicy, ServerGroup, StateChange, StepPolicy, StepScope, UndoRule,
+        IfBlocked, OnCancel, OnFailure, RunPolicy, ServerGroup, StateChange, StepPolicy, StepScope,
+        UndoRule,
     },
     site::Site,
     step::{Step, StepId},
@@ -59,55 +62,48 @@ pub use self::{
         WarningKind,
     },
 };
-use crate::model::{Fleet, Observed, PlanId, Pool, ServerName};
-pub use crate::{
-    ops::{
-        Clean, Create, Destroy, IfBlocked, Maintain, Request, Resize, Return, clean::cleanup_steps,
-        create::CONTROL_PLANES,
-    },
-    steps::{Action, Phase, RunsOn, Undo},
-};
+use crate::model::{PlanId, Pool, ServerName};
+pub use crate::steps::{Action, Phase, RunsOn, Undo};
 
-/// Computes the plan for `request`.
+/// What plans need to know about the request that they fulfil. The text is its command line.
 ///
-/// # Errors
-/// [`PlanError`] if the request is invalid or cannot be fulfilled.
-pub fn plan(
-    fleet: &Fleet,
-    observed: &Observed,
-    request: &Request,
-    now: Timestamp,
-    site: &Site,
-) -> Result<Plan, PlanError> {
-    let context = PlanContext {
-        fleet,
-        observed,
-        now,
-        site,
-    };
-    let mut draft = request.operation().plan(&context)?;
-    availability::check_host_keys(&draft, &context)?;
-    health::check_quorum(&mut draft, &context)?;
-    health::account_for_faults(&mut draft, &context)?;
-    availability::warn_unavailable(&mut draft, &context);
-    preflight::add_cautions(&mut draft, &context);
-    if site.forwarded_agent {
+/// The building blocks and the linter see only this trait, so they cannot depend on the operation.
+pub trait PlanRequest: Clone + PartialEq + fmt::Display + Serialize {
+    /// Returns the only server that the run may change, if it is limited to one.
+    fn server(&self) -> Option<&ServerName>;
+}
+
+/// Applies the checks and warnings that every operation shares, and returns the finished plan.
+pub(crate) fn complete<R: PlanRequest>(
+    mut draft: Draft<R>,
+    context: &PlanContext<'_>,
+) -> Result<Plan<R>, PlanError> {
+    availability::check_host_keys(&draft, context)?;
+    health::check_quorum(&mut draft, context)?;
+    health::account_for_faults(&mut draft, context)?;
+    availability::warn_unavailable(&mut draft, context);
+    preflight::add_cautions(&mut draft, context);
+    if context.site.forwarded_agent {
         let note = "the captain uses a forwarded SSH agent; if you log out, the run waits until an agent is available";
         draft.summary.cautions.push(note.to_owned());
     }
-    Ok(draft.finish(fleet))
+    Ok(draft.finish(context.fleet))
 }
 
 /// The steps that fulfil a request, with a summary for the operator. Immutable once created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct Plan<R> {
     /// A fingerprint of the content.
     pub id: PlanId,
-    pub request: Request,
+    pub request: R,
     pub summary: PlanSummary,
     /// In dependency order, indexed by [`StepId`].
     pub steps: Vec<Step>,
     pub policy: RunPolicy,
+    /// A plan for another pool that is previewed and confirmed with this one. Its servers and its
+    /// pool are reserved from the start, and its run is created by the commit in which this one succeeds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<Box<Self>>,
     pub generations: Generations,
     /// The pool record during the run, including joining and leaving members. `None` if the request
     /// concerns no pool.
@@ -125,7 +121,7 @@ pub struct Generations {
     pub servers: BTreeMap<ServerName, u64>,
 }
 
-impl Plan {
+impl<R: PlanRequest> Plan<R> {
     /// Returns whether there is nothing to do.
     pub const fn is_empty(&self) -> bool {
         self.steps.is_empty()
@@ -169,13 +165,13 @@ impl Plan {
     /// Returns the servers that no other run may use: the targets, and those of the next plan.
     pub fn reserved(&self) -> BTreeSet<&ServerName> {
         let mut servers = self.targets();
-        servers.extend(self.policy.next.iter().flat_map(|next| next.reserved()));
+        servers.extend(self.next.iter().flat_map(|next| next.reserved()));
         servers
     }
 
     /// Returns the pool records that the run and its successor write when they start.
     pub fn pools(&self) -> impl Iterator<Item = &Pool> {
-        let next = self.policy.next.iter().filter_map(|it| it.pool.as_ref());
+        let next = self.next.iter().filter_map(|it| it.pool.as_ref());
         self.pool.iter().chain(next)
     }
 
@@ -218,6 +214,7 @@ impl Plan {
                 awaits_cni: self.policy.awaits_cni,
                 ..RunPolicy::default()
             },
+            next: None,
             generations: Generations::default(),
             pool: None,
             control_planes: Vec::new(),

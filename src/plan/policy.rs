@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{IfBlocked, Plan, StepId};
+use super::StepId;
 use crate::model::{
     BackupLocation, BackupTarget, Capacity, Endpoint, Pool, Repos, ServerName,
     addon::{AddonName, Chart, InstalledAddon, Manifest},
@@ -42,10 +42,6 @@ pub struct RunPolicy {
     pub if_blocked: IfBlocked,
     /// Whether another server could be removed in place of one that cannot be drained.
     pub has_alternatives: bool,
-    /// A plan for another pool that is previewed and confirmed with this one. Its servers and its
-    /// pool are reserved from the start, and its run is created by the commit in which this one succeeds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next: Option<Box<Plan>>,
     /// Whether the plan can be confirmed before the pool's API has been queried.
     pub works_without_api: bool,
     /// The pool has no CNI yet, so its nodes can neither become Ready nor be tested.
@@ -272,4 +268,31 @@ pub enum UndoRule {
 
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// What to do when a drain is still blocked at its timeout.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+    clap::ValueEnum,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum IfBlocked {
+    /// Wait for `pooldeck run resolve`.
+    Wait,
+    /// Uncordon the server and keep it in the pool.
+    #[serde(rename = "skip")]
+    #[value(name = "skip")]
+    #[default]
+    Revert,
+    /// Keep the server and suggest another one to remove.
+    Suggest,
 }

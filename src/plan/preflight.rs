@@ -30,7 +30,7 @@ pub fn script(repos: &Repos, checks_keys: bool) -> Script {
 }
 
 /// Adds expiring signing keys, the warnings of joining servers, and the servers that only the script's findings exclude.
-pub(super) fn add_cautions(draft: &mut Draft, context: &PlanContext<'_>) {
+pub(super) fn add_cautions<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let summary = &mut draft.summary;
     let installs = |it: &Step| matches!(it.action, Action::Prepare | Action::PrepareUpgrade);
     if draft.steps.iter().any(installs) {

@@ -16,8 +16,8 @@ pub(crate) const CLEANED_LATER: &str =
 
 /// Adds the consequences of removing the outgoing servers to the summary. `lost` lists those that
 /// are force-removed.
-pub(crate) fn summarize(
-    draft: &mut Draft,
+pub(crate) fn summarize<R>(
+    draft: &mut Draft<R>,
     context: &PlanContext<'_>,
     pool: &Pool,
     if_blocked: IfBlocked,
@@ -66,8 +66,8 @@ pub(crate) fn note_if_blocked(summary: &mut PlanSummary, policy: IfBlocked) {
 }
 
 /// Returns a warning if all remaining workers are down and a healthy one is being removed.
-fn no_healthy_worker_left(
-    draft: &Draft,
+fn no_healthy_worker_left<R>(
+    draft: &Draft<R>,
     context: &PlanContext<'_>,
     pool: &Pool,
     lost: &[ServerName],
@@ -128,7 +128,7 @@ pub(crate) fn warn_stalled_drains<'a>(
 }
 
 /// Describes the consequences of deleting unreachable nodes without a drain.
-fn warn_force_removal(draft: &mut Draft, pool: &Pool, lost: &[ServerName]) {
+fn warn_force_removal<R>(draft: &mut Draft<R>, pool: &Pool, lost: &[ServerName]) {
     if lost.is_empty() {
         return;
     }
@@ -159,7 +159,11 @@ pub(crate) fn blocked_drain_outcome(policy: IfBlocked) -> String {
 }
 
 /// Requires typed confirmation if pods are at risk. `fallback` applies if there is no other reason.
-pub(crate) fn require_name_if_risky(draft: &mut Draft, pool: &Pool, fallback: Option<String>) {
+pub(crate) fn require_name_if_risky<R>(
+    draft: &mut Draft<R>,
+    pool: &Pool,
+    fallback: Option<String>,
+) {
     let fallback = fallback.filter(|_| draft.summary.confirm == Confirmation::Yes);
     let reason = draft.summary.pods.confirmation_reason();
     if let Some(reason) = reason.or(fallback) {

@@ -138,7 +138,12 @@ impl<'a> Rollout<'a> {
 
     /// Sets the policy and the parts of the preview that both operations share. `pods` is the impact
     /// of the drains, if there are any.
-    pub fn describe(&self, draft: &mut Draft, context: &PlanContext<'_>, pods: Option<PodImpact>) {
+    pub fn describe<R>(
+        &self,
+        draft: &mut Draft<R>,
+        context: &PlanContext<'_>,
+        pods: Option<PodImpact>,
+    ) {
         let pool = self.pool;
         draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
         draft.policy.if_blocked = IfBlocked::Wait;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use super::{
-    Action, Plan, RunsOn, Step,
+    Action, Plan, PlanRequest, RunsOn, Step,
     env::{ALL_NODES, ETCD, env as variables, extra_images, is_exempt, sources, space_separated},
     flannel,
 };
@@ -76,7 +76,12 @@ impl RunEnv {
 }
 
 /// Returns the script invocation for `step`, whose timeout may differ from the one in `plan`.
-pub fn script(step: &Step, verb: ScriptVerb, env: &RunEnv, plan: &Plan) -> Script {
+pub fn script<R: PlanRequest>(
+    step: &Step,
+    verb: ScriptVerb,
+    env: &RunEnv,
+    plan: &Plan<R>,
+) -> Script {
     let pool = plan.pool.as_ref();
     let member = pool.and_then(|pool| pool.members.get(&step.target));
     let role = member.map_or(Role::Worker, |member| member.role);
@@ -128,7 +133,12 @@ pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
 ///
 /// They are computed on demand because storing them per step would make a plan quadratic in the
 /// pool size.
-fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan, env: &RunEnv) {
+fn add_pool_env<R: PlanRequest>(
+    script: &mut BTreeMap<String, String>,
+    step: &Step,
+    plan: &Plan<R>,
+    env: &RunEnv,
+) {
     let target = match step.action {
         Action::UpdateSources
         | Action::PrepareUpgrade
@@ -203,12 +213,17 @@ fn add_pool_env(script: &mut BTreeMap<String, String>, step: &Step, plan: &Plan,
 }
 
 /// Returns whether a server is expected to be a member at the end of the run.
-fn stays(plan: &Plan, env: &RunEnv, name: &ServerName) -> bool {
+fn stays<R: PlanRequest>(plan: &Plan<R>, env: &RunEnv, name: &ServerName) -> bool {
     env.reverted.contains(name) || !plan.policy.leaving.contains(name)
 }
 
 /// Returns the nodes that the final verification expects to find.
-fn expected_nodes(pool: &Pool, step: &Step, plan: &Plan, env: &RunEnv) -> Vec<String> {
+fn expected_nodes<R: PlanRequest>(
+    pool: &Pool,
+    step: &Step,
+    plan: &Plan<R>,
+    env: &RunEnv,
+) -> Vec<String> {
     let wanted = pool.members.keys().filter(|name| {
         stays(plan, env, name) && !env.skipped.contains(*name) && !is_exempt(step, name)
     });

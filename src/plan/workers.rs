@@ -39,6 +39,17 @@ pub(crate) struct WorkerSelection<'a> {
 pub(crate) fn choose<'a>(
     query: &WorkerQuery<'_, 'a>,
 ) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
+    // Every other spare that a tenant uses becomes restricted too, so try without them first.
+    let reusable = query
+        .movable
+        .iter()
+        .filter(|it| it.member || it.is_restricted);
+    let movable = &reusable.copied().collect::<Vec<_>>();
+    if movable.iter().any(|it| it.is_restricted)
+        && let Some(selection) = attempt(&WorkerQuery { movable, ..*query }, query.desired)
+    {
+        return Ok(selection);
+    }
     let exact = attempt(query, query.desired);
     let short = attempt(query, near_match_floor(query.desired));
     let near_match = |set: &WorkerSelection<'_>| NearMatch {

@@ -21,7 +21,7 @@ pub enum Hold {
     LowDisk,
 }
 
-/// Everything that the captain does besides observing the fleet.
+/// A kind of work, which determines its holds and limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::EnumIter)]
 #[strum(serialize_all = "kebab-case")]
 pub enum JobKind {
@@ -158,8 +158,7 @@ impl Snapshot {
             .map(|_| stop)
     }
 
-    /// Describes what an open run does once the operator stops following it. The text follows `run
-    /// 7`.
+    /// Returns a status phrase for a run that is no longer followed, such as `continues in the background`.
     pub fn detached_status(&self, run: &Run) -> &'static str {
         let has_controller = self.lease.as_ref().is_some_and(|it| it.age <= LEASE_TTL);
         match () {

@@ -21,10 +21,7 @@ impl Snapshot {
             .with_hint(hint))
         };
         let Some(server) = self.fleet.servers.get(name) else {
-            return Err(
-                Diagnostic::new(ErrorKind::NotFound, format!("server `{name}` not found"))
-                    .with_hint("list servers with `pooldeck server list`"),
-            );
+            return Err(Diagnostic::not_found("server", name));
         };
         let Some(bmc) = &server.bmc else {
             return refuse("it has no BMC", "set `pooldeck_bmc` in the inventory");

@@ -7,7 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Direction, Run, StepProgress, StepState};
 use crate::{
     model::RunId,
-    plan::{Action, Plan, RunsOn, Step},
+    ops::Plan,
+    plan::{Action, RunsOn, Step},
 };
 
 /// Only recent runs are sampled, because the fleet changes.

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::{Direction, Event, EventKind, Outcome, RollbackCause, Run, StepState};
 use crate::{
     model::{Epoch, Fleet, RunId, Script, ScriptVerb, ServerName},
-    plan,
+    ops::clean,
     plan::{StateChange, Step, UndoRule, command::quoted, script},
     steps,
     steps::{Action, NodeEffect, RunsOn, Undo},
@@ -185,7 +185,7 @@ impl<'a> ManualProcedure<'a> {
             .filter(|(_, cleanup)| cleanup.run == self.run)
             .flat_map(|(server, cleanup)| {
                 let member = pool.and_then(|pool| pool.members.get(server));
-                plan::cleanup_steps(server, cleanup, member, self.fleet.pools.get(&cleanup.pool))
+                clean::cleanup_steps(server, cleanup, member, self.fleet.pools.get(&cleanup.pool))
             })
             .zip(1..)
             .map(|(step, number)| self.manual_step(format!("c{number}"), step, false))
@@ -398,7 +398,7 @@ fn cancelled(run: &Run) -> Option<Run> {
         return None;
     }
     let cancel = EventKind::RollingBack {
-        by: "".into(),
+        by: String::new(),
         cause: RollbackCause::Cancel,
     };
     let mut cancelled = run.clone();

@@ -32,8 +32,9 @@ pub use self::{
 pub use crate::model::blocked_pod::{BlockCause, BlockedPod};
 use crate::{
     model::{Automation, Diagnostic, Epoch, ErrorKind, FleetId, RunId, ScriptVerb, ServerName},
+    ops::Plan,
     plan::{
-        Plan, RunsOn, Step, StepId, Undo,
+        RunsOn, Step, StepId, Undo,
         pods::{ActualPods, WorkloadImpact},
         script::RunEnv,
     },

@@ -391,7 +391,7 @@ impl Run {
         if let Some(next) = self.next {
             return Some(format!("continued in run {next}"));
         }
-        if let Some(next) = &self.plan().policy.next {
+        if let Some(next) = &self.plan().next {
             if !next.policy.leaving.is_empty() {
                 return (!self.is_open())
                     .then(|| format!("to return the borrowed servers, run `{}`", next.request));

@@ -8,7 +8,7 @@ use crate::{
     steps::{Action, NodeEffect},
 };
 
-/// Longer results are ignored, because a server chooses their size.
+/// Size limit for a step result. Larger ones are ignored.
 const MAX_RESULT_BYTES: usize = 4096;
 
 /// The JSON value that a step's check printed as a `result` record.

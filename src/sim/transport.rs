@@ -142,7 +142,7 @@ impl Transport for Simulator {
         match (Self::respond(server, &session, sent)?, stream) {
             (Err(failure), _) => return Ok(failure),
             (Ok(data), Stream::Download { sink, .. }) => {
-                sink.write_all(&data).map_err(local_error)?
+                sink.write_all(&data).map_err(local_error)?;
             }
             (Ok(_), Stream::Upload(_)) => (),
         }

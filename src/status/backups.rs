@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{FleetStatus, format};
 use crate::{
     model::{Pool, ScheduleStatus},
-    plan::Request,
+    ops::Request,
     run::Run,
     store::snapshot::Snapshot,
 };

@@ -52,6 +52,15 @@ fn milliseconds(value: u32) -> String {
     }
 }
 
+/// Returns the run's drill report, if it has one.
+pub fn report(run: &Run) -> Option<DrillReport> {
+    let result = run.results.get(&Action::MeasureDrill)?;
+    Some(DrillReport {
+        node_recovery_seconds: result.reboot_seconds,
+        ..result.decode()?
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,13 +100,4 @@ mod tests {
             ]
         );
     }
-}
-
-/// Returns the run's drill report, if it has one.
-pub fn report(run: &Run) -> Option<DrillReport> {
-    let result = run.results.get(&Action::MeasureDrill)?;
-    Some(DrillReport {
-        node_recovery_seconds: result.reboot_seconds,
-        ..result.decode()?
-    })
 }

@@ -14,7 +14,7 @@ use crate::{
         release,
         usage::{Ratio, Utilization},
     },
-    plan::Request,
+    ops::Request,
     run::{Run, RunActivity},
     store::snapshot::Snapshot,
 };

@@ -5,7 +5,8 @@ use std::{cmp::Ordering, collections::BTreeMap};
 use super::{Health, format, workloads::WorkloadTable};
 use crate::{
     model::{Bytes, Role, pods::Resources},
-    plan::{MemberChange, Phase, Plan, Step, WarningKind, pods::WorkloadImpact},
+    ops::Plan,
+    plan::{MemberChange, Phase, Step, WarningKind, pods::WorkloadImpact},
     run::{Estimate, StepTimings},
 };
 
@@ -109,7 +110,6 @@ impl PlanReview {
             rollback: sentences(&summary.rollback),
             details: sentences(&details(plan)),
             next: plan
-                .policy
                 .next
                 .as_ref()
                 .map(|next| Box::new(Self::new(next, timings))),
@@ -119,7 +119,7 @@ impl PlanReview {
     /// Returns the plans that run after `plan`, whose review this is, each with its own review.
     pub fn following<'a>(&'a self, plan: &'a Plan) -> impl Iterator<Item = (&'a Plan, &'a Self)> {
         let next = |(plan, review): &(&'a Plan, &'a Self)| {
-            plan.policy.next.as_deref().zip(review.next.as_deref())
+            plan.next.as_deref().zip(review.next.as_deref())
         };
         std::iter::successors(Some((plan, self)), next).skip(1)
     }

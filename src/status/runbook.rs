@@ -7,7 +7,8 @@ use crate::{
         cluster_health::PressureKind,
         power::{BmcStatus, Fencing, fencing},
     },
-    plan::{Action, Request},
+    ops::Request,
+    plan::Action,
     run::Run,
     store::snapshot::Snapshot,
 };

@@ -2,10 +2,8 @@
 
 use super::{Health, format};
 use crate::{
-    plan::{
-        Plan,
-        pods::{ActualPods, WorkloadImpact, WorkloadResult},
-    },
+    ops::Plan,
+    plan::pods::{ActualPods, WorkloadImpact, WorkloadResult},
     run::Run,
 };
 

@@ -17,8 +17,8 @@ use crate::{
         token::Token,
         vm::VmCommand,
     },
-    ops::Restore,
-    plan::{Plan, format},
+    ops::{Plan, Restore},
+    plan::format,
     run::AnswerRequest,
 };
 
@@ -109,7 +109,7 @@ pub const CONFIRM_PROBE_TIMEOUT: SignedDuration = SignedDuration::from_secs(35);
 pub const COMMAND_RESULT_TIMEOUT: SignedDuration =
     SignedDuration::from_secs(COMMAND_TTL.as_secs() + CONFIRM_PROBE_TIMEOUT.as_secs() + 5);
 
-/// Everything that a client can ask for.
+/// A command and its arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CommandKind {

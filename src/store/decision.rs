@@ -10,7 +10,7 @@ use crate::{
         Automation, PoolName, ServerName,
         vm::{VmCommand, VmRequest},
     },
-    plan::Request,
+    ops::Request,
 };
 
 /// What one controller does about a pool or a failed worker, and why.

@@ -1,7 +1,6 @@
 //! The kinds of stored entries. Each declares who may read it and how `recover` restores it.
 
-/// The kind of a record or cache entry, which is the first segment of its key. The two have the
-/// same kind where they have the same subject.
+/// The kind of a record or cache entry, which is the first segment of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumString, strum::EnumIter)]
 #[strum(serialize_all = "kebab-case")]
 pub enum RecordKind {

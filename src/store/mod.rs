@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{error::StoreError, record::json};
 use crate::{
     model::{Diagnostic, Epoch, FleetId},
-    plan::{Plan, Request},
+    ops::{Plan, Request},
 };
 
 /// The number of the commit that last wrote a key; 0 if the key does not exist.

@@ -139,7 +139,7 @@ impl Snapshot {
     }
 
     /// Applies one durable key; `None` deletes it.
-    pub(super) fn apply_record(
+    pub(crate) fn apply_record(
         &mut self,
         name: &str,
         value: Option<&str>,
@@ -155,15 +155,15 @@ impl Snapshot {
         };
         match kind {
             RecordKind::Inventory => {
-                self.inventory = decode_optional(name, value)?.unwrap_or_default()
+                self.inventory = decode_optional(name, value)?.unwrap_or_default();
             }
             RecordKind::Stop => self.stop = decode_optional(name, value)?,
             RecordKind::Settings => {
-                fleet.settings = decode_optional(name, value)?.unwrap_or_default()
+                fleet.settings = decode_optional(name, value)?.unwrap_or_default();
             }
             RecordKind::Addons => fleet.addons = decode_optional(name, value)?.unwrap_or_default(),
             RecordKind::Failover => {
-                self.failover = decode_optional(name, value)?.unwrap_or_default()
+                self.failover = decode_optional(name, value)?.unwrap_or_default();
             }
             RecordKind::Recovered => self.recovered = decode_optional(name, value)?,
             RecordKind::Server => apply(&mut self.records, name, rest, value)?,

@@ -253,6 +253,16 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         AddonsPage::new(name.clone()),
     ));
     actions.extend(forms::for_pool(ctx, pool));
+    actions.extend(pool.backups.as_ref().and_then(|backups| {
+        let from = backups.target.destination.to_string();
+        let fixed = [
+            ("pool", name.to_string()),
+            ("from", from),
+            ("verify_only", String::new()),
+        ];
+        let label = format!("Test the latest backup of {name}");
+        forms::named(ctx, label, "pool restore", &fixed, &["identity"])
+    }));
     let (label, fixed) = (
         format!("Change control planes of {name}"),
         [("pool", name.to_string())],

@@ -9,7 +9,8 @@ use crate::{
         access::AccessRequest,
         usage::{HistoryRange, UsageScope},
     },
-    plan::{Request, StepId},
+    ops::Request,
+    plan::StepId,
     store::command::Submission,
 };
 

@@ -162,7 +162,7 @@ fn form(
 }
 
 fn fixed_values(fixed: &[(&str, String)]) -> Values {
-    let words = |text: &str| text.split(' ').map(str::to_owned).collect();
+    let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
     fixed
         .iter()
         .map(|(id, text)| ((*id).to_owned(), words(text)))

@@ -12,7 +12,8 @@ use crate::{
         pool_usage::PoolUsage,
         usage::{UsageHistory, UsageScope},
     },
-    plan::{Plan, StepId},
+    ops::Plan,
+    plan::StepId,
     status::FleetStatus,
     store::record::OutputLine,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Effect, Msg, context::Context};
 use crate::{
     model::Diagnostic,
-    plan::{Plan, Request},
+    ops::{Plan, Request},
 };
 
 pub type PlanResult = Result<Arc<Plan>, Diagnostic>;

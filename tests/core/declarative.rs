@@ -5,7 +5,7 @@ use std::{env, fs, path::Path};
 use pooldeck::{
     client::declarative::{ChangeKind, Effect, PoolDiff, PoolFile, Projection},
     model::{AutomationMode, BackupSettings, Role},
-    plan::{Plan, Request, Resize},
+    ops::{Plan, Request, Resize},
 };
 
 use crate::plan::fixtures::{fleet_of, name, now, pool, server};

@@ -60,6 +60,17 @@ class Reboot(Scenario):
         self.create("--server", "s03", "--server", "s05")
         self.assertIn("API downtime", self.await_plan())
 
+    def test_1a_restart_keeps_containers_running(self):
+        def pids(process: str) -> dict[str, str]:
+            return {name: self.lab.sh(name, f"pgrep -xo {process}") for name in self.lab.members("web")}
+
+        before = {process: pids(process) for process in ("containerd", "kubelet", "kube-proxy")}
+        self.lab.pooldeck("pool", "restart", "web", "--yes", "--wait")
+        self.assert_succeeds()
+        self.assertEqual(pids("kube-proxy"), before.pop("kube-proxy"))
+        for process, old in before.items():
+            self.assertEqual(pids(process).items() & old.items(), set(), process)
+
     def test_2_failed_update_pauses_and_resume_finishes(self):
         members = self.lab.members("web")
         for name in members:

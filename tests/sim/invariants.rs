@@ -8,7 +8,8 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     model::{Automation, AutomationMode, Epoch, PoolName, Role, RunId, Script, ServerName},
-    plan::{Action, Request, Step, StepId},
+    ops::Request,
+    plan::{Action, Step, StepId},
     run::{Event, EventKind, Outcome, Run, StepProgress, StepState},
     sim::{
         Simulator,
@@ -76,6 +77,11 @@ pub enum Invariant {
     NoOscillation,
     /// Auto-heal deletes a Node only after its server has been powered off.
     PoweredOff,
+    /// A token starts runs only while it exists, only in its own pools, and adds servers only within
+    /// its quota.
+    Authorized,
+    /// Every VM that pooldeck cloned has a record.
+    NoOrphanedVm,
     /// Every command gets a result.
     CommandsComplete,
     /// Every run finishes once faults stop.
@@ -260,6 +266,15 @@ impl InvariantChecker {
             }
             if !claims().map(|(server, _)| server).eq(&tracked.claimed) {
                 tracked.claimed = claims().map(|(server, _)| server.clone()).collect();
+            }
+            for vm in world.proxmox.guests.values() {
+                let text = &vm.guest.description;
+                let is_recorded = view.snapshot.vms.values().any(|it| it.is_marked_in(text));
+                require(
+                    Invariant::NoOrphanedVm,
+                    is_recorded || !text.contains("pooldeck"),
+                    &|| format!("no record matches `{text}`"),
+                );
             }
             for server in view.off_limits {
                 let disk = &world.machines[server].disk;
@@ -603,6 +618,32 @@ impl InvariantChecker {
     pub fn check_new_run(&self, view: &CheckContext<'_>, run: &Run) {
         if let Some(automation) = run.automation() {
             self.check_automatic_run(view, run, automation);
+        }
+        // The second run of a move was authorized with the first.
+        let is_continued = view
+            .snapshot
+            .runs
+            .values()
+            .any(|it| it.next == Some(run.id()));
+        if let Some(name) = run.record.by.token().filter(|_| !is_continued) {
+            let holds = view.snapshot.tokens.get(name).is_some_and(|token| {
+                let pools = view
+                    .snapshot
+                    .fleet
+                    .pools
+                    .values()
+                    .filter(|it| token.covers(it.name.as_str()));
+                let cores: u32 = pools
+                    .flat_map(|it| it.members.values())
+                    .map(|it| it.capacity.cores)
+                    .sum();
+                run.plan().request.pool().is_some()
+                    && run.plan().pools().all(|it| token.covers(it.name.as_str()))
+                    && (run.plan().policy.joining.is_empty() || cores <= token.quota.cores)
+            });
+            self.require(Invariant::Authorized, view.violations, holds, || {
+                format!("token {name} started `{}`", run.plan().request)
+            });
         }
         for new in &run.plan().summary.incoming {
             let holds =

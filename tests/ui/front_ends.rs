@@ -135,7 +135,7 @@ fn invalid_values_name_their_field_and_are_not_quoted() {
             "server power",
             "server=s01 action=canary",
             Some("action"),
-            "expected status",
+            "expected on, off",
         ),
         (
             "server forget",

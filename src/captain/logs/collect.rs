@@ -56,10 +56,10 @@ impl Collection {
     ) -> Result<Self, Diagnostic> {
         request.validate()?;
         let (fleet, name) = (&state.snapshot.fleet, &request.pool);
-        let pool = fleet.pools.get(name).ok_or_else(|| {
-            Diagnostic::new(ErrorKind::NotFound, format!("pool \"{name}\" not found"))
-                .with_hint("list pools with `pooldeck pool list`")
-        })?;
+        let pool = fleet
+            .pools
+            .get(name)
+            .ok_or_else(|| Diagnostic::not_found("pool", name))?;
         let is_unknown = |it: &&ServerName| !pool.members.contains_key(*it);
         if let Some(server) = request.servers.iter().find(is_unknown) {
             let message = format!("{server} is not a member of pool \"{name}\"");

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     PoolDiff,
-    spec::{AutomationSpec, BackupSpec, PoolSpec},
+    spec::{BackupSpec, PoolSpec},
 };
 use crate::{
     model::{
@@ -527,10 +527,12 @@ impl Comparison<'_> {
         if let Err(error) = settings.validate() {
             return self.reject("automation", error);
         }
-        let differences =
-            differing_fields("automation", &[old, settings].map(AutomationSpec::from));
+        let differences = differing_fields(
+            "automation",
+            &[old, settings].map(|it| AutomationUpdate::between(None, it)),
+        );
         let update = PoolUpdate {
-            automation: AutomationUpdate::between(old, settings),
+            automation: AutomationUpdate::between(Some(old), settings),
             ..PoolUpdate::new(self.diff.pool.clone())
         };
         self.push(

@@ -4,11 +4,14 @@ use serde_yaml::Value;
 
 use super::{
     changes::running_versions,
-    spec::{Memory, PoolFile, PoolSpec},
+    spec::{PoolFile, PoolSpec},
 };
 use crate::{
-    model::{Bytes, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Observed, Pool, Role},
-    plan::CONTROL_PLANES,
+    model::{
+        Bytes, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Observed, Pool, Role,
+        pool_update::AutomationUpdate, units::Memory,
+    },
+    plan::control_planes::CONTROL_PLANES,
 };
 
 impl PoolFile {
@@ -79,7 +82,7 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
         service_cidr: Some(pool.service_cidr.trunc()),
         protected: Some(pool.protected),
         addons: Some(addons.collect()),
-        automation: Some(pool.automation.into()),
+        automation: Some(AutomationUpdate::between(None, pool.automation)),
         backups: Some(pool.backups.as_ref().into()),
         ..PoolSpec::default()
     };

@@ -5,19 +5,17 @@ use std::{collections::BTreeMap, path::Path, str::FromStr, sync::Arc};
 use clap::ValueEnum;
 use ipnet::Ipv4Net;
 
-use super::spec::{AddonSpecs, AutomationSpec, BackupSpec, Interval, Memory, PoolFile, PoolSpec};
+use super::spec::{AddonSpecs, BackupSpec, PoolFile, PoolSpec};
 use crate::{
     inventory::{
         nearest,
         yaml::{self, YamlKey, YamlNode, YamlValue},
     },
     model::{
-        AutomationSettings, Cni, Diagnostic, FileLocation,
-        addon::AddonCatalog,
-        automation::{parse_duration, parse_memory_limit},
-        release,
+        AutomationSettings, Cni, Diagnostic, FileLocation, addon::AddonCatalog,
+        pool_update::AutomationUpdate, release,
     },
-    plan::CONTROL_PLANES,
+    plan::control_planes::CONTROL_PLANES,
 };
 
 impl PoolFile {
@@ -106,7 +104,7 @@ impl Reader {
         let fields = &mut self.fields(node, "");
         let spec = PoolSpec {
             cores: self.field(fields, "cores", number),
-            memory: self.field(fields, "memory", memory),
+            memory: self.field(fields, "memory", str::parse),
             accept_less: self.field(fields, "accept_less", boolean),
             version: self.field(fields, "version", |text| {
                 release::parse_version(text).map(|_| text.to_owned())
@@ -176,20 +174,24 @@ impl Reader {
         addons
     }
 
-    fn automation(&mut self, node: &YamlNode) -> AutomationSpec {
+    fn automation(&mut self, node: &YamlNode) -> AutomationUpdate {
         let fields = &mut self.fields(node, "automation.");
-        let spec = AutomationSpec {
+        let spec = AutomationUpdate {
             auto_heal: self.field(fields, "auto_heal", str::parse),
-            heal_after: self.field(fields, "heal_after", interval),
+            heal_after: self.field(fields, "heal_after", str::parse),
             autoscale: self.field(fields, "autoscale", str::parse),
             min_cores: self.field(fields, "min_cores", number),
             max_cores: self.field(fields, "max_cores", number),
-            min_memory: self.field(fields, "min_memory", memory),
-            max_memory: self.field(fields, "max_memory", memory),
+            min_memory: self.field(fields, "min_memory", str::parse),
+            max_memory: self.field(fields, "max_memory", str::parse),
             headroom: self.field(fields, "headroom", percent),
             scale_down_utilization: self.field(fields, "scale_down_utilization", percent),
-            scale_down_unneeded_time: self.field(fields, "scale_down_unneeded_time", interval),
-            scale_down_delay_after_add: self.field(fields, "scale_down_delay_after_add", interval),
+            scale_down_unneeded_time: self.field(fields, "scale_down_unneeded_time", str::parse),
+            scale_down_delay_after_add: self.field(
+                fields,
+                "scale_down_delay_after_add",
+                str::parse,
+            ),
             renew_certs: self.field(fields, "renew_certs", str::parse),
             priority: self.field(fields, "priority", number),
         };
@@ -206,7 +208,7 @@ impl Reader {
             enabled: self.field(fields, "enabled", boolean),
             to: self.field(fields, "to", str::parse),
             recipients: self.take(fields, "recipients").map(|it| self.list(it)),
-            every: self.field(fields, "every", interval),
+            every: self.field(fields, "every", str::parse),
             keep: self.field(fields, "keep", number),
         };
         self.finish(fields);
@@ -335,12 +337,4 @@ fn boolean(text: &str) -> Result<bool, Diagnostic> {
 fn cidr(text: &str) -> Result<Ipv4Net, Diagnostic> {
     let range = text.parse().ok().filter(|it: &Ipv4Net| *it == it.trunc());
     range.ok_or_else(|| invalid(text, "use an IPv4 network, such as 10.244.0.0/16"))
-}
-
-fn memory(text: &str) -> Result<Memory, Diagnostic> {
-    parse_memory_limit(text).map(Memory)
-}
-
-fn interval(text: &str) -> Result<Interval, Diagnostic> {
-    parse_duration(text).map(Interval)
 }

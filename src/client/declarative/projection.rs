@@ -9,7 +9,8 @@ use jiff::Timestamp;
 
 use crate::{
     model::{Fleet, NodeStatus, Observed, Role, control_plane::Inspection, scheduling::Taint},
-    plan::{Plan, PlanError, Request, Site, plan},
+    ops::{Plan, Request, plan},
+    plan::{PlanError, Site},
 };
 
 /// A copy of the planner's inputs, on which each planned run is assumed to succeed.

@@ -1,15 +1,17 @@
 //! The format of the pools file. Doc comments on fields are the descriptions in its JSON Schema.
 
-use std::{borrow::Cow, collections::BTreeMap, net::Ipv4Addr};
+use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use ipnet::Ipv4Net;
-use jiff::SignedDuration;
-use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings, json_schema};
-use serde::{Serialize, Serializer};
+use schemars::{JsonSchema, Schema, generate::SchemaSettings};
+use serde::Serialize;
 
 use crate::model::{
-    AutomationMode, AutomationSettings, BackupLocation, BackupSettings, BackupTarget, Bytes,
-    Capacity, Cni, Diagnostic, FileLocation, HostPort, PoolName, Recipient, addon::AddonName,
+    BackupLocation, BackupSettings, BackupTarget, Cni, Diagnostic, FileLocation, HostPort,
+    PoolName, Recipient,
+    addon::AddonName,
+    pool_update::AutomationUpdate,
+    units::{Interval, Memory},
 };
 
 /// The desired state of pools, for `pooldeck apply`.
@@ -73,7 +75,7 @@ pub struct PoolSpec {
     }))]
     #[schemars(with = "Option<BTreeMap<String, String>>")]
     pub(super) addons: Option<AddonSpecs>,
-    pub(super) automation: Option<AutomationSpec>,
+    pub(super) automation: Option<AutomationUpdate>,
     pub(super) backups: Option<BackupSpec>,
     /// Where the pool's keys are, by path such as `addons.nfs`. The empty path is the pool itself.
     #[serde(skip)]
@@ -89,92 +91,6 @@ impl PoolSpec {
         match self.locations.get(path).or_else(|| self.locations.get("")) {
             Some(location) => error.context(location),
             None => error,
-        }
-    }
-}
-
-/// Auto-heal, autoscaling and certificate renewal, as in `pooldeck pool set`.
-#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
-#[schemars(deny_unknown_fields)]
-pub(super) struct AutomationSpec {
-    /// Repair or replace NotReady workers.
-    pub auto_heal: Option<AutomationMode>,
-    /// Grace period before a NotReady worker is healed.
-    pub heal_after: Option<Interval>,
-    /// Add and remove workers as pod requests change.
-    pub autoscale: Option<AutomationMode>,
-    /// Fewest worker cores that autoscaling keeps.
-    pub min_cores: Option<u32>,
-    /// Most worker cores that autoscaling grows to; 0 is unlimited.
-    pub max_cores: Option<u32>,
-    /// Least worker memory that autoscaling keeps.
-    pub min_memory: Option<Memory>,
-    /// Most worker memory that autoscaling grows to; 0 is unlimited.
-    pub max_memory: Option<Memory>,
-    /// Percentage of CPU and memory to keep unrequested.
-    #[schemars(range(max = 80))]
-    pub headroom: Option<u8>,
-    /// Consider removing workers whose requests are below this percentage; 0 never shrinks.
-    #[schemars(range(max = 100))]
-    pub scale_down_utilization: Option<u8>,
-    /// How long a worker must be underused before it is removed.
-    pub scale_down_unneeded_time: Option<Interval>,
-    /// How long after adding a worker none is removed.
-    pub scale_down_delay_after_add: Option<Interval>,
-    /// Renew certificates 30 days before they expire.
-    pub renew_certs: Option<AutomationMode>,
-    /// The pool with the higher priority gets the last spare.
-    pub priority: Option<i32>,
-}
-
-impl AutomationSpec {
-    /// Returns `old` with the given fields applied. The result is not validated.
-    pub fn apply(&self, old: AutomationSettings) -> AutomationSettings {
-        let limit = |cores: Option<u32>, memory: Option<Memory>, old: Capacity| {
-            let memory = memory.map_or(old.memory, |it| it.0);
-            Capacity::new(cores.unwrap_or(old.cores), memory)
-        };
-        let time = |new: Option<Interval>, old| new.map_or(old, |it| it.0);
-        AutomationSettings {
-            auto_heal: self.auto_heal.unwrap_or(old.auto_heal),
-            heal_after: time(self.heal_after, old.heal_after),
-            autoscale: self.autoscale.unwrap_or(old.autoscale),
-            min: limit(self.min_cores, self.min_memory, old.min),
-            max: limit(self.max_cores, self.max_memory, old.max),
-            headroom: self.headroom.unwrap_or(old.headroom),
-            scale_down_utilization: self
-                .scale_down_utilization
-                .unwrap_or(old.scale_down_utilization),
-            scale_down_unneeded_time: time(
-                self.scale_down_unneeded_time,
-                old.scale_down_unneeded_time,
-            ),
-            scale_down_delay_after_add: time(
-                self.scale_down_delay_after_add,
-                old.scale_down_delay_after_add,
-            ),
-            renew_certs: self.renew_certs.unwrap_or(old.renew_certs),
-            priority: self.priority.unwrap_or(old.priority),
-        }
-    }
-}
-
-impl From<AutomationSettings> for AutomationSpec {
-    fn from(it: AutomationSettings) -> Self {
-        Self {
-            auto_heal: Some(it.auto_heal),
-            heal_after: Some(Interval(it.heal_after)),
-            autoscale: Some(it.autoscale),
-            min_cores: Some(it.min.cores),
-            max_cores: Some(it.max.cores),
-            min_memory: Some(Memory(it.min.memory)),
-            max_memory: Some(Memory(it.max.memory)),
-            headroom: Some(it.headroom),
-            scale_down_utilization: Some(it.scale_down_utilization),
-            scale_down_unneeded_time: Some(Interval(it.scale_down_unneeded_time)),
-            scale_down_delay_after_add: Some(Interval(it.scale_down_delay_after_add)),
-            renew_certs: Some(it.renew_certs),
-            priority: Some(it.priority),
         }
     }
 }
@@ -243,57 +159,5 @@ impl From<Option<&BackupSettings>> for BackupSpec {
             every: settings.map(|it| Interval(it.every)),
             keep: settings.map(|it| it.keep),
         }
-    }
-}
-
-/// An amount of memory, written with its unit.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Memory(pub Bytes);
-
-impl Serialize for Memory {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
-            Bytes(0) => serializer.serialize_u8(0),
-            bytes => serializer.serialize_str(&bytes.exact()),
-        }
-    }
-}
-
-impl JsonSchema for Memory {
-    fn schema_name() -> Cow<'static, str> {
-        "Memory".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({
-            "description": "A number and a unit, such as 192GiB or 200GB, or 0.",
-            "anyOf": [
-                {"type": "string", "pattern": "^(0|[0-9.]+ ?([KMGT]i|[kKMGT])B?)$"},
-                {"const": 0},
-            ],
-        })
-    }
-}
-
-/// A duration, written as `90s` or `1h 30m`.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Interval(pub SignedDuration);
-
-impl Serialize for Interval {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&format!("{:#}", self.0))
-    }
-}
-
-impl JsonSchema for Interval {
-    fn schema_name() -> Cow<'static, str> {
-        "Duration".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({
-            "description": "A number and a unit, such as 90s, 5m or 2h.",
-            "type": "string",
-        })
     }
 }

@@ -23,7 +23,7 @@ const SNAPSHOT: &str = "etcd.db";
 const MAX_TEXT_BYTES: u64 = 1 << 20;
 /// Limit on all files together: twice the largest database that etcd recommends.
 const MAX_UNPACKED_BYTES: u64 = 16 << 30;
-/// A real archive has about 40 entries.
+/// Maximum number of entries. A normal archive has about 40.
 const MAX_ENTRIES: usize = 1000;
 /// Limit on the headers of one entry, which the tar crate reads into memory. It fits a name of
 /// `PATH_MAX` bytes.

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::usage::POD_METRICS;
 
-/// etcd stores objects of up to 1.5 MiB, and JSON is larger than their protobuf encoding.
+/// Size limit for one watch event. etcd stores up to 1.5 MiB of protobuf, and JSON is larger.
 const MAX_EVENT_BYTES: usize = 4 << 20;
 /// Limit on the incomplete responses of a pool's watches, and separately on those of its polls.
 /// The metrics of 30,000 pods take about 20 MiB.

@@ -10,6 +10,7 @@ mod fixture;
 pub mod host_keys;
 pub mod known_hosts;
 pub mod openssh;
+mod output_tail;
 mod pinned_keys;
 pub mod port_forward;
 pub mod probe;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     connection::operator_command,
     error::{TransportError, transport_error},
+    output_tail::OutputTail,
 };
 use crate::model::{BootId, Epoch, FleetId, Script, Server, ServerName};
 

@@ -8,12 +8,11 @@ use crate::{
         Pool, PoolName,
         addon::{AddonName, Capability, InstalledAddon},
     },
-    ops::Operation,
+    ops::{Draft, Operation},
     plan::{
         Action, PlanContext, PlanError, PlanSummary, StateChange, WarningKind,
         addons::{steps, warn_about_local_data},
         command::CommandLine,
-        draft::Draft,
         env::{self, Env},
         format,
         policy::Download,

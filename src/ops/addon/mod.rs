@@ -7,12 +7,12 @@ mod upgrade;
 pub use self::{disable::DisableAddons, enable::EnableAddons, upgrade::UpgradeAddons};
 use crate::{
     model::{Pool, PoolName, Role, ServerName, addon::AddonName},
+    ops::{Draft, Request},
     plan::{
-        Action, OnFailure, PlanContext, PlanError, Request, StepId, WarningKind,
+        Action, OnFailure, PlanContext, PlanError, StepId, WarningKind,
         addons::{Installation, Installations, steps},
         builder::StepBuilder,
         command::CommandLine,
-        draft::Draft,
         env::{self, Env},
         format,
     },

@@ -8,12 +8,11 @@ use crate::{
         PoolName,
         addon::{AddonName, Assignment},
     },
-    ops::Operation,
+    ops::{Draft, Operation},
     plan::{
         PlanContext, PlanError,
         addons::{self, Installations},
         command::CommandLine,
-        draft::Draft,
     },
 };
 

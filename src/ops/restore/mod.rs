@@ -14,7 +14,7 @@ use self::{
     old_cluster::{OldCluster, Shutdown},
     steps::Restoration,
 };
-use super::{Operation, backup};
+use super::{Draft, Operation, backup};
 use crate::{
     model::{
         ArchiveSummary, BackupLocation, Endpoint, ErrorKind, Pool, PoolName, Role, ServerName,
@@ -22,9 +22,7 @@ use crate::{
     plan::{
         OnCancel, PlanContext, PlanError, WarningKind, candidates, cidr,
         command::{CommandLine, quoted},
-        control_planes,
-        draft::Draft,
-        endpoint, format, placement,
+        control_planes, endpoint, format, placement,
         policy::ArchiveSource,
         repos::{ResolvedRepos, parse_version},
     },

@@ -102,7 +102,7 @@ impl Installations {
     }
 
     /// Adds to the preview what is installed, from where, and with which settings.
-    pub fn describe(&self, draft: &mut Draft, context: &PlanContext<'_>) {
+    pub fn describe<R>(&self, draft: &mut Draft<R>, context: &PlanContext<'_>) {
         let Some(pool) = &draft.pool else { return };
         let summary = &mut draft.summary;
         for Installation {

@@ -6,7 +6,6 @@ use serde::Serialize;
 use crate::{
     model::release::Release,
     model::{FlannelRelease, Repos, addon::AddonDefinition},
-    ops::drill::drill_image,
     plan::{
         PlanError, env, flannel,
         repos::{ResolvedRepos, parse_version},
@@ -70,7 +69,7 @@ pub fn of_pool(version: &str) -> Result<Vec<Source>, PlanError> {
     let kubeadm = kubeadm.chain(release.images.clone());
     let own = flannel::images(&repos, FlannelRelease::LATEST)
         .into_iter()
-        .chain([env::smoke_image(&repos), drill_image(&repos)]);
+        .chain([env::smoke_image(&repos), env::drill_image(&repos)]);
     let images = kubeadm.map(|it| format!("{}/{it}", resolved.images));
     let images = images
         .chain(own.map(str::to_owned))

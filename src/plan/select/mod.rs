@@ -20,6 +20,8 @@ pub(crate) struct WorkerOption<'a> {
     pub zone: Option<&'a str>,
     /// Whether it is a worker now. Moving a member removes it; moving any other server adds it.
     pub member: bool,
+    /// A spare that only the pools of a scoped token may use.
+    pub is_restricted: bool,
     /// A member that currently accepts no pods.
     pub unschedulable: bool,
     /// Weighted number of pods that would be unschedulable, lose data or block a drain.

@@ -36,6 +36,7 @@ fn choices<'a>(generated: &[GeneratedServer], names: &'a [ServerName]) -> Vec<Wo
                 unschedulable: false,
                 // Give some members disrupted pods to exercise that criterion.
                 disrupted_pods: usize::from(*member) * (n * 7 % 3),
+                is_restricted: false,
             }
         };
     names
@@ -80,6 +81,7 @@ fn removes_worker_with_fewest_disrupted_pods() {
         member: true,
         unschedulable: false,
         disrupted_pods,
+        is_restricted: false,
     };
     let movable: Vec<WorkerOption<'_>> = names.iter().zip([0, 2, 1]).map(choice).collect();
     let desired = Capacity::new(16, Bytes::gib(64));
@@ -106,6 +108,7 @@ fn removes_unschedulable_worker_first() {
         member: true,
         unschedulable: *unschedulable,
         disrupted_pods: 0,
+        is_restricted: false,
     };
     let removed = |sizes: &[(u32, bool)], left: u32| {
         let movable: Vec<WorkerOption<'_>> = names.iter().zip(sizes).map(choice).collect();
@@ -135,6 +138,7 @@ fn unrequested_dimension_only_breaks_ties() {
             member: false,
             unschedulable: false,
             disrupted_pods: 0,
+            is_restricted: false,
         };
         let movable: Vec<WorkerOption<'_>> = names.iter().zip(sizes).map(choice).collect();
         let (floor, shrinks, fixed) = (desired, false, &[][..]);

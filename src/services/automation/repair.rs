@@ -13,8 +13,8 @@ use crate::{
         Automation, AutomationMode, ClusterStatus, Pool, ServerName,
         health::{Fault, FaultKind, NodeRemedy, Remedy},
     },
-    ops::{Repair, RepairPool, Request},
-    plan::{Confirmation, PlanContext, plan},
+    ops::{Repair, RepairPool, Request, plan},
+    plan::{Confirmation, PlanContext},
     store::decision::Verdict,
 };
 

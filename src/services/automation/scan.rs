@@ -6,7 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::{
     model::{Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName},
-    plan::{PlanContext, Site, candidates::Candidate, format, placement, plan},
+    ops::plan,
+    plan::{PlanContext, Site, candidates::Candidate, format, placement},
     run::{RollbackCause, Run},
     store::{
         command::CommandResult,

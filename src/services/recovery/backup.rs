@@ -10,7 +10,7 @@ use secrecy::SecretString;
 
 use super::pool_state::{BackupFile, PoolState};
 use crate::{
-    external::ssh::{Transport, UnitName, UnitState, upload::run_upload},
+    external::ssh::{OutputTail, Transport, UnitName, UnitState, upload::run_upload},
     model::{
         PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName, script::exit, script_output,
     },
@@ -19,7 +19,7 @@ use crate::{
     store::{Revision, heartbeat::StateBackupStatus, snapshot::Snapshot},
 };
 
-/// Tolerates losing the controller's host and one server at the same time.
+/// Number of members that hold each pool's backup. One may be lost together with the captain's host.
 const REPLICAS: usize = 2;
 /// How often to look for retries and unreachable holders while the store does not change.
 const CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
@@ -248,7 +248,7 @@ fn backup_script(
 
 impl Upload {
     pub async fn run<T: Transport>(&self, transport: &T) -> Result<(), String> {
-        let mut output = Vec::new();
+        let mut output = OutputTail::default();
         let mut on_line = |line| output.push(line);
         match run_upload(
             transport,
@@ -260,7 +260,7 @@ impl Upload {
         .await
         {
             Ok(UnitState::Finished { code: exit::OK, .. }) => Ok(()),
-            Ok(_) => Err(script_output::diagnose(&output.join("\n")).summary()),
+            Ok(_) => Err(script_output::diagnose(&output.text()).summary()),
             Err(error) => Err(error.summary()),
         }
     }

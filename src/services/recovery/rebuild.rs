@@ -21,7 +21,8 @@ use crate::{
         AutomationSettings, Capacity, Claim, Cni, Endpoint, Epoch, Facts, Maintenance, Member,
         PendingCleanup, Pool, PoolName, Quarantine, Role, RunId, ServerName,
     },
-    plan::{CONTROL_PLANES, Create},
+    ops::Create,
+    plan::control_planes::CONTROL_PLANES,
     store::{Revision, record::EmergencyStop},
 };
 

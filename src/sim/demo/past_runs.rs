@@ -8,7 +8,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::{
     model::{Epoch, Fleet, Observed, Role, RunId},
-    plan::{Action, IfBlocked, Plan, Request, Resize, Site, plan, pods::ActualPods},
+    ops::{Plan, Request, Resize, plan},
+    plan::{Action, IfBlocked, Site, pods::ActualPods},
     run::{Event, EventKind, Outcome, RunRecord},
     store::{Commit, StoreError, json, record::key},
 };

@@ -10,7 +10,8 @@ use crate::{
         release,
         usage::Utilization,
     },
-    plan::{Request, control_planes, pods::PendingCauses},
+    ops::Request,
+    plan::{control_planes, pods::PendingCauses},
     status::{
         Health, PoolRow, PoolState, backups, certificate_expiries, downtime, format,
         runs::open_run_of,

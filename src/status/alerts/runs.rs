@@ -6,7 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    plan::{Phase, Request},
+    ops::Request,
+    plan::Phase,
     run::{Outcome, Run, StepState},
     status::{Health, outcome_health},
     store::snapshot::Snapshot,

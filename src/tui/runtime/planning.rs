@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::{
     client,
-    plan::Request,
+    ops::Request,
     status::FleetStatus,
     store::{Store, command::CommandKind},
     tui::planning::PlanResult,

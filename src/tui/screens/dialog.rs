@@ -11,7 +11,7 @@ use super::{Hint, Screen, ScreenKind, review::Review};
 use crate::{
     commands::preview,
     model::Diagnostic,
-    plan::Request,
+    ops::Request,
     status::Health,
     store::command::CommandKind,
     tui::{

@@ -23,8 +23,9 @@ use crate::{
         Bytes, Capacity, Cni, Diagnostic, Pool, PoolName, Role, ServerName, SizeChange,
         usage::{Resource, UsageScope},
     },
+    ops::{Create, Plan, Request, Resize},
     plan::{
-        self, CONTROL_PLANES, Create, MemberChange, Plan, Request, Resize, addons::AddonSelection,
+        self, MemberChange, addons::AddonSelection, control_planes::CONTROL_PLANES,
         endpoint::EndpointRequest, pods::risk::removal_risks,
     },
     status::{

@@ -13,7 +13,8 @@ use ratatui::{
 use super::{Hint, Screen, ScreenKind, WIDE, or_dash, pool, servers};
 use crate::{
     model::{Diagnostic, ErrorKind, usage::UsageScope},
-    plan::{Confirmation, IfBlocked, Plan, Request, command::with_program, compare},
+    ops::{Plan, Request},
+    plan::{Confirmation, IfBlocked, command::with_program, compare},
     status::{
         Health, format,
         review::{Change, PlanReview},

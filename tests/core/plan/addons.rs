@@ -8,9 +8,9 @@ use pooldeck::{
         addon::{self, AddonDefinition, AddonName, AddonObservations, Capability, Consumers},
         serving_request::ServingRequest,
     },
-    ops::{Create, DisableAddons, EnableAddons, Request, SetEndpoint, UpgradeAddons},
+    ops::{Create, DisableAddons, EnableAddons, Plan, Request, SetEndpoint, UpgradeAddons},
     plan::{
-        Action, Confirmation, OnFailure, Plan, addons::AddonSelection, compare,
+        Action, Confirmation, OnFailure, addons::AddonSelection, compare,
         endpoint::EndpointRequest, lint::lint,
     },
 };

@@ -5,8 +5,8 @@ use pooldeck::{
         AutomationMode, Cni, Endpoint, Facts, MachineId, Role,
         discovery::{ClusterSettings, DiscoveredCluster, DiscoveredNode, Discovery},
     },
-    ops::{Adopt, Backup, Clean, ResizeControlPlanes},
-    plan::{Action, Plan, PlanError, Request, lint::lint},
+    ops::{Adopt, Backup, Clean, Plan, Request, ResizeControlPlanes},
+    plan::{Action, PlanError, lint::lint},
 };
 
 use super::fixtures::{TestFleet, fleet_of, name, now, pool, resize, server};

@@ -2,7 +2,8 @@
 
 use pooldeck::{
     model::MachineId,
-    plan::{Plan, Request, WarningKind, compare::regressions},
+    ops::{Plan, Request},
+    plan::{WarningKind, compare::regressions},
 };
 
 use super::fixtures::{TestFleet, create, fleet_of, name, server};

@@ -2,8 +2,8 @@
 
 use pooldeck::{
     model::{Diagnostic, Endpoint, Role},
-    ops::{Create, Replace, Request, ResizeControlPlanes, SetEndpoint},
-    plan::{Action, Confirmation, Plan, endpoint::EndpointRequest, lint::lint},
+    ops::{Create, Plan, Replace, Request, ResizeControlPlanes, SetEndpoint},
+    plan::{Action, Confirmation, endpoint::EndpointRequest, lint::lint},
 };
 
 use super::fixtures::{TestFleet, create, fleet_of, name, pool, server};

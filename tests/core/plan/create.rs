@@ -2,7 +2,8 @@
 
 use pooldeck::{
     model::Bytes,
-    plan::{Action, Create, Request, lint::lint},
+    ops::{Create, Request},
+    plan::{Action, lint::lint},
 };
 
 use super::{fixtures::*, preview::text};
@@ -71,7 +72,7 @@ fn near_match_requires_accept_less() {
 #[test]
 fn rejects_invalid_requests_with_hints() {
     let fixture = lab().pool("old", "s02", &["s05"]);
-    let rejection = |edit: &dyn Fn(&mut pooldeck::plan::Create)| {
+    let rejection = |edit: &dyn Fn(&mut pooldeck::ops::Create)| {
         let mut request = create("web", 2, 8);
         edit(&mut request);
         fixture

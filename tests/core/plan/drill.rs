@@ -5,8 +5,8 @@ use pooldeck::{
         Bytes, NodeStatus,
         pods::{EvictablePods, NamedPod},
     },
-    ops::{Drill, Request},
-    plan::{Action, Plan, lint::lint},
+    ops::{Drill, Plan, Request},
+    plan::{Action, lint::lint},
 };
 
 use super::{

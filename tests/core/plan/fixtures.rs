@@ -14,7 +14,8 @@ use pooldeck::{
         pods::Resources,
         scheduling::{PodTemplate, Taint, Workload},
     },
-    plan::{Create, Destroy, IfBlocked, Plan, PlanError, Request, Resize, Site, plan},
+    ops::{Create, Destroy, Plan, Request, Resize, plan},
+    plan::{IfBlocked, PlanError, Site},
 };
 
 /// A server and its probe result.

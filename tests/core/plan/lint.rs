@@ -1,6 +1,9 @@
 //! The linter detects deliberately corrupted plans.
 
-use pooldeck::plan::{Action, Confirmation, Plan, Request, StepId, builder, lint::lint};
+use pooldeck::{
+    ops::{Plan, Request},
+    plan::{Action, Confirmation, StepId, builder, lint::lint},
+};
 
 use super::fixtures::{create, fleet_of, name, resize, server};
 

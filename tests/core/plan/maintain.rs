@@ -3,10 +3,8 @@
 use jiff::SignedDuration;
 use pooldeck::{
     model::{ClusterStatus, Maintenance, Note, RunId, ServerName},
-    plan::{
-        Action, Confirmation, Maintain, Plan, Request, Return, StepId, compare::regressions,
-        lint::lint,
-    },
+    ops::{Maintain, Plan, Request, Return},
+    plan::{Action, Confirmation, StepId, compare::regressions, lint::lint},
 };
 
 use super::fixtures::{TestFleet, fleet_of, name, now, pool, resize, server};

@@ -2,8 +2,8 @@
 
 use pooldeck::{
     model::{Pool, Repos},
-    ops::SetSources,
-    plan::{Action, Request},
+    ops::{Request, SetSources},
+    plan::Action,
 };
 
 use super::{

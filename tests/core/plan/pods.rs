@@ -8,7 +8,8 @@ use pooldeck::{
         pods::{EvictablePods, NamedPod, Resources},
         scheduling::{PendingPods, Selector},
     },
-    plan::{Action, Confirmation, Maintain, Plan, Request, compare::regressions, lint::lint},
+    ops::{Maintain, Plan, Request},
+    plan::{Action, Confirmation, compare::regressions, lint::lint},
 };
 
 use super::{

@@ -3,7 +3,8 @@
 use std::fmt::Write;
 
 use pooldeck::{
-    plan::{Confirmation, MemberChange, Plan, PlanError},
+    ops::Plan,
+    plan::{Confirmation, MemberChange, PlanError},
     run::StepTimings,
     status::review::PlanReview,
 };

@@ -2,7 +2,8 @@
 
 use pooldeck::{
     model::{Bytes, Capacity, ServerState, SizeChange, server_state},
-    plan::{Plan, Request, Resize, lint::lint},
+    ops::{Plan, Request, Resize},
+    plan::lint::lint,
 };
 use proptest::prelude::*;
 

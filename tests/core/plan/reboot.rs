@@ -2,8 +2,8 @@
 
 use pooldeck::{
     model::NodeStatus,
-    ops::{Create, Reboot, Request},
-    plan::{Action, Confirmation, OnFailure, Plan, WarningKind, lint::lint},
+    ops::{Create, Plan, Reboot, Request},
+    plan::{Action, Confirmation, OnFailure, WarningKind, lint::lint},
 };
 
 use super::fixtures::{TestFleet, create, fleet_of, name, pool, server};

@@ -3,8 +3,8 @@
 use jiff::SignedDuration;
 use pooldeck::{
     model::cluster_health::Certificate,
-    ops::{Create, RenewCerts},
-    plan::{Confirmation, Plan, PlanError, lint::lint},
+    ops::{Create, Plan, RenewCerts},
+    plan::{Confirmation, PlanError, lint::lint},
 };
 
 use super::{

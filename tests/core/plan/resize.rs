@@ -1,6 +1,9 @@
 //! Resizing and destroying pools, and cleaning up servers.
 
-use pooldeck::plan::{Confirmation, PlanSummary, Request};
+use pooldeck::{
+    ops::Request,
+    plan::{Confirmation, PlanSummary},
+};
 
 use super::{fixtures::*, preview::text};
 
@@ -161,7 +164,7 @@ fn clean_requires_own_record_or_claim() {
         server("s04"),
         server("s05").serving("tcp 80 nginx"),
     ]);
-    let clean = |text: &str| Request::Clean(pooldeck::plan::Clean { server: name(text) });
+    let clean = |text: &str| Request::Clean(pooldeck::ops::Clean { server: name(text) });
     let all: Vec<String> = ["s01", "s02", "s03", "s04", "s05", "s99"]
         .map(|it| text(&fixture.plan(&clean(it))))
         .into();
@@ -178,7 +181,7 @@ fn clean_rejects_disabled_server() {
     let status = fixture.observed.servers.get(&name("s01"));
     let state = pooldeck::model::server_state(&fixture.fleet, status, &name("s01"), now());
     assert_eq!(state.label(), "needs cleanup");
-    let clean = Request::Clean(pooldeck::plan::Clean {
+    let clean = Request::Clean(pooldeck::ops::Clean {
         server: name("s01"),
     });
     let error = fixture.plan(&clean).unwrap_err().to_string();
@@ -250,7 +253,7 @@ fn clean_skips_api_without_control_plane() {
         server("s03").pending_cleanup_for("web"),
     ];
     let mut fixture = fleet_of(servers).pool("web", "s01", &["s02"]);
-    let request = Request::Clean(pooldeck::plan::Clean {
+    let request = Request::Clean(pooldeck::ops::Clean {
         server: name("s03"),
     });
     let deletes_node = |fixture: &super::fixtures::TestFleet| {

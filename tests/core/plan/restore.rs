@@ -2,8 +2,8 @@
 
 use pooldeck::{
     model::{ArchiveSummary, ArchivedPool, Claim, Endpoint, Facts, Role},
-    ops::{Create, Request, Restore},
-    plan::{Action, Confirmation, OnCancel, Plan, lint::lint},
+    ops::{Create, Plan, Request, Restore},
+    plan::{Action, Confirmation, OnCancel, lint::lint},
 };
 
 use super::fixtures::{TestFleet, create, fleet_of, name, now, pool, server};

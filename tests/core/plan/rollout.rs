@@ -2,9 +2,9 @@
 
 use pooldeck::{
     model::{NodeStatus, Repos, RunId, ScriptVerb},
-    ops::{Create, Reconfigure, Request, Upgrade},
+    ops::{Create, Plan, Reconfigure, Request, Upgrade},
     plan::{
-        Action, Confirmation, Plan,
+        Action, Confirmation,
         compare::regressions,
         lint::lint,
         script::{RunEnv, script},
@@ -204,8 +204,8 @@ fn surge_covers_the_largest_batch_and_returns_the_spares() {
 
     fixture.add(server("x9"));
     let addition = plan(&fixture, request);
-    let upgrade = addition.policy.next.as_ref().unwrap();
-    let removal = upgrade.policy.next.as_ref().unwrap();
+    let upgrade = addition.next.as_ref().unwrap();
+    let removal = upgrade.next.as_ref().unwrap();
     assert_eq!(addition.policy.joining, [name("x8"), name("x9")].into());
     assert_eq!(variable(&addition, Action::Prepare, "VERSION"), "v1.36.8");
     assert!(

@@ -11,9 +11,9 @@ use pooldeck::{
     external::ssh::secrets,
     inventory,
     model::{Repos, RunId, Script, ScriptVerb, credentials::PasswordSource, release},
-    ops::SetSources,
+    ops::{Plan, SetSources},
     plan::{
-        Action, Plan,
+        Action,
         compare::regressions,
         lint::lint,
         script::{RunEnv, script},

@@ -1,6 +1,6 @@
 //! The serialized size of a plan, which is stored with every run and in every state backup.
 
-use pooldeck::plan::{Plan, Request};
+use pooldeck::ops::{Plan, Request};
 
 use super::fixtures::{TestServer, fleet_of, name, resize, server};
 

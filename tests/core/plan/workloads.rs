@@ -2,7 +2,8 @@
 
 use pooldeck::{
     external::k8s::snapshot::from_objects,
-    plan::{Confirmation, Plan, Request, compare::regressions},
+    ops::{Plan, Request},
+    plan::{Confirmation, compare::regressions},
 };
 use serde_json::{Value, json};
 

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     model::{Diagnostic, Epoch, ErrorKind, RunId, ScriptVerb, ServerName},
-    plan::{Action, MemberChange, Plan, Request, StepId},
+    ops::{Plan, Request},
+    plan::{Action, MemberChange, StepId},
     run::{Departure, Event, EventKind, Job, RollbackCause, Run, RunRecord, StepState},
 };
 

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, fs, process::Command};
 
 use pooldeck::{
     model::{Fleet, PendingCleanup, RunId, ScriptVerb, ServerName},
-    plan::{Action, Clean, Maintain, Plan, Request, Return, StepId, Undo, script},
+    ops::{Clean, Maintain, Plan, Request, Return},
+    plan::{Action, StepId, Undo, script},
     run::{
         Direction, EventKind, Outcome, RollbackCause, Run, StepState,
         manual::{ManualGoal, ManualProcedure, ManualSection},

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use jiff::SignedDuration;
 use pooldeck::{
     model::{Diagnostic, Epoch, ErrorKind, RunId},
-    plan::{Action, Plan, Request, StepId},
+    ops::{Plan, Request},
+    plan::{Action, StepId},
     run::{
         Estimate, Event, EventKind, Outcome, RollbackCause, Run, RunRecord, StepState, StepStatus,
         StepTimings,

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use jiff::SignedDuration;
 use pooldeck::{
     model::{Diagnostic, ErrorKind},
-    plan::{Action, Plan, Request, RunPolicy, ServerGroup, StepId, builder},
+    ops::{Plan, Request},
+    plan::{Action, RunPolicy, ServerGroup, StepId, builder},
     run::{EventKind, Outcome, RollbackCause, StepState},
 };
 use proptest::prelude::*;

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use pooldeck::{
     model::{Role, ScriptVerb},
-    plan::{Action, Request},
+    ops::Request,
+    plan::Action,
     run::{Outcome, StepState},
     sim::{Disconnect, ScriptFault, prng::Prng},
 };

@@ -4,12 +4,9 @@ use std::time::Duration;
 
 use crate::support::requests::enable_addons;
 use pooldeck::{
-    model::Cni,
-    model::{Bytes, Claim, ErrorKind, PendingCleanup, Role, RunId, ScriptVerb, ServerName},
-    ops::DisableAddons,
-    ops::{Create, Move, Prewarm},
-    plan::addons::AddonSelection,
-    plan::{Action, Request, Return},
+    model::{Bytes, Claim, Cni, ErrorKind, PendingCleanup, Role, RunId, ScriptVerb, ServerName},
+    ops::{Create, DisableAddons, Move, Prewarm, Request, Return},
+    plan::{Action, addons::AddonSelection},
     run::{AnswerRequest, Outcome, Reply, Run, StepState},
     sim::{Clock, ScriptFault, fleet, host::Prepared},
     store::{
@@ -428,7 +425,7 @@ impl Scenario {
             recovery.verify(site);
         }
         let mut last = run;
-        while site.run(last).plan().policy.next.is_some() {
+        while site.run(last).plan().next.is_some() {
             let next = site.run(last).next.unwrap();
             last = next;
             assert_eq!(site.wait_for_outcome(next).await, Outcome::Succeeded);

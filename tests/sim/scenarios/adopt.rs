@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use pooldeck::{
     model::{ConnectErrorKind, RunId, ScriptVerb, ServerName},
-    ops::{Adopt, Clean},
-    plan::{Action, Request},
+    ops::{Adopt, Clean, Request},
+    plan::Action,
     run::{Outcome, StepState},
     sim::{ScriptFault, unmanaged},
     store::command::CommandKind,

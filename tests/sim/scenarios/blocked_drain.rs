@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use pooldeck::{
     model::{Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName},
-    plan::{Action, IfBlocked, Request},
+    ops::Request,
+    plan::{Action, IfBlocked},
     run::{AnswerRequest, BlockedPod, Outcome, Reply, Run, StepState},
     sim::{
         cluster::{PodController, SimCluster, SimPod},
@@ -456,7 +457,7 @@ async fn force_requires_typed_names_and_survives_restart() {
     for typed in [None, Some("web"), Some(server.as_str())] {
         let reason = expect_rejection(&site, force(run, &server, typed)).await;
         assert!(
-            reason.contains(&format!("requires typing `{wanted}`")),
+            reason.contains(&format!("confirm it with `{wanted}`")),
             "{reason}"
         );
     }
@@ -550,7 +551,7 @@ async fn inapplicable_answers_are_rejected() {
         .await;
     let reason = expect_rejection(&site, force(run, &server, Some("db/hold"))).await;
     assert!(
-        reason.contains("is already rolling back") || reason.contains("has ended"),
+        reason.contains("is already rolling back") || reason.contains("has already ended"),
         "{reason}"
     );
     captain.abort();

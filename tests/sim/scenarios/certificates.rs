@@ -5,8 +5,8 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use pooldeck::{
     model::{Automation::AutoRenew, AutomationMode, ScriptVerb, ServerName},
-    ops::RenewCerts,
-    plan::{Action, Request},
+    ops::{RenewCerts, Request},
+    plan::Action,
     run::{Outcome, StepState},
     sim::{ScriptFault, host::SimCertificates},
     store::{command::CommandKind, decision::DecisionState},

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use pooldeck::{
     model::{Role, RunId, ScriptVerb, ServerName, ServerState, server_state},
-    plan::{Clean, Confirmation, Request},
+    ops::{Clean, Request},
+    plan::Confirmation,
     run::{Outcome, Run},
     sim::{ApiFault, ScriptFault},
     status::FleetStatus,

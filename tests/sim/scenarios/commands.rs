@@ -5,7 +5,8 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use pooldeck::{
     model::{AutomationMode, PoolUpdate, Role, RunId},
-    plan::{Confirmation, Request},
+    ops::Request,
+    plan::Confirmation,
     sim::ApiFault,
     status::FleetStatus,
     store::{
@@ -211,14 +212,26 @@ async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
 async fn cancel_needs_the_pool_name_once_a_node_has_joined() {
     let site = TestSite::new(18, 3);
     site.captain();
-    let run = site
-        .start(crate::support::requests::resize("web", "+1"))
-        .await;
+    let request = crate::support::requests::resize("web", "+1");
+    // Keep the run open after the join.
+    for server in &site.plan(&request).await.unwrap().control_planes {
+        let (verb, fault) = (
+            pooldeck::model::ScriptVerb::Apply,
+            pooldeck::sim::ScriptFault::Slow(120),
+        );
+        site.sim.inject_fault(
+            server,
+            pooldeck::plan::Action::VerifyNode.script(),
+            verb,
+            fault,
+            1,
+        );
+    }
+    let run = site.start(request).await;
     let has_joined = |it: &pooldeck::store::snapshot::Snapshot| {
         (!it.runs[&run].nodes_lost_on_rollback().is_empty()).then_some(())
     };
     site.wait_until("a node has joined", has_joined).await;
-    site.submit(CommandKind::Pause(run)).await;
     assert_rejected(
         &site.submit(CommandKind::Cancel(run)).await,
         "typed confirmation required",

@@ -7,8 +7,8 @@ use pooldeck::{
     model::{
         Automation::AutoHeal, AutomationMode, Diagnostic, Endpoint, RunId, ScriptVerb, ServerName,
     },
-    ops::{Replace, Request, SetEndpoint},
-    plan::{Action, Site, endpoint::EndpointRequest, plan},
+    ops::{Replace, Request, SetEndpoint, plan},
+    plan::{Action, Site, endpoint::EndpointRequest},
     run::{Outcome, StepState},
     sim::{Clock, ScriptFault, fleet, host::LoadBalancer},
     status::FleetStatus,

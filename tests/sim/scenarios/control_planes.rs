@@ -3,7 +3,8 @@
 use pooldeck::{
     captain::ExitReason,
     model::{Role, RunId, ScriptVerb, ServerName},
-    plan::{Action, Request},
+    ops::Request,
+    plan::Action,
     run::{Outcome, StepState},
     sim::{Clock, ScriptFault, fleet},
     store::{StoreError, command::CommandKind},

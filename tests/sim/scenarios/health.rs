@@ -389,7 +389,7 @@ async fn etcd_that_cannot_be_inspected_is_unknown_and_blocks_restarts() {
     let mut snapshot = site.snapshot();
     snapshot.observed.pools.get_mut(POOL).unwrap().inspection = None;
     let now = site.sim.clock.now();
-    let planned = pooldeck::plan::plan(
+    let planned = pooldeck::ops::plan(
         &snapshot.fleet,
         &snapshot.observed,
         &reboot(&planes[0]),

@@ -6,7 +6,8 @@ use pooldeck::{
     model::{
         ConnectErrorKind, MachineId, Role, RunId, ScriptVerb, ServerName, ServerState, server_state,
     },
-    plan::{Action, Confirmation, Request},
+    ops::Request,
+    plan::{Action, Confirmation},
     run::{Outcome, StepState},
     sim::{ScriptFault, host::SimHost},
     store::{

@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 use jiff::SignedDuration;
 use pooldeck::{
     model::{Bytes, Role, RunId, ServerName, ServerState, server_state},
-    plan::{Action, Maintain, Request, Return},
+    ops::{Maintain, Request, Return},
+    plan::Action,
     run::{Outcome, StepState},
     sim::cluster::{PodController, SimCluster, SimPod},
     status::{FleetStatus, Health},

@@ -5,7 +5,8 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use pooldeck::{
     model::{Cni, Role},
-    plan::{Action, Request},
+    ops::Request,
+    plan::Action,
     run::{Outcome, StepState},
     sim::cluster::SimCni,
     status::{FleetStatus, PoolState, ServerCondition},

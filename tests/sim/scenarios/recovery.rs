@@ -13,7 +13,7 @@ use pooldeck::{
         Bytes, Capacity, Epoch, PoolName, Quarantine, Role, RunId, ScriptVerb, ServerName,
         ServerState, server_state,
     },
-    plan::{Clean, Destroy, Request},
+    ops::{Clean, Destroy, Request},
     run::Outcome,
     services::recovery::{
         BackupFile, Evidence, Recovery, collect::collect_evidence, rebuild, require_empty, write,

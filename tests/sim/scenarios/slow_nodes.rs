@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 use pooldeck::{
     model::{AutomationMode, Bytes, ErrorKind, Role, RunId, ServerName},
-    plan::Request,
+    ops::Request,
     run::{Outcome, Run},
     sim::fault::CniFault,
     store::command::CommandKind,

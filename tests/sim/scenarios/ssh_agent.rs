@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pooldeck::{
     captain::{ControllerOptions, ExitReason, captain},
     model::{ConnectErrorKind, ErrorKind, RunId, ServerName},
-    plan::{Plan, plan},
+    ops::{Plan, plan},
     run::{Outcome, Run},
     status::{FleetStatus, runbook},
     store::{Store, StoreError, snapshot::Snapshot},

@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use pooldeck::{
     model::RunId,
-    plan::Request,
+    ops::Request,
     run::{Outcome, Run, StepState},
     store::FREE_TO_START,
 };

@@ -7,8 +7,7 @@ use pooldeck::{
         AutomationMode, Bytes, Capacity, ConnectErrorKind, PendingCleanup, RunId, ServerName,
         token::{Token, TokenRole},
     },
-    ops::Move,
-    plan::Request,
+    ops::{Move, Request},
     run::Outcome,
     store::{
         decision::DecisionState::{Blocked, Idle},
@@ -293,4 +292,26 @@ async fn server_cannot_take_the_hardware_id_of_another() {
     .await;
     let pinned = &site.snapshot().records[&attacker].hardware;
     assert_eq!(*pinned, before[&attacker].hardware);
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_cannot_restrict_more_spares_than_its_quota() {
+    let site = TestSite::uniform(&[("shop", 2)], 2);
+    site.captain();
+    let mut token = shop_token(&site).await;
+    token.quota.cores = 48;
+    let used = remove_worker(&site, "shop").await;
+    let fleet = site.snapshot().fleet;
+    let mut spares = fleet
+        .servers
+        .keys()
+        .filter(|it| fleet.pool_of(it).is_none());
+    let shared = spares.find(|it| **it != used).unwrap();
+
+    let plan = site.plan(&change("shop", &[shared], &[])).await.unwrap();
+    let error = token.check_quota(&fleet, plan.pools()).unwrap_err();
+    assert!(error.hint.unwrap().contains(used.as_str()));
+    let plan = site.plan(&resize("shop", "+16")).await.unwrap();
+    assert_eq!(plan.policy.joining, [used].into());
+    token.check_quota(&fleet, plan.pools()).unwrap();
 }

@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use pooldeck::{
     model::{BootId, FleetId, Role, RunId, ScriptVerb, ServerName},
-    plan::{Action, Confirmation, Plan, Request},
+    ops::{Plan, Request},
+    plan::{Action, Confirmation},
     run::{Outcome, StepState},
     sim::ScriptFault,
     store::{

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use pooldeck::{
     model::{ConnectErrorKind, MachineId, Role, ScriptVerb, ServerName, ServerState, server_state},
-    plan::{Action, Destroy, Request, Site as Place, plan},
+    ops::{Destroy, Request, plan},
+    plan::{Action, Site as Place},
     run::{Outcome, StepState},
     sim::ScriptFault,
     status::FleetStatus,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pooldeck::{
     model::{Bytes, Role, RunId},
-    plan::Resize,
+    ops::Resize,
     run::Outcome,
     sim::cluster::PodController,
     status::workloads::WorkloadTable,

@@ -8,13 +8,14 @@ use std::{
 
 use pooldeck::{
     model::{
-        Bytes, Capacity, Cni, FleetSettingsUpdate, PoolName, Role, RunId, ServerName, SizeChange,
+        Actor, Bytes, Capacity, Cni, FleetSettingsUpdate, PoolName, Role, RunId, ServerName,
+        SizeChange,
     },
-    ops::{Move, Prewarm, Replace},
-    plan::{
-        Action, Clean, Confirmation, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize,
-        Return, Site as Place, plan,
+    ops::{
+        Clean, Create, Destroy, Maintain, Move, Plan, Prewarm, Replace, Request, Resize, Return,
+        plan,
     },
+    plan::{Action, Confirmation, IfBlocked, Site as Place},
     run::{AnswerRequest, Reply, Run},
     sim::{cluster::PodController, prng::Prng},
     store::{
@@ -25,7 +26,10 @@ use pooldeck::{
 };
 use tokio::time::sleep;
 
-use super::{faults::random_index, simulation::Simulation};
+use super::{
+    faults::random_index,
+    simulation::{OPERATOR, Simulation},
+};
 use crate::scenarios::rollout;
 use crate::support::{
     control_planes::{resize_to, set_vip},
@@ -37,38 +41,52 @@ const SUBMIT_ATTEMPTS: u32 = 3;
 /// Submits `count` random requests in sequence.
 pub async fn submit_requests(simulation: &Simulation, mut prng: Prng, count: u64) {
     for _ in 0..count {
-        sleep(Duration::from_millis(prng.between(100, 3_000))).await;
-        let choice = simulation
-            .site
-            .store
-            .with(|it| random_action(simulation, it, &mut prng));
-        let Some((label, command)) = choice else {
-            continue;
-        };
-        simulation.record_request(label);
-        let request = match command {
-            RandomAction::Command(command) => {
-                simulation.submit(*command).await;
-                continue;
-            }
-            RandomAction::Run(request) => *request,
-        };
-        for _ in 0..SUBMIT_ATTEMPTS {
-            if let Some(run) = confirm(simulation, &request).await {
-                simulation
-                    .wait(Duration::from_secs(prng.between(5, 90)), |it| {
-                        it.runs.get(&run).is_none_or(|run| !run.is_open())
-                    })
-                    .await;
-                break;
-            }
-            sleep(Duration::from_secs(5)).await;
-        }
+        submit_request(simulation, &OPERATOR.into(), &mut prng).await;
     }
 }
 
+pub async fn submit_request(simulation: &Simulation, by: &Actor, prng: &mut Prng) {
+    sleep(Duration::from_millis(prng.between(100, 3_000))).await;
+    let choice = simulation
+        .site
+        .store
+        .with(|it| random_action(simulation, it, prng));
+    let Some((label, action)) = choice else {
+        return;
+    };
+    simulation.record_request(label);
+    match action {
+        RandomAction::Command(command) => drop(simulation.submit_as(by.clone(), *command).await),
+        RandomAction::Run(request) => drop(start_run(simulation, by, &request, prng).await),
+    }
+}
+
+/// Confirms a request with retries, and waits for a random time or until its run ends.
+pub async fn start_run(
+    simulation: &Simulation,
+    by: &Actor,
+    request: &Request,
+    prng: &mut Prng,
+) -> Option<RunId> {
+    for _ in 0..SUBMIT_ATTEMPTS {
+        if let Some(run) = confirm_as(simulation, by.clone(), request).await {
+            let has_ended = |it: &Snapshot| it.runs.get(&run).is_none_or(|run| !run.is_open());
+            simulation
+                .wait(Duration::from_secs(prng.between(5, 90)), has_ended)
+                .await;
+            return Some(run);
+        }
+        sleep(Duration::from_secs(5)).await;
+    }
+    None
+}
+
+async fn confirm(simulation: &Simulation, request: &Request) -> Option<RunId> {
+    confirm_as(simulation, OPERATOR.into(), request).await
+}
+
 /// Plans and confirms a request. Returns `None` if either is rejected.
-pub async fn confirm(simulation: &Simulation, request: &Request) -> Option<RunId> {
+async fn confirm_as(simulation: &Simulation, by: Actor, request: &Request) -> Option<RunId> {
     let snapshot = simulation.site.snapshot();
     let now = simulation.site.sim.clock.now();
     let plan: Plan = plan(
@@ -86,7 +104,7 @@ pub async fn confirm(simulation: &Simulation, request: &Request) -> Option<RunId
     };
     let plan = Box::new(plan);
     match simulation
-        .submit(CommandKind::Confirm(plan).typed(typed))
+        .submit_as(by, CommandKind::Confirm(plan).typed(typed))
         .await?
     {
         CommandResult::Run(run) => Some(run),
@@ -208,6 +226,7 @@ fn random_action(
             "renew certificates",
             run(pooldeck::ops::RenewCerts { pool: pool? }.into()),
         ),
+        20 if prng.chance(30) => ("restart", run(restart(pool?))),
         19 | 20 => (
             "reboot",
             run(reboot(
@@ -334,6 +353,15 @@ fn random_command(
             )
         }
     })
+}
+
+fn restart(pool: PoolName) -> Request {
+    let max_unavailable = 1.try_into().unwrap();
+    pooldeck::ops::Restart {
+        pool,
+        max_unavailable,
+    }
+    .into()
 }
 
 fn random_create(prng: &mut Prng) -> Request {
@@ -535,7 +563,7 @@ pub async fn finish_cleanup(simulation: &Simulation) {
     let pending =
         |it: &Snapshot| -> Vec<ServerName> { it.fleet.pending_cleanups.keys().cloned().collect() };
     for server in simulation.site.store.with(pending) {
-        if simulation.lost.lock().unwrap().contains(&server) || simulation.initial[&server].0 {
+        if simulation.stays_off(&server) {
             continue;
         }
         // A server in maintenance cannot be cleaned.

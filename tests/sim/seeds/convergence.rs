@@ -125,8 +125,7 @@ fn check_servers(
         if member && record.pending_cleanup.is_some() {
             mismatches.push(format!("{name} is both a member and pending cleanup"));
         }
-        let reachable =
-            !simulation.lost.lock().unwrap().contains(name) && !simulation.initial[name].0;
+        let reachable = !simulation.stays_off(name);
         if record.pending_cleanup.is_some() && reachable {
             mismatches.push(format!(
                 "{name} is reachable but still pending cleanup: {:?}",

@@ -81,10 +81,7 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
             sim.power_off(&server);
             simulation.record_fault("power lost");
             return revert_after(simulation, duration, move |simulation| {
-                // Servers that started powered off or are permanently lost stay off.
-                if !simulation.lost.lock().unwrap().contains(&server)
-                    && !simulation.initial[&server].0
-                {
+                if !simulation.stays_off(&server) {
                     simulation.site.sim.power_on(&server);
                 }
             });
@@ -193,7 +190,13 @@ fn inject_api_fault<'a>(
 fn pick_server(simulation: &Simulation, prng: &mut Prng) -> ServerName {
     let (busy, all): (Vec<ServerName>, Vec<ServerName>) = simulation.site.store.with(|it| {
         (
-            it.fleet.busy.keys().cloned().collect(),
+            // `clear_faults` knows only the initial servers, which exclude VMs.
+            it.fleet
+                .busy
+                .keys()
+                .filter(|it| simulation.initial.contains_key(*it))
+                .cloned()
+                .collect(),
             simulation.site.fleet.inventory.keys().cloned().collect(),
         )
     });

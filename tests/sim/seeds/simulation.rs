@@ -2,6 +2,7 @@
 //! convergence.
 
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     sync::{
         Mutex,
@@ -12,7 +13,7 @@ use std::{
 
 use pooldeck::{
     captain::InventoryProvider,
-    model::{Bytes, PoolName, Server, ServerName},
+    model::{Actor, Bytes, PoolName, Server, ServerName},
     run::Run,
     sim::{Clock, fleet, fleet::Anomalies, populate, populate::PoolTemplate, prng::Prng},
     store::{
@@ -30,6 +31,7 @@ use super::{
     controllers::Supervisor,
     convergence::find_mismatches,
     faults::{clear_faults, inject_faults},
+    features,
     stats::SimulationStats,
 };
 use crate::{
@@ -38,6 +40,8 @@ use crate::{
 };
 
 type InventoryResult = Result<BTreeMap<ServerName, Server>, Vec<String>>;
+
+pub const OPERATOR: &str = "ops1@jump1";
 
 /// One seed in this many uses a large fleet.
 const LARGE_FLEET_EVERY: u64 = 100;
@@ -121,6 +125,12 @@ impl Simulation {
         *stats.request_kinds.entry(label).or_default() += 1;
     }
 
+    /// Returns whether the server was powered off at the start, or has lost power permanently.
+    pub fn stays_off(&self, server: &ServerName) -> bool {
+        self.lost.lock().unwrap().contains(server)
+            || self.initial.get(server).is_some_and(|it| it.0)
+    }
+
     /// Prints a trace line when a single seed is replayed.
     pub fn trace(&self, text: impl FnOnce() -> String) {
         if self.verbose {
@@ -155,11 +165,19 @@ impl Simulation {
         false
     }
 
-    /// Queues a command and waits for its result.
+    /// Queues an operator's command and waits for its result.
     pub async fn submit(&self, submission: impl Into<Submission>) -> Option<CommandResult> {
+        self.submit_as(OPERATOR.into(), submission).await
+    }
+
+    pub async fn submit_as(
+        &self,
+        by: Actor,
+        submission: impl Into<Submission>,
+    ) -> Option<CommandResult> {
         let number = self.next_command.fetch_add(1, Ordering::SeqCst);
         let name = key::command(&format!("test-{number}"));
-        let command = Command::new("ops1@jump1".into(), self.site.sim.clock.now(), submission);
+        let command = Command::new(by, self.site.sim.clock.now(), submission);
         let mut commit = Commit::default();
         commit
             .writes
@@ -246,6 +264,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
     let mut prng = fork_prng(0);
     let (first, second) = (prng.between(1, 2), prng.below(4) / 3);
     automation::enable(&simulation, fork_prng(7));
+    let backups = OnceCell::new();
     let scenario = async {
         tokio::join!(
             inject_faults(&simulation, fork_prng(1)),
@@ -254,6 +273,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
             interrupt_runs(&simulation, fork_prng(4)),
             create_pods(&simulation, fork_prng(6)),
             automation::provoke(&simulation, fork_prng(8)),
+            features::exercise(&simulation, fork_prng(10), &backups),
         );
         clear_faults(&simulation);
         simulation.trace(|| "faults stopped".to_owned());
@@ -267,6 +287,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
             simulation.wait(Duration::from_secs(15), is_healthy).await;
             simulation.wait_until_idle().await;
             finish_cleanup(&simulation).await;
+            features::await_vms(&simulation).await;
         }
     };
     tokio::select! {

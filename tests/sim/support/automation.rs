@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pooldeck::{
     model::{Automation, AutomationSettings, Bytes, Capacity, FleetSettings, Role, ServerName},
-    plan::Request,
+    ops::Request,
     run::Run,
     sim::{
         Clock, fleet,

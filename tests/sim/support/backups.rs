@@ -8,8 +8,7 @@ use pooldeck::{
         BackupLocation, BackupTarget, Diagnostic, ServerName,
         power::{Fencing, fencing},
     },
-    ops::{Backup, Restore},
-    plan::Request,
+    ops::{Backup, Request, Restore},
     sim::host::SimDisk,
     store::command::{BackupQuery, CommandKind, CommandResult},
 };

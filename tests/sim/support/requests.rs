@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use pooldeck::{
     model::{Bytes, Capacity, Cni, SizeChange},
-    ops::Reboot,
-    plan::{Create, Destroy, IfBlocked, Request, Resize},
+    ops::{Create, Destroy, Reboot, Request, Resize},
+    plan::IfBlocked,
 };
 
 pub fn create(pool: &str, cores: u32, gib: u64) -> Request {

@@ -13,7 +13,8 @@ use pooldeck::{
     captain::{ControllerOptions, ExitReason, InventoryProvider, Retention, captain},
     external::ssh::Transport,
     model::{BootId, Diagnostic, ErrorKind, FleetId, Pool, PoolName, Role, RunId, ServerName},
-    plan::{Action, Confirmation, Plan, PlanError, Request, Site as Place, plan},
+    ops::{Plan, Request, plan},
+    plan::{Action, Confirmation, PlanError, Site as Place},
     run::{Outcome, Run, StepState},
     sim::{Clock, Simulator, fleet, populate},
     store::{

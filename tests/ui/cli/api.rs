@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use assert_cmd::Command;
 use pooldeck::{
     api::{ApiServer, ServerOptions},
-    model::{AutomationMode, token::Token},
+    model::{AutomationMode, PoolUpdate, token::Token},
     store::{Store, command::CommandKind, snapshot::Snapshot, sqlite::SqliteStore},
 };
 use reqwest::Method;
@@ -197,14 +197,34 @@ fn tokens_are_refused_outside_their_role_and_scope() {
     }
     // A client can send any change, whatever its own checks would allow.
     for change in [
-        json!({"enqueue": {"cancel": 1}}),
-        json!({"enqueue": {"protect": {"pool": "other", "on": false, "typed": "other"}}}),
-        json!({"enqueue": {"update_metadata": {"unacknowledge": "s03/unreachable"}}}),
-        json!({"withdraw": "pool/other"}),
-        json!({"revoke_token": "ops"}),
+        json!({"kind": {"cancel": 1}}),
+        json!({"kind": CommandKind::SetPool(Box::new(PoolUpdate::protect("other".parse().unwrap(), false)))}),
+        json!({"kind": {"update_metadata": {"unacknowledge": "s03/unreachable"}}}),
+        json!({"kind": {"check": []}}),
+        json!({"kind": {"revoke_token": "ops"}}),
     ] {
         let (status, error) = api.post(&shop, "/internal/changes", &change);
         assert!(matches!(status, 403 | 404), "{change}: {error}");
+    }
+    assert_eq!(
+        api.post(&shop, "/internal/withdrawals", &json!("pool/other"))
+            .0,
+        403
+    );
+    // Errors must not describe objects outside the scope.
+    for (body, status) in [
+        (
+            json!({"operation": "run-resolve", "run": 1, "server": "s04", "action": "force"}),
+            404,
+        ),
+        (
+            json!({"operation": "server-move", "server": "s03", "to": "shop"}),
+            404,
+        ),
+        (json!({"operation": "vm-create", "node": "x"}), 403),
+    ] {
+        let (actual, error) = api.post(&shop, "/v1/plans", &body);
+        assert_eq!(actual, status, "{body}: {error}");
     }
     for line in [
         "server power s04 off --confirm s04",
@@ -290,8 +310,7 @@ fn bad_requests_change_nothing() {
             assert_eq!(api.get(token, path).0, 401, "{token}");
         }
     }
-    let protect = json!({"pool": "a", "on": true, "typed": "x".repeat(70_000)});
-    let large_command = json!({"enqueue": {"protect": protect}}).to_string();
+    let large_command = json!({"kind": {"cancel": 1}, "typed": "x".repeat(70_000)}).to_string();
     let oversized = format!("{}{{}}", " ".repeat(70_000));
     for (path, body, status) in [
         ("/v1/plans", "{", 400),
@@ -312,7 +331,7 @@ fn bad_requests_change_nothing() {
         ),
         ("/v1/plans", &oversized, 413),
         ("/v1/plans/abcd/apply", "", 404),
-        ("/v1/runs/-1/pause", "", 404),
+        ("/v1/pools/-/kubeconfig", "", 404),
         ("/v1/pools", "", 405),
         ("/internal/changes", r#"{"stop":1}"#, 400),
         ("/internal/changes", &large_command, 413),
@@ -349,7 +368,7 @@ fn operator_cannot_bypass_the_limits_of_the_cli() {
     };
     assert!(maintain(24 * 3650) && !maintain(1));
 
-    let cancel = json!({"enqueue": {"cancel": 1}});
+    let cancel = json!({"kind": {"cancel": 1}});
     let accepted = (0..=300).take_while(|_| api.post(&ops, "/internal/changes", &cancel).0 == 200);
     assert_eq!(accepted.count(), 300);
 }

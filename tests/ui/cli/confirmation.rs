@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 74] = [
+const COMMANDS: [(&str, Requires); 76] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -25,6 +25,7 @@ const COMMANDS: [(&str, Requires); 74] = [
     ("server return s04", Requires::Nothing),
     ("server trust s02", Requires::TestedElsewhere),
     ("server forget s04", Requires::Yes),
+    ("server release s04", Requires::TestedElsewhere),
     ("server prewarm s04", Requires::Yes),
     ("server move s02 --to batch", Requires::TestedElsewhere),
     ("server power s02 off", Requires::TestedElsewhere),
@@ -76,6 +77,7 @@ const COMMANDS: [(&str, Requires); 74] = [
         Requires::Yes,
     ),
     ("pool reboot web", Requires::Name),
+    ("pool restart web", Requires::Yes),
     ("pool drill web", Requires::Name),
     ("pool renew-certs web", Requires::Name),
     ("pool adopt legacy --from s04", Requires::TestedElsewhere),

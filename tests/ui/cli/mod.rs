@@ -252,7 +252,7 @@ fn stop_blocks_new_runs_until_cleared() {
     let set = fleet.run("pool set web --env PROD");
     assert_eq!(
         set.stdout.trim(),
-        "web: PROD, protected; auto-heal propose, after 5m; autoscale off; renew-certs propose; priority 0; backups off",
+        "set web: PROD, protected; auto-heal propose, after 5m; autoscale off; renew-certs propose; priority 0; backups off",
         "{set:?}"
     );
     let invalid = fleet.run("pool set web --env \u{1b}[31mred");

@@ -8,7 +8,7 @@ use pooldeck::{
         power::PowerAction,
         vm::{VmCommand, VmRequest},
     },
-    plan::{Request, Resize},
+    ops::{Request, Resize},
     store::{
         command::CommandKind,
         decision::{AutomaticChange, Decision, DecisionState, Verdict},

@@ -4,12 +4,10 @@ use std::{cell::Cell, process::Command};
 
 use jiff::Timestamp;
 use pooldeck::{
-    cli,
-    cli::{Cli, CliCommand, CliContext, CliExit},
+    cli::{self, Cli, CliContext, CliExit},
     model::{Bytes, Capacity, Cni, SizeChange},
-    plan::{
-        Clean, Create, Destroy, IfBlocked, Maintain, Plan, Request, Resize, Return, Site, plan,
-    },
+    ops::{Clean, Create, Destroy, Maintain, Plan, Request, Resize, Return, plan},
+    plan::{IfBlocked, Site},
     store::heartbeat::ControllerStatus,
     tui::Settings,
 };
@@ -51,10 +49,8 @@ fn typed(files: &Files, line: &str) -> Result<String, String> {
         stdin: &mut &b""[..],
         interactive: false,
     };
-    let Some(CliCommand::Fleet(command)) = read.command else {
-        panic!("not a fleet command: {line}");
-    };
-    let done = cli::dispatch(&mut shell, &command);
+    let (spec, arguments) = read.change.unwrap();
+    let done = cli::execute(&mut shell, spec, &*arguments);
     let done = done.map_err(|failure| failure.to_string())?;
     assert_eq!(done, CliExit::Success);
     let plan: serde_json::Value = serde_json::from_slice(&out).unwrap();

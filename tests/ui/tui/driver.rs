@@ -7,7 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     client,
     inventory::enable::EnableFile,
-    plan::{MemberChange, Plan},
+    ops::Plan,
+    plan::MemberChange,
     status::FleetStatus,
     store::command::{Command, CommandKind, CommandResult},
     tui::{App, Effect, INPUT_GUARD, Msg, Settings, keymap::Key},

@@ -168,8 +168,17 @@ fn cancel_requires_the_pool_name_once_a_node_has_joined() {
         .unwrap()
         .to_string();
     let mut ui = Driver::on(in_state(StepState::Pending), "3 Enter X");
-    ui.status(joined).wait(1000).press("Y").shows("has joined");
-    ui.press("Esc X Enter").shows("local data").wrote_nothing();
+    // The captain rejects a confirmation that has become too weak.
+    assert_eq!(
+        ui.status(joined.clone())
+            .wait(1000)
+            .press("Y")
+            .submission()
+            .typed,
+        None
+    );
+    let mut ui = Driver::on(joined, "3 Enter X Enter");
+    ui.shows("local data").wrote_nothing();
     assert_eq!(
         ui.press(&pool).press("Enter").submitted(),
         CommandKind::Cancel(id)

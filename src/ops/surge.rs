@@ -3,17 +3,18 @@
 //! The spares join in a run before the change and leave in a run after it. Cancelling the change
 //! therefore leaves them in the pool, instead of wiping nodes that have received its evicted pods.
 
-use super::{
-    Confirmation, IfBlocked, PlanContext, PlanError, Request, Resize,
-    builder::{self, MembershipChange},
-    cidr,
-    draft::Draft,
-    format, placement,
-    pods::PodImpact,
-    repos::{ResolvedRepos, parse_version},
-    workers::{self, WorkerQuery},
+use super::{Draft, Request, Resize};
+use crate::{
+    model::{Bytes, Capacity, Pool, Role, ServerName},
+    plan::{
+        Confirmation, IfBlocked, PlanContext, PlanError,
+        builder::{self, MembershipChange},
+        cidr, format, placement,
+        pods::PodImpact,
+        repos::{ResolvedRepos, parse_version},
+        workers::{self, WorkerQuery},
+    },
 };
-use crate::model::{Bytes, Capacity, Pool, Role, ServerName};
 
 /// The spares that a pool borrows.
 pub(crate) struct Surge {
@@ -169,8 +170,8 @@ impl Surge {
         change.note_rollback(format!(
             "if it is cancelled, {spares} will stay in the pool"
         ));
-        change.policy.next = Some(Box::new(removal.finish(context.fleet)));
-        addition.policy.next = Some(Box::new(change.finish(context.fleet)));
+        change.next = Some(Box::new(removal.finish(context.fleet)));
+        addition.next = Some(Box::new(change.finish(context.fleet)));
         Ok(addition)
     }
 }

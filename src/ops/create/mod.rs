@@ -1,19 +1,22 @@
 //! `pool create`: selects control planes and workers from one placement group and bootstraps a
 //! cluster.
 
+mod members;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use super::Operation;
+use self::members::Placement;
+use super::{Draft, Operation, Request};
 use crate::{
     model::{
         AutomationSettings, Bytes, Capacity, Cni, Endpoint, FlannelRelease, Pool, PoolName, Repos,
         Role, ServerName, error::ErrorKind,
     },
     plan::{
-        PlanError, Request, ServerGroup,
+        PlanError, ServerGroup,
         addons::{AddonSelection, Installation},
         builder::{self, StepBuilder},
         candidates::{Exclusion, Survey},
@@ -21,10 +24,9 @@ use crate::{
         command::CommandLine,
         context::PlanContext,
         control_planes,
-        draft::Draft,
         endpoint::{self, EndpointRequest},
-        format, placement,
-        placement::{Placement, worker_option},
+        format,
+        placement::{self, worker_option},
         workers,
     },
 };
@@ -63,8 +65,8 @@ impl Create {
     /// Returns the smallest supported control-plane count that holds `named` servers, or else the
     /// largest.
     pub fn control_planes_for(named: usize) -> u8 {
-        let [.., largest] = CONTROL_PLANES;
-        CONTROL_PLANES
+        let [.., largest] = control_planes::CONTROL_PLANES;
+        control_planes::CONTROL_PLANES
             .into_iter()
             .find(|count| usize::from(*count) >= named)
             .unwrap_or(largest)
@@ -109,9 +111,6 @@ impl Operation for Create {
     }
 }
 
-/// Supported control-plane counts. An even count adds no etcd fault tolerance.
-pub const CONTROL_PLANES: [u8; 3] = [1, 3, 5];
-
 fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanError> {
     if context.fleet.pools.contains_key(&request.pool) {
         return Err(PlanError::new(
@@ -153,8 +152,8 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
     // All members share the placement group of the first control plane.
     let first = placement.control_planes.first();
     for (candidate, first) in survey.candidates.iter().zip(first.into_iter().cycle()) {
-        if placement::group_of(candidate, request) != placement::group_of(first, request) {
-            let reason = placement::describe_mismatch(first, candidate);
+        if members::group_of(candidate, request) != members::group_of(first, request) {
+            let reason = members::describe_mismatch(first, candidate);
             survey
                 .excluded
                 .push(Exclusion::ineligible(candidate.name(), reason));
@@ -169,11 +168,11 @@ fn best_placement<'a>(
     request: &'a Create,
     survey: &mut Survey<'a>,
 ) -> Result<Placement<'a>, PlanError> {
-    let groups = placement::group_candidates(request, survey)?;
+    let groups = members::group_candidates(request, survey)?;
     let mut best: Option<Placement<'a>> = None;
     let mut failure = None;
     for (group, candidates) in groups {
-        match placement::place(context, request, group, candidates, &mut survey.excluded) {
+        match members::place(context, request, group, candidates, &mut survey.excluded) {
             Ok(placement) if best.as_ref().is_none_or(|best| placement.rank < best.rank) => {
                 best = Some(placement);
             }

@@ -1,4 +1,4 @@
-//! The bounded output of one attempt of a step.
+//! The bounded output of a script.
 
 use std::collections::VecDeque;
 
