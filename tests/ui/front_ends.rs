@@ -137,12 +137,6 @@ fn invalid_values_name_their_field_and_are_not_quoted() {
             Some("action"),
             "expected on, off",
         ),
-        (
-            "server forget",
-            "server=--help",
-            Some("server"),
-            "invalid value",
-        ),
         ("fleet set", "", None, "no change requested"),
     ] {
         let pairs = values.split(' ').filter_map(|it| it.split_once('='));

@@ -11,7 +11,6 @@ use pooldeck::{
     run::Outcome,
     store::{
         decision::DecisionState::{Blocked, Idle},
-        record::key,
     },
 };
 
@@ -173,9 +172,7 @@ async fn server_of_a_revoked_token_stays_in_its_scope_until_released() {
         .deploy("web", "ml/train", 3, None, (10_000, Bytes::gib(1)));
     site.expect_decision(Autoscale, Blocked, "spare").await;
 
-    let mut record = site.snapshot().records[&server].clone();
-    assert!(record.release());
-    site.write(key::server(&server), &record);
+    site.submit(pooldeck::store::command::CommandKind::Release(server)).await;
     site.expect_runs(&["scale up"]).await;
 }
 

@@ -310,7 +310,7 @@ fn bad_requests_change_nothing() {
             assert_eq!(api.get(token, path).0, 401, "{token}");
         }
     }
-    let large_command = json!({"kind": {"cancel": 1}, "typed": "x".repeat(70_000)}).to_string();
+    let large_command = json!({"kind": "clear_stop", "typed": "x".repeat(70_000)}).to_string();
     let oversized = format!("{}{{}}", " ".repeat(70_000));
     for (path, body, status) in [
         ("/v1/plans", "{", 400),

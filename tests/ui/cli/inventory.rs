@@ -104,7 +104,7 @@ fn inventory_of_another_fleet_changes_nothing() {
     let (root, store) = (dir.path(), two_fleets(dir.path(), None));
     let revision = store.revision().unwrap();
     for line in [
-        "stop",
+        "stop --clear",
         "pool create web --cores 4 --yes",
         "token create me --role admin",
         "server check",
@@ -124,6 +124,14 @@ fn inventory_of_another_fleet_changes_nothing() {
     assert_eq!(listed.stderr.matches("is not the inventory").count(), 1);
     assert_eq!(store.revision().unwrap(), revision);
     assert_eq!(store.lease().unwrap().map(|it| it.epoch), None);
+
+    // An emergency stop must not depend on the working directory, or on other records.
+    let mut commit = pooldeck::store::Commit::default();
+    commit.writes.insert("pool/web".to_owned(), Some("{".to_owned()));
+    store.commit(&commit).unwrap();
+    let stopped = run_in(root, "new", "stop");
+    assert!(stopped.stderr.contains("fleet prod ("), "{stopped:?}");
+    assert!(store.get("stop").unwrap().is_some(), "{stopped:?}");
 }
 
 #[test]
