@@ -9,9 +9,7 @@ use pooldeck::{
     },
     ops::{Move, Request},
     run::Outcome,
-    store::{
-        decision::DecisionState::{Blocked, Idle},
-    },
+    store::decision::DecisionState::{Blocked, Idle},
 };
 
 use crate::support::site::{TestSite, create, resize};
@@ -172,7 +170,8 @@ async fn server_of_a_revoked_token_stays_in_its_scope_until_released() {
         .deploy("web", "ml/train", 3, None, (10_000, Bytes::gib(1)));
     site.expect_decision(Autoscale, Blocked, "spare").await;
 
-    site.submit(pooldeck::store::command::CommandKind::Release(server)).await;
+    site.submit(pooldeck::store::command::CommandKind::Release(server))
+        .await;
     site.expect_runs(&["scale up"]).await;
 }
 

@@ -13,7 +13,11 @@ use super::simulation::Simulation;
 /// Returns every mismatch. Skips the pools and servers of stuck runs, which need an operator.
 pub fn find_mismatches(simulation: &Simulation) -> Vec<String> {
     let snapshot = simulation.site.store.with(Clone::clone);
-    let stuck = |run: &&Run| matches!(run.outcome, Some(Outcome::Stuck(_)));
+    // A cancelled restore undoes nothing, as its preview says.
+    let stuck = |run: &&Run| {
+        matches!(run.outcome, Some(Outcome::Stuck(_)))
+            || run.halts_on_cancel() && run.rollback.is_some()
+    };
     let stuck: Vec<&Run> = snapshot.runs.values().filter(stuck).collect();
     let mut mismatches = Vec::new();
     let is_stuck = |pool: &Pool| {

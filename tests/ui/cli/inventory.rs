@@ -127,7 +127,9 @@ fn inventory_of_another_fleet_changes_nothing() {
 
     // An emergency stop must not depend on the working directory, or on other records.
     let mut commit = pooldeck::store::Commit::default();
-    commit.writes.insert("pool/web".to_owned(), Some("{".to_owned()));
+    commit
+        .writes
+        .insert("pool/web".to_owned(), Some("{".to_owned()));
     store.commit(&commit).unwrap();
     let stopped = run_in(root, "new", "stop");
     assert!(stopped.stderr.contains("fleet prod ("), "{stopped:?}");
