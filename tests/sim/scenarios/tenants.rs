@@ -5,16 +5,21 @@ use pooldeck::{
     model::{
         Automation::{AutoHeal, Autoscale},
         AutomationMode, Bytes, Capacity, ConnectErrorKind, PendingCleanup, RunId, ServerName,
+        logs::LogRequest,
         token::{Token, TokenRole},
     },
     ops::{Move, Request},
     run::Outcome,
-    store::decision::DecisionState::{Blocked, Idle},
+    sim::LinkFault,
+    store::{
+        command::{CommandKind, CommandResult},
+        decision::DecisionState::{Blocked, Idle},
+    },
 };
 
 use crate::support::site::{TestSite, create, resize};
 
-fn apply(site: &TestSite, change: pooldeck::store::command::CommandKind) {
+fn apply(site: &TestSite, change: CommandKind) {
     let now = site.sim.clock.now();
     pooldeck::client::send(&*site.store, &"ops1".into(), change, now).unwrap();
 }
@@ -29,10 +34,7 @@ async fn shop_token(site: &TestSite) -> Token {
         expires: site.sim.clock.now(),
         sha256: String::new(),
     };
-    apply(
-        site,
-        pooldeck::store::command::CommandKind::CreateToken(token.clone()),
-    );
+    apply(site, CommandKind::CreateToken(token.clone()));
     site.wait_until("the tenancy is recorded", |it| {
         (!it.fleet.tenancies.is_empty()).then_some(())
     })
@@ -139,10 +141,7 @@ async fn server_of_a_revoked_token_stays_in_its_scope_until_released() {
     let site = TestSite::uniform(&[("shop", 3), ("web", 2)], 0);
     site.captain();
     let token = shop_token(&site).await;
-    apply(
-        &site,
-        pooldeck::store::command::CommandKind::RevokeToken(token.name),
-    );
+    apply(&site, CommandKind::RevokeToken(token.name));
     let server = remove_worker(&site, "shop").await;
     let moved = Move {
         server: site.workers("shop").remove(0),
@@ -170,8 +169,7 @@ async fn server_of_a_revoked_token_stays_in_its_scope_until_released() {
         .deploy("web", "ml/train", 3, None, (10_000, Bytes::gib(1)));
     site.expect_decision(Autoscale, Blocked, "spare").await;
 
-    site.submit(pooldeck::store::command::CommandKind::Release(server))
-        .await;
+    site.submit(CommandKind::Release(server)).await;
     site.expect_runs(&["scale up"]).await;
 }
 
@@ -180,10 +178,7 @@ async fn server_that_joins_after_a_revocation_is_restricted_and_its_old_data_is_
     let site = TestSite::uniform(&[("shop", 1), ("web", 2)], 0);
     site.captain();
     let token = shop_token(&site).await;
-    apply(
-        &site,
-        pooldeck::store::command::CommandKind::RevokeToken(token.name),
-    );
+    apply(&site, CommandKind::RevokeToken(token.name));
     let server = remove_worker(&site, "web").await;
     let request = change("shop", &[&server], &[]);
     let cautions = site.plan(&request).await.unwrap().summary.cautions;
@@ -310,4 +305,34 @@ async fn token_cannot_restrict_more_spares_than_its_quota() {
     let plan = site.plan(&resize("shop", "+16")).await.unwrap();
     assert_eq!(plan.policy.joining, [used].into());
     token.check_quota(&fleet, plan.pools()).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_cannot_occupy_every_slot_for_log_collection() {
+    let site = TestSite::uniform(&[("shop", 1), ("web", 1)], 0);
+    site.captain();
+    let token = shop_token(&site).await;
+    for name in members(&site, "shop") {
+        site.sim
+            .set_link_fault(&name, Some(LinkFault::Slow(50_000)));
+    }
+    let logs = |pool: &str| {
+        CommandKind::CollectLogs(LogRequest::new(
+            pool.parse().unwrap(),
+            SignedDuration::from_hours(1),
+        ))
+    };
+    let keys = [0, 1, 2].map(|_| {
+        pooldeck::client::send(
+            &*site.store,
+            &token.actor(),
+            logs("shop"),
+            site.sim.clock.now(),
+        )
+        .unwrap()
+    });
+    let result = site.submit(logs("web")).await;
+    assert!(matches!(result, CommandResult::Logs(_)), "{result:?}");
+    let commands = site.snapshot().commands;
+    assert!(keys.iter().all(|key| commands[key].result.is_none()));
 }
