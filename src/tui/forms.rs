@@ -69,6 +69,11 @@ pub fn all_commands(ctx: &Context, target: &Target) -> Action {
     };
     let initial: Vec<_> = pool.into_iter().chain(subject).collect();
     let forms = registry().iter().map(|spec| {
+        let names_new_pool = matches!(spec.path, "pool create" | "pool adopt");
+        let initial = initial
+            .iter()
+            .filter(|it| !names_new_pool || it.0 != "pool");
+        let initial: Vec<_> = initial.cloned().collect();
         let dialog = form(
             ctx,
             spec.path.to_owned(),
@@ -200,8 +205,13 @@ fn resolve(ctx: &Context, spec: &Spec, values: &Values) -> Result<Intent, Invali
     resolved.map_err(|error| InvalidField { id: None, error })
 }
 
-/// Converts `max_unavailable` to `Max unavailable`.
+/// Converts `max_unavailable` to `Max unavailable`, and `pod_cidr` to `Pod CIDR`.
 fn label(id: &str) -> String {
-    let (first, rest) = id.split_at(1);
-    first.to_uppercase() + &rest.replace('_', " ")
+    let words = id.split('_').map(|word| match word {
+        "cidr" | "cni" | "id" | "os" | "pdb" | "vip" | "vrrp" => word.to_uppercase(),
+        _ => word.to_owned(),
+    });
+    let text = words.collect::<Vec<_>>().join(" ");
+    let (first, rest) = text.split_at(1);
+    first.to_uppercase() + rest
 }
