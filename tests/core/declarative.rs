@@ -296,7 +296,7 @@ fn parser_accepts_every_key_of_the_schema() {
     parse(&format!(
         "pools: {{a: {{{}}}, b: {{automation: {{{}}}, backups: {{{}}}}}}}",
         keys("PoolSpec"),
-        keys("AutomationSpec"),
+        keys("AutomationUpdate"),
         keys("BackupSpec")
     ));
 }

@@ -215,17 +215,8 @@ async fn cancel_needs_the_pool_name_once_a_node_has_joined() {
     let request = crate::support::requests::resize("web", "+1");
     // Keep the run open after the join.
     for server in &site.plan(&request).await.unwrap().control_planes {
-        let (verb, fault) = (
-            pooldeck::model::ScriptVerb::Apply,
-            pooldeck::sim::ScriptFault::Slow(120),
-        );
-        site.sim.inject_fault(
-            server,
-            pooldeck::plan::Action::VerifyNode.script(),
-            verb,
-            fault,
-            1,
-        );
+        site.sim
+            .set_link_fault(server, Some(pooldeck::sim::LinkFault::Slow(3_000)));
     }
     let run = site.start(request).await;
     let has_joined = |it: &pooldeck::store::snapshot::Snapshot| {

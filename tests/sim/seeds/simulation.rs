@@ -328,7 +328,11 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
             }
         }
     });
-    let log = std::mem::take(&mut *store.log.lock().unwrap());
+    let mut log = std::mem::take(&mut *store.log.lock().unwrap());
+    // The names of some audit entries count the commands of the whole process.
+    for writes in &mut log {
+        writes.retain(|key, _| !key.starts_with("audit/"));
+    }
     SimulationResult {
         stats,
         violations,
