@@ -45,7 +45,7 @@ impl CommandBody {
                 (None, _) => {
                     return Err(invalid(format!("unknown field `{}`", id.escape_debug())).into());
                 }
-                (_, Value::Null) | (Some(FieldKind::Flag), Value::Bool(false)) => continue,
+                (Some(FieldKind::Flag), Value::Bool(false)) => continue,
                 (Some(FieldKind::Flag), Value::Bool(true)) => Some(Vec::new()),
                 (Some(FieldKind::List), Value::Array(items)) if items.is_empty() => continue,
                 (Some(FieldKind::List), Value::Array(items)) => items.iter().map(text).collect(),
