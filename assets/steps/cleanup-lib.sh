@@ -7,16 +7,19 @@
 
 # Runs `kubeadm reset` without its etcd phase, which wipes the data even if removing the member fails. Members
 # are removed through a healthy control plane instead, and `clean` deletes the data. admin.conf is deleted
-# first so that kubeadm does not wait for a dead API server.
+# first so that kubeadm does not wait for a dead API server. kubeadm deletes the contents of any mount that it
+# overlooks, such as one with a space in its path, so volumes are unmounted first.
 reset_kubernetes() {
     require_our_cluster
+    systemctl -q disable --now kubelet 2>/dev/null || :
+    volume_mounts | unmount_all
+    require_no_mounts
     rm -f /etc/kubernetes/admin.conf /etc/kubernetes/super-admin.conf
     mkdir -p /run/pooldeck/reset
     if has kubeadm; then
         kubeadm_run /run/pooldeck/reset reset -f --cleanup-tmp-dir --skip-phases=remove-etcd-member --cri-socket=unix:///run/containerd/containerd.sock || :
     fi
     rm -rf /run/pooldeck/reset
-    systemctl -q disable --now kubelet 2>/dev/null || :
     clear_marker joined
     clear_marker initialised
 }
@@ -76,12 +79,18 @@ remove_images() {
     # shellcheck disable=SC2086 # word splitting is intended
     timeout 300 ctr -n k8s.io images rm --sync $images >/dev/null || retry_later 'failed to remove container images'
 }
-# Prints the kubelet's directory without symlinks, as the kernel names it in /proc/mounts.
-kubelet_dir() { realpath -m /var/lib/kubelet; }
-# Prints the mounts below the kubelet's directory, which may itself be a separate disk and stays mounted.
+# Prints the mounts below a directory, which may be a symlink or itself a separate disk.
 # Like /proc/mounts, it writes a backslash, a space and a tab as octal escapes.
-volume_mounts() {
-    prefix=$(kubelet_dir | sed 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g')/ awk 'index($2, ENVIRON["prefix"]) == 1 {print $2}' /proc/mounts
+mounts_below() {
+    prefix=$(realpath -m "$1" | sed 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g')/ awk 'index($2, ENVIRON["prefix"]) == 1 {print $2}' /proc/mounts
+}
+volume_mounts() { mounts_below /var/lib/kubelet; }
+# Directories that cleanup deletes whole.
+POOL_DIRS='/etc/kubernetes /var/lib/cni /run/flannel /var/log/pods /var/log/containers /var/log/kube-apiserver'
+# Stops the step if deleting the pool's files would reach into another file system.
+require_no_mounts() {
+    mounts=$(for dir in /var/lib/kubelet /var/lib/etcd /etc/cni/net.d $POOL_DIRS; do mounts_below "$dir"; done | head -n 3 | xargs -r -d '\n')
+    [ -z "$mounts" ] || retry_later "mounted below a directory that cleanup deletes: $mounts" 'unmount it; no files are deleted until then'
 }
 # Prints the mounts of volumes, sandboxes and containers.
 # containerd can leave the root file system of a deleted container mounted.
@@ -89,13 +98,16 @@ pod_mounts() {
     volume_mounts
     awk '$2 ~ "^(/run/netns/cni-|/run/containerd/io.containerd.(runtime.v2.task/k8s.io|grpc.v1.cri)/)" {print $2}' /proc/mounts
 }
-remove_mounts() {
-    # Deepest first.
-    pod_mounts | sort -r | sed 's/\\/\\0/g' | while read -r mount; do
+# Unmounts the paths on standard input, deepest first.
+unmount_all() {
+    sort -r | sed 's/\\/\\0/g' | while read -r mount; do
         mount=$(printf %b "$mount")
         timeout 20 umount "$mount" 2>/dev/null || timeout 20 umount -l "$mount" || say "failed to unmount $mount" >&2
     done
-    [ -z "$(volume_mounts)" ] || retry_later 'volumes are still mounted under /var/lib/kubelet' 'unmount them; no files are deleted until then'
+}
+remove_mounts() {
+    pod_mounts | unmount_all
+    require_no_mounts
     rm -f /run/netns/cni-*
 }
 remove_interfaces() {
@@ -129,8 +141,9 @@ remove_cni_addons() {
     for link in vxlan.calico cilium_host cilium_vxlan; do [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"; done
 }
 remove_files() {
-    rm -rf /etc/kubernetes /var/lib/cni /run/flannel /var/log/pods /var/log/containers /var/log/kube-apiserver
-    [ ! -d /var/lib/kubelet ] || find "$(kubelet_dir)" -xdev -mindepth 1 -delete
+    # A directory that is a mount point or a symlink is the site's configuration, and is only emptied.
+    for dir in /var/lib/kubelet $POOL_DIRS; do [ ! -d "$dir" ] || find "$dir/" -xdev -mindepth 1 -delete; done
+    for dir in $POOL_DIRS; do rmdir "$dir" 2>/dev/null || :; done
     # The CNI plugin leaves its configuration and cluster credentials here. Preflight verified
     # that the directory was empty before the server joined.
     [ ! -d /etc/cni/net.d ] || ! has_marker kubernetes || find /etc/cni/net.d -mindepth 1 -delete

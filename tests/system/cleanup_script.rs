@@ -14,22 +14,28 @@ mount --rbind /proc proc
 exec chroot . sh /test.sh
 "#;
 
-/// Creates the kubelet's directory with `layout`, mounts a local volume in it and cleans up.
-/// Returns the exit code, and whether the volume's file and the kubelet's file remain.
-fn clean_up(layout: &str, fakes: &str) -> (Option<i32>, [bool; 2]) {
+const VOLUME: &str = "/var/lib/kubelet/pods/u/volume";
+const CLEAN: &str = "remove_mounts; remove_files";
+/// Resets with a kubeadm that overlooks every mount.
+const RESET: &str = "
+    require_our_cluster() { :; }; clear_marker() { :; }; systemctl() { :; }; has() { :; }
+    kubeadm_run() { rm -rf /var/lib/kubelet/* /etc/kubernetes/pki/*; }
+    reset_kubernetes";
+
+/// Runs `layout`, mounts a directory with a file at `target`, and runs `commands`.
+/// Returns the exit code, and whether the mounted file and the kubelet's file remain.
+fn clean_up(layout: &str, target: &str, commands: &str) -> (Option<i32>, [bool; 2]) {
     let root = tempfile::tempdir().unwrap();
     let libraries = ["lib", "cleanup-lib"].map(|name| pooldeck::steps::source(name).unwrap());
     let script = format!(
         "{}
         set -e
         {layout}
-        mkdir -p /data/pv /var/lib/kubelet/pods/u/volume
+        mkdir -p /data/pv /var/lib/kubelet/ {target}
         touch /data/pv/db /var/lib/kubelet/config.yaml
-        mount --bind /data/pv /var/lib/kubelet/pods/u/volume
+        mount --bind /data/pv {target}
         trap '[ ! -e /var/lib/kubelet/config.yaml ] || touch /kubelet-file-remains' EXIT
-        {fakes}
-        remove_mounts
-        remove_files",
+        {commands}",
         libraries.join("\n")
     );
     fs::write(root.path().join("test.sh"), script).unwrap();
@@ -50,9 +56,33 @@ fn mounted_volume_survives_behind_any_symlink() {
         "mkdir -p /data/lib; ln -s /data/lib /var/lib",
         "mkdir -p /var/lib '/data/a b'; ln -s '/data/a b' /var/lib/kubelet",
     ] {
-        assert_eq!(clean_up(layout, ""), (Some(0), [true, false]), "{layout}");
-        let umount_fails = "timeout() { false; }";
-        let result = clean_up(layout, umount_fails);
-        assert_eq!(result, (Some(75), [true, true]), "{layout}");
+        for commands in [CLEAN, RESET] {
+            let result = clean_up(layout, VOLUME, commands);
+            assert_eq!(result, (Some(0), [true, false]), "{layout}: {commands}");
+            let umount_fails = format!("timeout() {{ false; }}; {commands}");
+            let result = clean_up(layout, VOLUME, &umount_fails);
+            assert_eq!(result, (Some(75), [true, true]), "{layout}: {commands}");
+        }
     }
+}
+
+#[test]
+fn mount_below_another_deleted_directory_stops_the_cleanup() {
+    for target in [
+        "/etc/kubernetes/pki/site",
+        "/etc/cni/net.d/site",
+        "/var/lib/etcd/backups",
+        "/var/log/pods/archive",
+    ] {
+        for commands in [CLEAN, RESET] {
+            let result = clean_up("", target, commands);
+            assert_eq!(result, (Some(75), [true, true]), "{target}: {commands}");
+        }
+    }
+}
+
+#[test]
+fn separate_disk_for_pod_logs_is_emptied() {
+    let result = clean_up("", "/var/log/pods", CLEAN);
+    assert_eq!(result, (Some(0), [false, false]));
 }
