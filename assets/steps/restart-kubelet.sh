@@ -48,6 +48,10 @@ restart() {
     for unit in containerd kubelet; do say "$unit is $(systemctl is-active "$unit")"; done
     df -h /var/lib/kubelet || :
     kubelet_errors $(($(date +%s) - 900))
+    # A running containerd would not come back with a broken configuration.
+    ! systemctl -q is-active containerd || reason=$(containerd config dump 2>&1 >/dev/null) || fail "containerd's configuration is invalid
+$reason" "fix /etc/containerd/config.toml on $POOLDECK_NODE"
+    systemctl daemon-reload
     restarted=$(date +%s)
     say 'restarting containerd and the kubelet'
     systemctl reset-failed containerd kubelet 2>/dev/null || :
