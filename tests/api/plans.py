@@ -43,7 +43,8 @@ for operation, variants in FIELDS.items():
     statuses = collections.Counter()
     for fields, pool in itertools.product(variants, ["web", "new"]):
         for values in itertools.product(*fields.values()):
-            body = json.dumps({"operation": operation, "pool": pool, **dict(zip(fields, values))})
+            options = {field: value for field, value in zip(fields, values) if value is not None}
+            body = json.dumps({"operation": operation, "pool": pool, **options})
             request = urllib.request.Request(f"{url}/v1/plans", body.encode(), headers)
             try:
                 statuses[urllib.request.urlopen(request, context=context).status] += 1

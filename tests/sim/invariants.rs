@@ -255,7 +255,10 @@ impl InvariantChecker {
                 );
             }
             for server in &tracked.claimed {
-                let machine = &world.machines[server];
+                // A deleted VM has no disk left to check.
+                let Some(machine) = world.machines.get(server) else {
+                    continue;
+                };
                 // A node whose adoption was undone stays in its cluster.
                 let is_released = machine.disk.claim.is_none() && !is_intact_foreign_node(machine);
                 let traces = is_released.then(|| machine.traces());

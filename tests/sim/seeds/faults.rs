@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::ready, time::Duration};
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use pooldeck::{
     model::{Bytes, ConnectErrorKind, ScriptVerb, Server, ServerName},
-    sim::{ApiFault, Disconnect, LinkFault, ScriptFault, prng::Prng},
+    sim::{ApiFault, Disconnect, LinkFault, ScriptFault, fault::HostFaults, prng::Prng},
     steps::{Action, RunsOn, Undo},
     store::{
         Commit, Store, StoreError,
@@ -330,7 +330,7 @@ pub fn clear_faults(simulation: &Simulation) {
     for server in simulation.site.fleet.inventory.keys() {
         let (off, ahead) = simulation.initial[server];
         sim.machine(server, |machine| {
-            machine.faults = pooldeck::sim::fault::HostFaults::default();
+            machine.faults = HostFaults::default();
             machine.clock_ahead = ahead;
         });
         simulation.restore_disk(server);
@@ -340,6 +340,12 @@ pub fn clear_faults(simulation: &Simulation) {
         }
         if on && off {
             sim.power_off(server);
+        }
+    }
+    for vm in simulation.site.snapshot().vms.into_keys() {
+        sim.machine(&vm, |machine| machine.faults = HostFaults::default());
+        if sim.machine(&vm, |machine| machine.power) == Some(false) && !lost.contains(&vm) {
+            sim.power_on(&vm);
         }
     }
     sim.with(|world| {

@@ -16,7 +16,7 @@ use std::{
 };
 
 use pooldeck::{
-    model::ServerName,
+    model::{Actor, ServerName},
     store::{
         Store,
         command::{CommandKind, CommandResult},
@@ -152,8 +152,8 @@ impl Sandbox {
 }
 
 /// Tells the test's clients, which are `user@host`, from the demo's history and automation.
-fn is_client(actor: &str) -> bool {
-    actor.contains('@')
+fn is_client(actor: &Actor) -> bool {
+    matches!(actor, Actor::Operator(name) if name.contains('@'))
 }
 
 /// Waits for at least four spare servers.
