@@ -16,7 +16,7 @@ use pooldeck::{
     captain::{self, ControllerOptions, ExitReason, InventoryProvider},
     cli::{
         self, CaptainArgs, CliContext, CliError, CliExit, CliResult, DemoArgs, DisplayFlags,
-        ListenArgs, RecoverArgs, WallArgs, session,
+        ListenArgs, RecoverArgs, WallArgs, session, wrong_fleet,
     },
     external::{
         k8s::watch::KubeApi,
@@ -213,6 +213,7 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     }
     let inventory = session::inventory_path(ctx).ok_or_else(session::no_inventory)?;
     let opened = session::open_or_create(ctx)?;
+    wrong_fleet::refuse_captain(ctx, &opened)?;
     let view = PublishOptions {
         file: args.view.clone(),
         group: args.view_group.clone(),

@@ -40,7 +40,7 @@ mod table;
 mod token;
 mod usage;
 mod vm;
-mod wrong_fleet;
+pub mod wrong_fleet;
 
 pub use self::{
     args::{

@@ -31,6 +31,18 @@ pub(super) fn may_start_captain(ctx: &CliContext<'_>, opened: &OpenStore) -> Cli
     Ok(compare(ctx, opened, false)?.is_none())
 }
 
+/// Fails if a captain would replace the fleet's inventory with one that the operator did not name.
+pub fn refuse_captain(ctx: &mut CliContext<'_>, opened: &OpenStore) -> CliResult<()> {
+    let Some(error) = compare(ctx, opened, false)? else {
+        return Ok(());
+    };
+    if ctx.global.inventory.is_none() && env::var_os("POOLDECK_INVENTORY").is_none() {
+        let hint = "pass `--inventory PATH` with the inventory that this fleet should use, or `--store sqlite:FILE` for a separate fleet";
+        return Err(error.with_hint(hint).into());
+    }
+    ctx.note(format!("{}; the fleet now uses it", error.message))
+}
+
 fn compare(
     ctx: &CliContext<'_>,
     opened: &OpenStore,

@@ -108,6 +108,7 @@ fn inventory_of_another_fleet_changes_nothing() {
         "pool create web --cores 4 --yes",
         "token create me --role admin",
         "server check",
+        "captain --until-idle",
     ] {
         let output = run_in(root, "new", line);
         assert_eq!(output.code, 1, "{line}: {output:?}");
