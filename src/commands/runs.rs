@@ -71,6 +71,10 @@ pub(super) fn pause(context: &Context<'_>, id: RunId) -> Prepared {
 pub(super) fn resume(context: &Context<'_>, id: RunId) -> Prepared {
     let snapshot = context.snapshot;
     let run = open_run(snapshot, id)?;
+    if run.paused.is_none() && run.waiting.is_empty() && snapshot.stopped().is_some() {
+        let error = refusal(id, "is not paused; an emergency stop is set");
+        return Err(error.with_hint("run `pooldeck stop --clear`"));
+    }
     let is_enabled = |name: &_| snapshot.is_enabled(name);
     let rest = run.resume_preview(
         &snapshot.fleet,

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, find, registry},
     model::{Diagnostic, Pool},
+    status::format,
 };
 
 /// Returns the pool's entries of the action menu. A command has one for each section of its options.
@@ -139,7 +140,8 @@ fn form(
                     }
                     _ => Outcome::Confirm(Box::new(Dialog::command(
                         ctx,
-                        next_title.clone(),
+                        kind.describe()
+                            .map_or_else(|| next_title.clone(), |it| format::sentence(&it)),
                         "",
                         kind,
                     ))),
