@@ -15,6 +15,7 @@ use crate::{
         Bytes, Capacity, Fleet, PoolName,
         automation::parse_duration,
         name::TokenName,
+        tenancy::Scope,
         token::{PoolPattern, Token, TokenRole},
     },
     status::format::local_time,
@@ -128,6 +129,10 @@ fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
     if token.role >= TokenRole::Operator {
         let text = "cluster-admin in these pools, and therefore root on their servers";
         lines.push(field("Can become", text));
+    }
+    if Scope::of(token).is_some() {
+        let text = "those servers can then join only pools in this scope, until `server release`";
+        lines.push(field("Restricts", text));
     }
     lines
 }

@@ -142,6 +142,12 @@ pub(super) fn prepare(
         CommandKind::Release(server) => {
             let warning = "a scoped token had root on it, and cleanup removes neither its data nor a backdoor; reinstall it first";
             preview.warnings.push(warning.to_owned());
+            if let Some(pool) = context.snapshot.fleet.pool_of(server) {
+                preview.explain(&format!(
+                    "Releases every server of pool {}. Do this only if the token was never used: its kubeconfigs remain valid.",
+                    pool.name
+                ));
+            }
             preview.confirm = Some(Confirmation::Yes);
             writer.release(server)?
         }

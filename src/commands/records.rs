@@ -234,19 +234,31 @@ impl Writer<'_> {
         ))
     }
 
-    /// Lets any pool use a server on which a scoped token had root.
+    /// Lets any pool use a server on which a scoped token had root. For a member, it releases the
+    /// whole pool, because root on one member restricts the others.
     pub fn release(&mut self, server: &ServerName) -> Message {
         let Snapshot { fleet, records, .. } = self.snapshot;
-        let mut record = records.get(server).cloned().unwrap_or_default();
-        let obstacle = if fleet.pool_of(server).is_some() {
-            "it is in a pool"
-        } else if record.busy.is_some() || record.pending_cleanup.is_some() {
-            "it has not been cleaned yet"
-        } else if !record.release() {
+        let pool = fleet.pool_of(server);
+        let servers: Vec<_> = pool.map_or(vec![server], |it| it.members.keys().collect());
+        let is_changing = |name: &&ServerName| {
+            fleet.busy.contains_key(*name) || fleet.pending_cleanups.contains_key(*name)
+        };
+        let obstacle = if !fleet.tenancies.contains_key(server) {
             "it is not restricted"
+        } else if pool.is_some_and(|pool| fleet.scopes.iter().any(|it| it.covers(&pool.name))) {
+            "a scoped token still covers its pool; revoke the token first"
+        } else if servers.iter().any(is_changing) {
+            "a run or its cleanup has not finished"
         } else {
-            self.put(key::server(server), &record)?;
-            return Ok(format!("released {server}; any pool can use it"));
+            for name in servers {
+                let mut record = records.get(name).cloned().unwrap_or_default();
+                record.tenancy = None;
+                self.put(key::server(name), &record)?;
+            }
+            return Ok(match pool {
+                Some(pool) => format!("released every server of pool {}", pool.name),
+                None => format!("released {server}; any pool can use it"),
+            });
         };
         let message = format!("cannot release {server}: {obstacle}");
         let hint = format!("see `pooldeck server show {server}`");

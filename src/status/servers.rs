@@ -37,6 +37,8 @@ pub enum ServerCondition {
     Ok,
     /// A spare that has the packages and images of a pool, or those that the inventory names.
     Warm,
+    /// A spare that only the pools of a scoped token can use.
+    Restricted,
     Disabled,
     /// Disabled, and runs the captain.
     CaptainHost,
@@ -94,6 +96,7 @@ impl ServerCondition {
         match self {
             Self::Ok => (Health::Ok, "ok"),
             Self::Warm => (Health::Ok, "warm"),
+            Self::Restricted => (Health::Ok, "restricted"),
             Self::Disabled => (Health::Disabled, "disabled"),
             Self::CaptainHost => (Health::Disabled, "captain host"),
             Self::StoreHost => (Health::Disabled, "store host"),
@@ -226,6 +229,7 @@ impl ServerRow {
             ServerState::Quarantined(_) => ServerCondition::Quarantined,
             ServerState::NeedsCleanup(_) => ServerCondition::NeedsCleanup,
             ServerState::Ineligible(_) => ServerCondition::Ineligible,
+            ServerState::Spare if fleet.tenancies.contains_key(name) => ServerCondition::Restricted,
             ServerState::Spare if warm_for.is_some() => ServerCondition::Warm,
             ServerState::Spare => ServerCondition::Ok,
         };

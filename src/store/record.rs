@@ -234,14 +234,6 @@ pub struct ServerRecord {
     pub tenancy: Option<Tenancy>,
 }
 
-impl ServerRecord {
-    /// Lets any pool use the server again, and returns whether it was restricted. The captain
-    /// restricts a member of a scoped pool again at once.
-    pub fn release(&mut self) -> bool {
-        self.tenancy.take().is_some()
-    }
-}
-
 /// Blocks new work until cleared, including across controller restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EmergencyStop {

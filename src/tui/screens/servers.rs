@@ -248,6 +248,9 @@ fn state_label(row: &ServerRow) -> &'static str {
 }
 
 pub fn badge(ctx: &Context, row: &ServerRow) -> Span<'static> {
+    if row.condition == ServerCondition::Restricted {
+        return "○ Restricted".into();
+    }
     if row.is_spare() && row.health == Health::Ok {
         return "○ Spare".into();
     }

@@ -174,6 +174,21 @@ async fn server_of_a_revoked_token_stays_in_its_scope_until_released() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pool_is_released_as_a_whole_once_no_token_covers_it() {
+    let site = TestSite::uniform(&[("shop", 2)], 0);
+    site.captain();
+    let token = shop_token(&site).await;
+    let release = CommandKind::Release(site.workers("shop").remove(0));
+    let now = site.sim.clock.now();
+    assert!(pooldeck::commands::preview(&site.snapshot(), &release, now).is_err());
+
+    apply(&site, CommandKind::RevokeToken(token.name));
+    site.submit(release).await;
+    remove_worker(&site, "shop").await;
+    assert_eq!(site.snapshot().fleet.tenancies.len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn server_that_joins_after_a_revocation_is_restricted_and_its_old_data_is_named() {
     let site = TestSite::uniform(&[("shop", 1), ("web", 2)], 0);
     site.captain();
