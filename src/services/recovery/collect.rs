@@ -91,8 +91,12 @@ async fn query_host<T: Transport>(
     server: &Server,
     now: &(impl Fn() -> Timestamp + Sync),
 ) -> Result<(Facts, HostHistory), String> {
-    let output = within(HOST_TIMEOUT, transport.probe(server)).await?;
-    let (facts, _) = probe::parse(&output.text, now()).map_err(|error| error.to_string())?;
+    let probe_host = || async {
+        let output = within(HOST_TIMEOUT, transport.probe(server)).await?;
+        let parsed = probe::parse(&output.text, now());
+        parsed.map(|it| it.0).map_err(|error| error.to_string())
+    };
+    let facts = probe_host().await?;
     // The fleet is not known yet. A check does not need it.
     let env = RunEnv::new(FleetId(String::new()), RunId(0), None);
     let script = read_only_script(
@@ -109,7 +113,9 @@ async fn query_host<T: Transport>(
         Ok(result) => return Err(script_output::diagnose(&result.output).summary()),
         Err(error) => return Err(error),
     };
-    Ok((facts, history))
+    // A step of the lost controller may have ended since the first probe. The history would then
+    // show no running unit, and those facts would lack what the step wrote, such as a claim.
+    Ok((probe_host().await?, history))
 }
 
 /// Loads each pool's newest usable backup, and records why others were rejected.
