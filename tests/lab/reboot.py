@@ -112,6 +112,8 @@ class Reboot(Scenario):
         before = self.boot_ids()
         # The node stays Ready, so only etcd's own member list shows this.
         self.lab.sh("s05", "mv /etc/kubernetes/manifests/etcd.yaml /root/; pkill -x etcd")
+        # etcd shuts down gracefully, and the kubelet restarts it until it notices that the manifest is gone.
+        eventually("etcd has stopped", lambda: self.lab.sh("s05", "! pgrep -x etcd && sleep 3 && ! pgrep -x etcd && echo gone"))
         output = self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--wait", code=1)
         self.assertIn("quorum", output)
         self.assertEqual(self.rebooted(before), set())
