@@ -8,7 +8,8 @@ use pooldeck::{
         Bytes, Capacity, Cni, ExpectedHardware, Facts, FileLocation, Fleet, FleetId, MachineId,
         Observed, Repos, Server, ServerStatus, SshAccess,
     },
-    plan::{Create, Plan, Request, Site, plan},
+    ops::{Create, Plan, Request, plan},
+    plan::Site,
 };
 
 /// CPUs and GiB of several hardware generations.
@@ -67,6 +68,8 @@ fn server(n: u32) -> (pooldeck::model::ServerName, Server) {
         enabled: true,
         zone: Some(format!("z{}", n % 8)),
         labels: BTreeMap::new(),
+        taints: Vec::new(),
+        ignores_gpus: false,
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
@@ -94,6 +97,7 @@ fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan
         addons: pooldeck::plan::addons::AddonSelection::default(),
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         sources: None,
+        scheduling: pooldeck::model::labels::PoolScheduling::default(),
         accept_less: false,
     });
     let site = Site::default();

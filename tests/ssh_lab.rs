@@ -75,6 +75,8 @@ fn server(name: &str) -> Server {
         enabled: true,
         zone: None,
         labels: BTreeMap::new(),
+        taints: Vec::new(),
+        ignores_gpus: false,
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,

@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154 # startup-lib.sh sets `condition`
-# Sets a new node's labels, waits until it is Ready, and verifies its machine ID, address and version. For
+# Sets a new node's labels and taints, waits until it is Ready, and verifies its machine ID, address and version. For
 # an additional control plane, every etcd member in POOLDECK_ETCD must also list all of them as voters.
 # With POOLDECK_AWAITS_CNI=1 no node can be Ready yet, so one that lacks only its network is accepted.
 # The annotation `pooldeck/joined` tells recovery that kubeadm has finished.
@@ -13,9 +13,10 @@ check() {
         [ "${found%% *}" = "$POOLDECK_MACHINE_ID" ] || unsatisfied "node \`$POOLDECK_NODE\` has a different machine ID"
         return
     fi
-    expected="$POOLDECK_MACHINE_ID $POOLDECK_NODE_IP $POOLDECK_VERSION true $(expected_labels)True"
+    expected="$POOLDECK_MACHINE_ID $POOLDECK_NODE_IP $POOLDECK_VERSION true True"
     [ "${POOLDECK_AWAITS_CNI:-0}" != 1 ] || ! is_ready_for_cni || found="${found% *} True"
     [ "$found" = "$expected" ] || { unsatisfied "node \`$POOLDECK_NODE\` is \`$found\`, expected \`$expected\`"; return; }
+    has_labels || return
     all_members_vote
 }
 
@@ -29,19 +30,11 @@ all_members_vote() {
     done
 }
 
-# Prints the desired labels, including the zone, as KEY=VALUE words.
-labels() {
-    printf '%s' "${POOLDECK_LABELS:-}" | tr ',' ' '
-    [ -z "${POOLDECK_ZONE:-}" ] || printf ' topology.kubernetes.io/zone=%s' "$POOLDECK_ZONE"
-}
-expected_labels() { for label in $(labels); do printf '%s ' "$label"; done; }
-# Prints machine ID, address, version, annotation, current label values and readiness; nothing if the node is missing.
+# Prints machine ID, address, version, annotation and readiness; nothing if the node is missing.
 node_summary() {
-    label_template=
-    for label in $(labels); do label_template="$label_template${label%%=*}={{with .metadata.labels}}{{with index . \"${label%%=*}\"}}{{.}}{{end}}{{end}} "; done
     k get node "$POOLDECK_NODE" --ignore-not-found -o go-template="{{.status.nodeInfo.machineID}} \
 {{range .status.addresses}}{{if eq .type \"InternalIP\"}}{{.address}}{{end}}{{end}} {{.status.nodeInfo.kubeletVersion}} \
-{{with .metadata.annotations}}{{or (index . \"pooldeck/joined\") \"-\"}}{{end}} $label_template{{range .status.conditions}}{{if eq .type \"Ready\"}}{{.status}}{{end}}{{end}}"
+{{with .metadata.annotations}}{{or (index . \"pooldeck/joined\") \"-\"}}{{end}} {{range .status.conditions}}{{if eq .type \"Ready\"}}{{.status}}{{end}}{{end}}"
 }
 
 apply() {
@@ -54,7 +47,8 @@ apply() {
     fi
     machine=${found%% *}
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'check for two servers with the same name or a cloned /etc/machine-id'
-    k_write 'label the node' patch node "$POOLDECK_NODE" --type=merge -p "{\"metadata\":{\"annotations\":{\"pooldeck/joined\":\"true\"},\"labels\":{$(labels_json)}}}"
+    set_labels
+    k_write 'annotate the node' annotate node "$POOLDECK_NODE" --overwrite pooldeck/joined=true
     # A registered node no longer needs its bootstrap token. Delete it while waiting for Ready.
     [ "$POOLDECK_ROLE" = control-plane ] || { k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null & token=$!; }
     [ -z "${POOLDECK_ETCD:-}" ] || delete_join_secrets
@@ -76,13 +70,6 @@ delete_join_secrets() {
         k -n kube-system delete secret kubeadm-certs $expiry --ignore-not-found >/dev/null &&
         k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null ||
         retry_later 'failed to delete the bootstrap token and uploaded certificates'
-}
-labels_json() {
-    comma=
-    for label in $(labels); do
-        printf '%s"%s":"%s"' "$comma" "${label%%=*}" "${label#*=}"
-        comma=,
-    done
 }
 # wait_for CONDITION SECONDS
 wait_for() { kubectl --kubeconfig /etc/kubernetes/admin.conf wait --for="$1" "node/$POOLDECK_NODE" --timeout="$2s" >/dev/null 2>&1; }

@@ -24,7 +24,7 @@ undo() {
     [ "${pool:-$POOLDECK_POOL}" = "$POOLDECK_POOL" ] || fail "this server is in pool \`$pool\` of this fleet (run $(claim_value run))" 'no action is needed; the server stays in that pool'
     hosts_drop name
     # Keep the claim while changes remain: it records which fleet must clean them up.
-    if [ -s "$STATE/made" ] || [ -e "$STATE/kept" ]; then
+    if [ -s "$STATE/made" ] || [ -e "$STATE/kept" ] || has_local_volumes; then
         list_leftovers || :
         fail 'the rollback left changes on this server' 'if it stays pending cleanup, run `pooldeck server clean`'
     fi

@@ -5,6 +5,7 @@
 apply() {
     remove_kubernetes
     undo_prepare
+    remove_local_volumes
     rm -f "$STATE/made"
     # Background uploads still in flight see this marker and discard their file.
     : >"$STATE/cleaned"

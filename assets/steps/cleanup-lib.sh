@@ -31,6 +31,7 @@ remove_kubernetes() {
     remove_containers
     remove_images
     remove_mounts
+    remove_direct_routes
     remove_interfaces
     remove_policy_rules
     remove_chains 'KUBE-|CNI-|FLANNEL-'
@@ -87,9 +88,11 @@ mounts_below() {
 volume_mounts() { mounts_below /var/lib/kubelet; }
 # Directories that cleanup deletes whole.
 POOL_DIRS='/etc/kubernetes /var/lib/cni /run/flannel /var/log/pods /var/log/containers /var/log/kube-apiserver'
+# The volumes of the add-on local-path are the `pvc-*` directories in here. The site may mount a disk on it.
+LOCAL_VOLUMES=/var/lib/pooldeck-volumes
 # Stops the step if deleting the pool's files would reach into another file system.
 require_no_mounts() {
-    mounts=$(for dir in /var/lib/kubelet /var/lib/etcd /etc/cni/net.d $POOL_DIRS; do mounts_below "$dir"; done | head -n 3 | xargs -r -d '\n')
+    mounts=$(for dir in /var/lib/kubelet /var/lib/etcd /etc/cni/net.d $POOL_DIRS $LOCAL_VOLUMES; do mounts_below "$dir"; done | head -n 3 | xargs -r -d '\n')
     [ -z "$mounts" ] || retry_later "mounted below a directory that cleanup deletes: $mounts" 'unmount it; no files are deleted until then'
 }
 # Prints the mounts of volumes, sandboxes and containers.
@@ -109,6 +112,12 @@ remove_mounts() {
     pod_mounts | unmount_all
     require_no_mounts
     rm -f /run/netns/cni-*
+}
+# Flannel's direct routes use the server's own interface, so they do not go away with flannel.1. The file and the routes
+# both end at a reboot.
+remove_direct_routes() {
+    network=$(sed -n 's/^FLANNEL_NETWORK=//p' /run/flannel/subnet.env 2>/dev/null) && [ -n "$network" ] || return 0
+    ip -4 route show root "$network" | awk '$2 == "via" { print $1, $2, $3 }' | xargs -r -n 3 ip route delete
 }
 remove_interfaces() {
     has ip || return 0
@@ -155,6 +164,16 @@ remove_files() {
     clear_marker kubelet-serving-restart
     remembered restored-files | while read -r file; do rm -f "$file"; done
     remove_loaded_backup
+}
+has_local_volumes() { set -- "$LOCAL_VOLUMES"/pvc-* && [ -e "$1" ]; }
+# Deletes the local volumes, unless there are more than the preview listed (POOLDECK_VOLUMES).
+remove_local_volumes() {
+    require_no_mounts
+    set -- "$LOCAL_VOLUMES"/pvc-*
+    ! has_local_volumes || [ $# -le "${POOLDECK_VOLUMES:-0}" ] ||
+        fail "$LOCAL_VOLUMES has volumes whose deletion was not confirmed" 'copy any data that you need, then run `pooldeck server clean`'
+    rm -rf --one-file-system "$@"
+    rmdir "$LOCAL_VOLUMES" 2>/dev/null || :
 }
 # Removes what load-backup.sh and the steps that use its files have left.
 remove_loaded_backup() {
@@ -272,7 +291,7 @@ list_leftovers() {
         /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
         /etc/systemd/system/kube-api-*.service /etc/keepalived/pooldeck.conf /etc/haproxy/pooldeck.cfg "$HAPROXY_CHECK" \
         /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up" \
-        "$STATE/backup" "$RESTORE" "$STATE/restore.tar.gz"; do
+        "$STATE/backup" "$RESTORE" "$STATE/restore.tar.gz" "$LOCAL_VOLUMES"/pvc-*; do
         [ ! -e "$file" ] || say "$file still exists"
     done
     { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || has_external_etcd || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'

@@ -43,7 +43,9 @@ silent_hosts() {
 # tried first, because the kubelet logs each connection without a TLS handshake.
 inspect_overlay() {
     ip -o -4 addr show dev flannel.1 | awk '{ sub("/.*", "", $4); print $4; exit }'
-    peers=$(ip -4 route show dev flannel.1 | awk '$2 == "via" { print $3 }')
+    # With direct routing, the routes to some pod CIDRs use another interface.
+    network=$(sed -n 's/^FLANNEL_NETWORK=//p' /run/flannel/subnet.env)
+    peers=$(ip -4 route show root "$network" | awk '$2 == "via" { sub("/.*", "", $1); print $1 }')
     # shellcheck disable=SC2086 # one word per address
     for port in 9 10250; do [ -z "$peers" ] || peers=$(silent_hosts $port $peers); done
     say "$peers" | head -n 200

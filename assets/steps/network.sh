@@ -1,10 +1,10 @@
 # shellcheck shell=sh
 # Installs Flannel from the objects in POOLDECK_MANIFEST (src/plan/flannel.rs). Runs on a control plane.
-# `pool set-sources` applies them again only if the Flannel images change.
+# `pool set-sources` applies them again only if POOLDECK_FLANNEL_IMAGES or POOLDECK_FLANNEL_ROUTING (`direct` or empty) changes.
 check() {
-    applied=$(k -n kube-flannel get daemonset kube-flannel-ds --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/images}' 2>&1) ||
-        inconclusive "$applied"
-    [ "$applied" = "$POOLDECK_FLANNEL_IMAGES" ] || unsatisfied 'Flannel is not installed with the configured images'
+    applied=$(k -n kube-flannel get daemonset kube-flannel-ds --ignore-not-found \
+        -o 'jsonpath={.metadata.annotations.pooldeck/images}|{.spec.template.metadata.annotations.pooldeck/routing}' 2>&1) || inconclusive "$applied"
+    [ "$applied" = "$POOLDECK_FLANNEL_IMAGES|$POOLDECK_FLANNEL_ROUTING" ] || unsatisfied 'Flannel is not installed with the configured images and routing'
 }
 
 apply() {

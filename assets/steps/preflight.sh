@@ -32,6 +32,7 @@ list_findings() {
         check_kubernetes_files
         check_other_installers
         check_interfaces
+        ! has_local_volumes || blocker kubernetes-files "$LOCAL_VOLUMES has the volumes of an earlier pool" 'move or delete them'
         check_ports
     }
     wait

@@ -21,6 +21,8 @@ with_timeout() {
     shift
     has "$1" && timeout -k 1 "$limit" "$@" 2>/dev/null </dev/null
 }
+# Like with_timeout, but also returns if the command hangs in a device driver, where no signal ends it.
+query_device() { { with_timeout "$@" & } 2>/dev/null | timeout $(($1 + 1)) cat; }
 first_line() { if [ -r "$1" ]; then IFS= read -r line <"$1"; printf %s "${line:-}"; fi 2>/dev/null; }
 
 host_facts() {
@@ -62,6 +64,94 @@ cores() {
     count=0
     for range in $(printf %s "$online" | tr , ' '); do count=$((count + ${range#*-} - ${range%-*} + 1)); done
     printf %s "$count"
+}
+
+# PCI classes: 03 is a display controller and 12 an accelerator. Vendors: 10de is NVIDIA and 1002 is AMD.
+gpus() {
+    smi=$(query_device 3 nvidia-smi --query-gpu=pci.bus_id,memory.total --format=csv,noheader,nounits)
+    for class in $(grep -ls '^0x\(03\|12\)' /sys/bus/pci/devices/*/class); do
+        dir=${class%/*} driver=$(readlink "${class%/*}/driver") bytes='' model=''
+        slot=${dir##*/} driver=${driver##*/} id=$(first_line "$dir/vendor")
+        # Passed through to a virtual machine, or a virtual function of another GPU.
+        [ "$driver" != vfio-pci ] && [ ! -e "$dir/physfn" ] || continue
+        case $id in
+            0x10de)
+                vendor=nvidia
+                model=$(sed -n 's/^Model:[[:space:]]*//p' "/proc/driver/nvidia/gpus/$slot/information" 2>/dev/null)
+                mib=$(printf '%s\n' "$smi" | sed -n "s/^0*$slot, *\([0-9]*\)$/\1/Ip")
+                [ -z "$mib" ] || bytes=$((mib * 1048576))
+                ;;
+            0x1002)
+                vendor=amd model=$(first_line "$dir/product_name") bytes=$(first_line "$dir/mem_info_vram_total")
+                # Integrated graphics and the video chips of old servers are VGA devices with little memory.
+                [ "$(first_line "$class")" != 0x030000 ] || [ "${bytes:-0}" -gt 4000000000 ] || continue
+                ;;
+            *) continue ;;
+        esac
+        device=$(first_line "$dir/device")
+        [ -n "$model" ] || model=$(sed -n "/^${id#0x} /,/^[0-9a-f]/s/^\t${device#0x}  *//p" /usr/share/misc/pci.ids /usr/share/hwdata/pci.ids 2>/dev/null | head -n 1)
+        emit gpu "$vendor ${driver:--} ${bytes:--} ${model:-${id#0x}:${device#0x}}"
+    done
+    ! has nvidia-ctk || emit nvidia_toolkit 1
+}
+devices() {
+    emit cpu_model "$(sed -n '/^model name/{s/^[^:]*: *//p;q}' /proc/cpuinfo)"
+    gpus
+    for dir in /sys/block/*; do
+        # Hidden devices are the paths of a multipath NVMe namespace.
+        [ -e "$dir/device" ] && [ "$(cat "$dir/removable" "$dir/hidden" 2>/dev/null | tr -d '0\n')" = '' ] || continue
+        case ${dir##*/}:$(first_line "$dir/queue/rotational") in
+            nvme*) kind=nvme ;;
+            *:0) kind=ssd ;;
+            *) kind=hdd ;;
+        esac
+        emit disk "${dir##*/} $kind $(first_line "$dir/size")"
+    done
+    set -- /var/lib/pooldeck-volumes/pvc-*
+    [ ! -e "$1" ] || emit local_volumes "$# $(printf '%s\n' "$@" | sed 's|.*/||; 3q' | xargs -d '\n')"
+    for dir in /sys/class/net/*; do
+        # Virtual interfaces report arbitrary speeds.
+        [ ! -e "$dir/device" ] && [ ! -e "$dir/bonding" ] || emit link_speed "$(first_line "$dir/speed")"
+    done
+}
+hardware_health() {
+    for dir in /sys/block/md*/md; do
+        [ ! -e "$dir/degraded" ] || emit raid "$(basename "${dir%/md}") $(first_line "$dir/degraded") $(first_line "$dir/sync_action")"
+    done
+    for dir in /sys/devices/system/edac/mc/mc*; do
+        [ ! -e "$dir/ue_count" ] || emit ecc "$(first_line "$dir/ue_count") $(first_line "$dir/ce_count")"
+    done
+    for dir in /etc /var/lib /var/lib/containerd /var/lib/kubelet /var/lib/etcd; do
+        with_timeout 2 findmnt -n -o OPTIONS,TARGET -T "$dir" | tail -n 1
+    done | sed -n 's/^\(.*,\)\?\(emergency_\)\?ro\(,[^ ]*\)\?  *//p' | sort -u | while read -r dir; do emit read_only "$dir"; done
+    # In parallel, because a failing disk can take seconds. `-n standby` leaves sleeping disks alone.
+    with_timeout 2 smartctl --scan | head -n 128 | {
+        while read -r device _ type _; do
+            # `--scan` reports SATA disks as `scsi`, with which smartctl would omit their attributes.
+            [ "$type" != scsi ] || type=auto
+            case $type in *,*) name=$device:$type ;; *) name=$device ;; esac
+            query_device 3 smartctl --json=g -n standby -H -A -l error -d "$type" "$device" | smart_summary "$name" &
+        done
+        wait
+    }
+}
+# smart_summary NAME: condenses the `json.PATH = VALUE;` lines of `smartctl --json=g` to one line of NAME=VALUE words.
+smart_summary() {
+    awk -F ' = ' -v name="$1" '
+        { sub(/;$/, "", $2); gsub(/[" ]/, "", $2); count = split($1, path, "."); last = path[count] }
+        $1 == "json.smart_status.passed" { out = out " passed=" $2 }
+        $1 ~ /^json.nvme_smart_health_information_log.(critical_warning|media_errors|percentage_used)$/ { out = out " " last "=" $2 }
+        $1 == "json.scsi_grown_defect_list" { out = out " grown_defects=" $2 }
+        path[2] == "scsi_error_counter_log" && last == "total_uncorrected_errors" { out = out " uncorrected=" $2 }
+        path[2] == "ata_smart_attributes" && count == 4 && last == "id" { id[path[3]] = $2 }
+        path[2] == "ata_smart_attributes" && count == 4 && last == "name" { label[path[3]] = $2 }
+        path[2] == "ata_smart_attributes" && path[4] == "raw" && last == "value" { raw[path[3]] = $2 }
+        END {
+            # Some SSDs use 197 and 198 for harmless counters, which smartctl names differently.
+            for (row in id) if (id[row] label[row] ~ /^((5|187)([^0-9]|$)|197Current_Pending_Sector|198Offline_Uncorrectable)/) out = out " ata_" id[row] "=" raw[row]
+            if (NR == 0) out = " timeout=1"
+            if (out != "") print "smart=" name out
+        }'
 }
 
 network() {
@@ -246,6 +336,8 @@ expiries() {
 probe() {
     printf 'pooldeck-probe-1\n'
     host_facts
+    devices
+    hardware_health
     network
     software
     listeners

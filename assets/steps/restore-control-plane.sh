@@ -68,13 +68,16 @@ install_control_plane() {
     phase control-plane all
 }
 
-# A Node that was a control plane in the backup keeps its taints, which the operator may have removed.
+# A Node that was a control plane in the backup keeps its taints, which the operator may have removed. Another gets
+# kubeadm's taint, unless the pool runs workloads on its control planes (POOLDECK_SCHEDULABLE=1).
 mark_node() {
     role=node-role.kubernetes.io/control-plane
     marked=$(k_local get nodes -l "$role" --field-selector "metadata.name=$POOLDECK_SERVER" -o name) && {
-        [ -n "$marked" ] || {
+        if [ -z "$marked" ] && [ "${POOLDECK_SCHEDULABLE:-}" = 1 ]; then
+            k_local label node "$POOLDECK_SERVER" --overwrite "$role="
+        elif [ -z "$marked" ]; then
             k_local taint node "$POOLDECK_SERVER" --overwrite "$role:NoSchedule" &&
                 k_local label node "$POOLDECK_SERVER" --overwrite "$role=" node.kubernetes.io/exclude-from-external-load-balancers=
-        }
+        fi
     } || retry_later 'failed to mark the node as a control plane'
 }

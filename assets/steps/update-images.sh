@@ -18,9 +18,9 @@ moved_image() {
 # unfinished_pods NAMESPACE KIND/NAME SELECTOR: prints `POD [REASON...]` for each pod on ready_nodes that is outdated or not Ready.
 # `kubectl rollout status` would also wait for pods on other nodes, and for a CoreDNS replica that cannot be scheduled.
 unfinished_pods() {
-    wanted=$(k -n "$1" get "$2" --ignore-not-found -o 'jsonpath={.spec.template.spec.initContainers[*].image} {.spec.template.spec.containers[*].image}') || return
+    wanted=$(k -n "$1" get "$2" --ignore-not-found -o 'jsonpath={.spec.template.spec.initContainers[*].image} {.spec.template.spec.containers[*].image} {.spec.template.metadata.annotations.pooldeck/routing}') || return
     [ -n "$wanted" ] || return 0
-    fields='{.metadata.name}|{.spec.nodeName}|{.spec.initContainers[*].image} {.spec.containers[*].image}|{.status.conditions[?(@.type=="Ready")].status}'
+    fields='{.metadata.name}|{.spec.nodeName}|{.spec.initContainers[*].image} {.spec.containers[*].image} {.metadata.annotations.pooldeck/routing}|{.status.conditions[?(@.type=="Ready")].status}'
     reasons='{.status.initContainerStatuses[*].state.waiting.reason} {.status.containerStatuses[*].state.waiting.reason}'
     pods=$(k -n "$1" get pods -l "$3" --field-selector 'status.phase!=Failed,status.phase!=Succeeded' -o "jsonpath={range .items[*]}$fields|$reasons{\"\\n\"}{end}") || return
     say "$pods" | awk -F '|' -v nodes=" $ready_nodes " -v wanted="$wanted" '$2 != "" && index(nodes, " " $2 " ") && ($3 != wanted || $4 != "True") {print $1, $5}'

@@ -218,9 +218,11 @@ impl Metrics {
             let used = token.usage(&snapshot.fleet);
             let cores = ("token_quota_cores", "A token's core quota");
             let memory = ("token_quota_memory_bytes", "A token's memory quota");
+            let gpus = ("token_quota_gpus", "A token's GPU quota");
             for (metric, limit, used) in [
                 (cores, token.quota.cores.into(), used.cores.into()),
                 (memory, token.quota.memory.0, used.memory.0),
+                (gpus, token.quota.gpus.into(), used.gpus.into()),
             ] {
                 if limit > 0 {
                     self.add(metric, &[name, ("kind", "limit")], float(limit));

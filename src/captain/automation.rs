@@ -92,7 +92,8 @@ fn due_actions(scanner: &Scanner) -> impl Iterator<Item = (&Decision, &Automatic
         .filter_map(|it| Some((it, it.verdict.action.as_ref()?)))
 }
 
-/// Returns the command for an action. The pool's `auto` mode stands in for the operator's typed confirmation.
+/// Returns the command for an action. The pool's `auto` mode stands in for the operator's typed confirmation,
+/// except to delete volumes.
 fn command_for(
     state: &ControllerState,
     action: &AutomaticChange,
@@ -116,7 +117,8 @@ fn command_for(
                 now,
                 &state.site,
             )
-            .ok()?;
+            .ok()
+            .filter(|it| !it.deletes_local_volumes())?;
             let typed = match &plan.summary.confirm {
                 Confirmation::Yes => None,
                 Confirmation::TypeName { name, .. } => Some(name.clone()),

@@ -26,9 +26,9 @@ use crate::{
         probe::{self, Sample},
     },
     model::{
-        BootId, ClusterStatus, ConnectErrorKind, Diagnostic, ErrorKind, MachineId, NodeStatus,
-        PreflightReport, Repos, RunId, Script, ScriptVerb, Server, ServerName, ServerStatus,
-        SshAccess, Usage,
+        BootId, ClusterStatus, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware,
+        MachineId, NodeStatus, PreflightReport, Repos, RunId, Script, ScriptVerb, Server,
+        ServerName, ServerStatus, SshAccess, Usage,
         connect::ConnectStage,
         discovery::{DiscoveredCluster, Discovery},
     },
@@ -71,7 +71,7 @@ struct ProbeReport {
     output: ProbeOutput,
     /// From sending the probe until `output` arrived, for computing clock skew.
     round_trip: Range<Timestamp>,
-    allowed_services: Vec<String>,
+    settings: ProbeSettings,
     /// `None` if preflight was not due.
     preflight: Option<PreflightReport>,
     /// `None` unless it was requested and the server is a control plane.
@@ -84,7 +84,25 @@ struct Baseline {
     at: Timestamp,
     boot: Option<BootId>,
     fingerprint: String,
+    settings: ProbeSettings,
+}
+
+/// The inventory variables that determine how a probe's output is interpreted.
+#[derive(Debug, Clone, PartialEq)]
+struct ProbeSettings {
     allowed_services: Vec<String>,
+    expected: ExpectedHardware,
+    ignores_gpus: bool,
+}
+
+impl ProbeSettings {
+    fn of(server: &Server) -> Self {
+        Self {
+            allowed_services: server.allowed_services.clone(),
+            expected: server.expected,
+            ignores_gpus: server.ignores_gpus,
+        }
+    }
 }
 
 /// Decides whether a probe follows a sample.
@@ -407,7 +425,7 @@ impl<T: Transport> Prober<T> {
             // Only a probe can clear an error, because a sample checks neither sudo nor the machine ID.
             status.is_some_and(|status| status.error.is_none())
                 && last.is_some_and(|(_, access)| *access == server.access)
-                && it.allowed_services == server.allowed_services
+                && it.settings == ProbeSettings::of(server)
                 && is_within(it.at, probe_interval(name), now)
                 && !self.is_superseded(state, name, it.at, now)
         };
@@ -441,7 +459,7 @@ impl<T: Transport> Prober<T> {
                 at: sent,
                 boot: sample.boot.clone(),
                 fingerprint: sample.fingerprint.clone(),
-                allowed_services: probe.allowed_services.clone(),
+                settings: probe.settings.clone(),
             };
             self.baselines.insert(server.clone(), baseline);
         }
@@ -526,7 +544,7 @@ async fn run_probe(
         discovery,
         output,
         round_trip: sent..received,
-        allowed_services: server.allowed_services.clone(),
+        settings: ProbeSettings::of(server),
         preflight,
     })
 }
@@ -643,7 +661,15 @@ fn merge_report(
     let Range { start, end } = report.round_trip;
     let (mut facts, usage) = probe::parse(&report.output.text, end)
         .map_err(|error| TransportError::new(ConnectErrorKind::InvalidResponse, error.into()))?;
-    facts.ignore_services(&report.allowed_services);
+    facts.ignore_services(&report.settings.allowed_services);
+    let mut expected = report.settings.expected;
+    if report.settings.ignores_gpus {
+        facts.ignore_gpus();
+        expected.gpus = Some(0);
+    }
+    if let Some(earlier) = &status.facts {
+        facts.detect_missing_hardware(earlier, expected);
+    }
     // The server read its clock at some point of the round trip. A slow probe is not clock skew.
     let delay = end.duration_since(start).as_secs_f64().max(0.0);
     facts.clock_ahead += (-facts.clock_ahead).clamp(0.0, delay);

@@ -449,8 +449,8 @@ impl ControllerState {
             return Ok(());
         };
         let differs = |stored: Capacity| {
-            let (stored, memory) = (stored.cores, stored.memory.0);
-            stored != probed.cores
+            let memory = stored.memory.0;
+            (stored.cores, stored.gpus) != (probed.cores, probed.gpus)
                 || memory / 100 * MEMORY_TOLERANCE_PERCENT < memory.abs_diff(probed.memory.0)
         };
         let is_busy = || pool.members.keys().any(|it| fleet.busy.contains_key(it));

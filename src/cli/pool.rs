@@ -23,6 +23,7 @@ use crate::{
         FleetStatus, PoolRow, ResourceTotals, Total, addons, automation, backups,
         certificate_expiries,
         format::{amount, exact_age},
+        hardware,
     },
 };
 
@@ -105,17 +106,20 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
         ("REQ", Right),
         ("ALLOC", Right),
         ("TOTAL", Right),
+        (if status.has_gpus() { "GPU REQ" } else { "" }, Right),
+        (if status.has_gpus() { "TOTAL" } else { "" }, Right),
     ];
     let mut rows: Vec<_> = status.pools.iter().map(pool_cells).collect();
     rows.push(spare_cells(&status));
     ctx.print_all(table(heading, &rows))
 }
 
-fn pool_cells(row: &PoolRow) -> [String; 14] {
+fn pool_cells(row: &PoolRow) -> [String; 16] {
     let [cpu_used, cpu_requested, cpu_allocatable, cpu_capacity] =
         totals(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE);
     let [used, requested, allocatable, capacity] =
         totals(row.usage.memory, &row.memory, BYTES_PER_GIB);
+    let [_, gpus_requested, _, gpus] = totals(None, &row.gpus.unwrap_or_default(), 1);
     [
         row.name.to_string(),
         or_dash(row.env.as_ref()),
@@ -135,10 +139,12 @@ fn pool_cells(row: &PoolRow) -> [String; 14] {
         requested,
         allocatable,
         capacity,
+        gpus_requested,
+        gpus,
     ]
 }
 
-fn spare_cells(status: &FleetStatus) -> [String; 14] {
+fn spare_cells(status: &FleetStatus) -> [String; 16] {
     let spares: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
     let capacity = status.capacity(&spares);
     let servers = count(spares.len(), "server");
@@ -155,6 +161,7 @@ fn spare_cells(status: &FleetStatus) -> [String; 14] {
         2 => servers.clone(),
         9 => sum(capacity.cores.to_string()),
         13 => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
+        15 => sum(capacity.gpus.to_string()),
         _ => String::new(),
     })
 }
@@ -222,6 +229,11 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         field("Last backup", backup_text(&row.backup, now)),
         field("Backups", BackupSettings::describe(pool.backups.as_ref())),
     ]);
+    lines.extend(
+        hardware::pool_fields(pool, row)
+            .into_iter()
+            .map(|(label, text)| field(label, text)),
+    );
     if let Some(cluster) = status.cluster(name, now).filter(|it| it.pending > 0) {
         lines.push(field("Pending pods", PendingCauses::of(cluster)));
     }

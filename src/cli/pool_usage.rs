@@ -139,9 +139,13 @@ fn resources(report: &UsageReport, max_groups: usize) -> Vec<String> {
             row.current_text(Metric::MemoryUsed),
             average(Metric::MemoryUsed),
             row.current_text(Metric::MemoryRequested),
+            row.current_text(Metric::StorageUsed),
             row.current_text(Metric::StorageRequested),
+            row.current_text(Metric::GpuRequested),
+            average(Metric::GpuRequested),
         ]
     };
+    let has_gpus = report.total.has_gpus();
     let name = report.heading().to_uppercase();
     let average = format!("AVG {}", report.range.label());
     let heading = [
@@ -153,7 +157,10 @@ fn resources(report: &UsageReport, max_groups: usize) -> Vec<String> {
         ("GiB USED", Right),
         (average.as_str(), Right),
         ("REQ", Right),
-        ("PVC GiB", Right),
+        ("PVC USED", Right),
+        ("REQ", Right),
+        (if has_gpus { "GPUs" } else { "" }, Right),
+        (if has_gpus { &average } else { "" }, Right),
     ];
     let rows: Vec<_> = report.rows().take(max_groups).map(cells).collect();
     with_remainder(table(heading, &rows), report.rows().count())

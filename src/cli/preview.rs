@@ -157,9 +157,10 @@ fn members(changes: &[MemberChange]) -> Vec<String> {
     for it in changes {
         let cores = count(it.capacity.cores as usize, "core");
         let kind = format!(
-            "{}, {cores}, {}{}",
+            "{}, {cores}, {}{}{}",
             it.role,
             it.capacity.memory,
+            it.capacity.gpu_suffix(),
             it.origin_suffix()
         );
         match groups.iter_mut().find(|(other, _)| *other == kind) {

@@ -15,7 +15,7 @@ use crate::{
     client,
     json::{ServerCheckJson, ServerDetailJson, ServerListJson},
     model::{Bytes, Facts, PreflightFinding, Server, ServerName, ServerState, plural::count},
-    status::{FleetStatus, ServerRow, format::exact_age, power::describe_bmc, runbook},
+    status::{FleetStatus, ServerRow, format::exact_age, hardware, power::describe_bmc, runbook},
     store::command::CommandKind,
 };
 
@@ -49,6 +49,8 @@ fn print_list<'r>(
 }
 
 pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestamp) -> Vec<String> {
+    let rows: Vec<_> = rows.collect();
+    let has_gpus = rows.iter().any(|it| it.gpus().is_some());
     let heading = [
         ("SERVER", Left),
         ("POOL", Left),
@@ -58,6 +60,7 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
         ("CPU%", Right),
         ("GiB", Right),
         ("USED", Right),
+        (if has_gpus { "GPUs" } else { "" }, Right),
         ("ZONE", Left),
         ("OS", Left),
         ("LAST SEEN", Right),
@@ -75,12 +78,13 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
             percent(row.usage.cpu),
             or_dash(row.capacity.map(|capacity| gib(capacity.memory))),
             or_dash(row.usage.memory.map(|it| gib(Bytes(it.used)))),
+            or_dash(row.gpus()),
             or_dash(row.zone.as_ref()),
             row.os.clone(),
             or_dash(row.last_seen.map(|at| exact_age(at, now))),
         ]
     };
-    table(heading, &rows.map(cells).collect::<Vec<_>>())
+    table(heading, &rows.into_iter().map(cells).collect::<Vec<_>>())
 }
 
 fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
@@ -169,7 +173,11 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     );
     lines.extend(run::recent(status.runs_on(name), now));
     match facts {
-        Some(facts) => lines.extend(fact_lines(facts)),
+        Some(facts) => {
+            lines.extend(fact_lines(facts));
+            let devices = hardware::server_fields(fleet.servers.get(name), facts);
+            lines.extend(devices.into_iter().map(|(label, text)| field(label, text)));
+        }
         None => lines.push(field(
             "Probe",
             format!("no data yet; run `pooldeck server check {name}`"),

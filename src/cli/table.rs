@@ -13,7 +13,8 @@ pub enum Align {
     Right,
 }
 
-/// Renders the heading and rows, with two spaces between columns. Empty cells become `-`.
+/// Renders the heading and rows, with two spaces between columns. Empty cells become `-`. A
+/// column with an empty heading is omitted.
 pub fn table<const N: usize>(heading: [(&str, Align); N], rows: &[[String; N]]) -> Vec<String> {
     let widths: [usize; N] = std::array::from_fn(|column| {
         let cells = rows.iter().map(|row| cell_text(&row[column]).width());
@@ -21,7 +22,8 @@ pub fn table<const N: usize>(heading: [(&str, Align); N], rows: &[[String; N]]) 
     });
     let line = |cells: [&str; N]| {
         let mut text = String::new();
-        for (column, cell) in cells.into_iter().enumerate() {
+        let cells = cells.into_iter().enumerate();
+        for (column, cell) in cells.filter(|(column, _)| !heading[*column].0.is_empty()) {
             let gap = " ".repeat(widths[column].saturating_sub(cell.width()));
             match heading[column].1 {
                 Align::Left => text.extend([cell, &gap]),

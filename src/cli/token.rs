@@ -51,6 +51,9 @@ pub struct CreateTokenArgs {
     /// Most memory that these pools may have in total, such as 256GiB
     #[arg(long, value_name = "SIZE")]
     quota_memory: Option<Bytes>,
+    /// Most GPUs that these pools may have in total [default: none, if there is another quota]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    quota_gpus: Option<u32>,
     /// Time until the token expires
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_duration)]
     ttl: SignedDuration,
@@ -82,7 +85,8 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
         quota: Capacity::new(
             args.quota_cores.unwrap_or_default(),
             args.quota_memory.unwrap_or_default(),
-        ),
+        )
+        .with_gpus(args.quota_gpus.unwrap_or_default()),
         expires: ctx.now() + args.ttl,
         sha256: Token::digest(&secret),
     };

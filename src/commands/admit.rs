@@ -126,6 +126,10 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
 
 /// Reads the records that a direct command depends on.
 fn read_state(store: &dyn Store, command: &Command) -> Result<Snapshot, StoreError> {
+    // Selectors are matched against the probed hardware.
+    if matches!(command.kind, CommandKind::SetPool(_)) {
+        return Snapshot::read(store);
+    }
     if !matches!(command.kind, CommandKind::Stop { .. }) || command.by.token().is_some() {
         return Snapshot::read_durable(store);
     }

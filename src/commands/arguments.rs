@@ -13,6 +13,7 @@ use crate::{
         Bytes, Capacity, Cni, Diagnostic, ErrorKind, FleetSettingsUpdate, Note, PoolName,
         PoolUpdate, RunId, ServerName, SizeChange,
         addon::{AddonName, Assignment},
+        labels::PoolScheduling,
         name::TokenName,
         note::parse_expiry,
         power::PowerAction,
@@ -91,6 +92,9 @@ pub struct Create {
     /// Minimum total memory of the workers, such as 192GiB
     #[arg(long, value_name = "SIZE")]
     memory: Option<Bytes>,
+    /// Minimum total GPUs of the workers
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    gpus: u32,
     /// Number of control planes: 1, 3 or 5 [default: the fewest that include the named servers]
     #[arg(long, value_name = "N")]
     control_planes: Option<u8>,
@@ -113,6 +117,8 @@ pub struct Create {
     #[arg(long, value_enum, default_value_t)]
     cni: Cni,
     #[command(flatten)]
+    scheduling: PoolScheduling,
+    #[command(flatten)]
     endpoint: EndpointRequest,
     #[command(flatten)]
     addons: AddonSelection,
@@ -127,7 +133,9 @@ impl Arguments for Create {
         let fewest = ops::Create::control_planes_for(named.len());
         Ok(Intent::from(ops::Create {
             pool: self.pool.clone(),
-            desired: Capacity::new(self.cores, self.memory.unwrap_or_default()),
+            desired: Capacity::new(self.cores, self.memory.unwrap_or_default())
+                .with_gpus(self.gpus),
+            scheduling: self.scheduling.clone(),
             control_planes: self.control_planes.unwrap_or(fewest),
             control_plane_servers: named,
             version: self.version.clone(),
@@ -144,7 +152,7 @@ impl Arguments for Create {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["cores", "memory", "control_planes", "add", "remove"]))]
+#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["cores", "memory", "gpus", "control_planes", "add", "remove"]))]
 pub struct Resize {
     /// Pool name
     #[arg(value_name = "NAME")]
@@ -155,8 +163,11 @@ pub struct Resize {
     /// Total memory of the workers, or a change such as +64GiB
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     memory: Option<SizeChange<Bytes>>,
+    /// Total GPUs of the workers, or a change such as +2
+    #[arg(long, value_name = "N", allow_hyphen_values = true)]
+    gpus: Option<SizeChange<u32>>,
     /// Number of control planes: 1, 3 or 5; --add and --remove then name control planes
-    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "shrink", "accept_less", "if_blocked"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "gpus", "shrink", "accept_less", "if_blocked"])]
     control_planes: Option<u8>,
     /// Servers to add
     #[arg(long, value_name = "SERVER", num_args = 1..)]
@@ -192,6 +203,7 @@ impl Arguments for Resize {
             pool,
             cores: self.cores,
             memory: self.memory,
+            gpus: self.gpus,
             add,
             remove,
             shrink: self.shrink,

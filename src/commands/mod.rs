@@ -52,7 +52,6 @@ pub struct State<'a> {
 
 /// What a command asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "one value exists at a time")]
 pub enum Intent {
     /// A run. The client plans it and submits the plan as [`CommandKind::Confirm`].
     Run(Request),

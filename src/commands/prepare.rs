@@ -9,9 +9,9 @@ use super::{
     runs,
 };
 use crate::{
-    model::{Actor, Diagnostic, RunId, token::TokenRole, vm::VmCommand},
+    model::{Actor, Diagnostic, Pool, PoolUpdate, Role, RunId, token::TokenRole, vm::VmCommand},
     ops::Plan,
-    plan::{Confirmation, Site},
+    plan::{Confirmation, Site, format},
     run::EventKind,
     status::{
         power::{PowerPreview, describe_bmc},
@@ -104,6 +104,9 @@ pub(super) fn prepare(
         | CommandKind::CollectLogs(_) => return Ok((preview_job(snapshot, kind, now)?, Work::Job)),
         CommandKind::SetPool(update) => {
             let pool = super::find_pool(snapshot, &update.pool)?;
+            preview
+                .warnings
+                .extend(check_selectors(snapshot, pool, update)?);
             let removes_safeguard = update.unprotected && pool.protected
                 || update.backups.no_backups && pool.backups.is_some();
             if let Some(risk) = update.risk().filter(|_| removes_safeguard) {
@@ -176,6 +179,34 @@ pub(super) fn prepare(
         }
     };
     Ok((preview, Work::Write(writer.commit, message)))
+}
+
+/// Fails if a new selector matches no server, and returns a warning for each that members do not match.
+fn check_selectors(
+    snapshot: &Snapshot,
+    pool: &Pool,
+    update: &PoolUpdate,
+) -> Result<Vec<String>, Diagnostic> {
+    let Snapshot {
+        fleet, observed, ..
+    } = snapshot;
+    let mut warnings = Vec::new();
+    for (role, selector) in [
+        (Role::Worker, &update.selector),
+        (Role::ControlPlane, &update.control_plane_selector),
+    ] {
+        let Some(selector) = selector else { continue };
+        selector.require_match(fleet, observed)?;
+        let members = pool
+            .with_role(role)
+            .filter_map(|(name, _)| fleet.servers.get(name));
+        let others = members.filter(|it| !selector.matches(it, observed.facts(&it.name)));
+        let names = format::list(others.map(|it| &it.name), 8);
+        warnings.extend((!names.is_empty()).then(|| {
+            format!("these members do not match `{selector}`, but stay in the pool: {names}")
+        }));
+    }
+    Ok(warnings)
 }
 
 fn preview_job(

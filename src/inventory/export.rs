@@ -175,6 +175,19 @@ fn vars(server: &Server) -> BTreeMap<&'static str, Value> {
         "pooldeck_labels",
         (!server.labels.is_empty()).then(|| json!(server.labels)),
     );
+    let taints: Vec<_> = server.taints.iter().map(ToString::to_string).collect();
+    put(
+        "pooldeck_taints",
+        (!taints.is_empty()).then(|| json!(taints)),
+    );
+    put(
+        "pooldeck_use_gpus",
+        server.ignores_gpus.then_some(Value::Bool(false)),
+    );
+    put(
+        "pooldeck_expect_gpus",
+        server.expected.gpus.map(|gpus| json!(gpus)),
+    );
     put(
         "pooldeck_allowed_services",
         (!server.allowed_services.is_empty()).then(|| json!(server.allowed_services)),

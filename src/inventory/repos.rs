@@ -69,6 +69,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
         ca_certificates: fields.get("ca_certificates", certificates),
         allow_cgroup_v1: fields.get("allow_cgroup_v1", boolean) == Some(true),
         node_networks: fields.get("node_networks", networks),
+        flannel_direct_routing: fields.get("flannel_direct_routing", boolean) == Some(true),
         cluster_configuration: fields.get("cluster_configuration", parse_overrides),
         kubelet_configuration: fields.get("kubelet_configuration", parse_overrides),
         kube_proxy_configuration: fields.get("kube_proxy_configuration", parse_overrides),

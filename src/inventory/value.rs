@@ -9,7 +9,11 @@ use super::{
     InventoryError,
     yaml::{YamlKey, YamlNode, YamlValue, is_template},
 };
-use crate::model::Bytes;
+use crate::model::{
+    Bytes,
+    labels::{self, is_label_key, is_label_value},
+    scheduling::Taint,
+};
 
 pub(super) type Errors = Vec<InventoryError>;
 
@@ -207,12 +211,14 @@ pub(super) fn labels(
     let mut labels = BTreeMap::new();
     for (label, node) in entries(key, node, errors)? {
         let value = text(&label.text, node, errors).unwrap_or_default();
-        let (prefix, name) = label.text.rsplit_once('/').unwrap_or(("", &label.text));
-        let prefix_valid = prefix.len() <= 253
-            && prefix
-                .bytes()
-                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-.".contains(&b));
-        if name.is_empty() || !is_label_value(name) || !prefix_valid {
+        if label.text.starts_with(labels::PREFIX) {
+            let message = format!("the label prefix `{}` is reserved", labels::PREFIX);
+            errors.push(InventoryError::new(
+                &label.at,
+                message,
+                "use another prefix, or none",
+            ));
+        } else if !is_label_key(&label.text) {
             errors.push(InventoryError::new(
                 &label.at,
                 format!("invalid Kubernetes label key `{}`", label.text),
@@ -225,6 +231,26 @@ pub(super) fn labels(
         }
     }
     Some(labels)
+}
+
+/// Reads a list of taints in kubectl's syntax.
+pub(super) fn taints(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Vec<Taint>> {
+    let mut taints: Vec<Taint> = Vec::new();
+    for item in super::repos::items(key, node, errors) {
+        match text(key, item, errors)?.parse::<Taint>() {
+            Err(error) => errors.push(InventoryError::from_diagnostic(&item.at, error)),
+            Ok(taint)
+                if taints
+                    .iter()
+                    .any(|it| (&it.key, &it.effect) == (&taint.key, &taint.effect)) =>
+            {
+                let message = format!("duplicate taint `{}:{}`", taint.key, taint.effect);
+                errors.push(InventoryError::new(&item.at, message, "remove one of them"));
+            }
+            Ok(taint) => taints.push(taint),
+        }
+    }
+    Some(taints)
 }
 
 /// Reads a list of process names, `PORT/tcp` and `PORT/udp`.
@@ -267,15 +293,6 @@ fn bad_label_value(value: &str, node: &YamlNode) -> Option<InventoryError> {
             "use at most 63 letters, digits, `-`, `_`, `.`, with a letter or digit at both ends",
         )
     })
-}
-
-fn is_label_value(text: &str) -> bool {
-    text.len() <= 63
-        && text
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
-        && !text.starts_with(['-', '_', '.'])
-        && !text.ends_with(['-', '_', '.'])
 }
 
 pub(super) fn duplicate_key(key: &YamlKey) -> InventoryError {

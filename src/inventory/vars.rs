@@ -13,10 +13,13 @@ use super::{
 };
 use crate::model::{ExpectedHardware, FileLocation, Server, ServerName, SshAccess};
 
-const POOLDECK_KEYS: [&str; 12] = [
+const POOLDECK_KEYS: [&str; 15] = [
     "pooldeck_use",
     "pooldeck_zone",
     "pooldeck_labels",
+    "pooldeck_taints",
+    "pooldeck_use_gpus",
+    "pooldeck_expect_gpus",
     "pooldeck_expect_cores",
     "pooldeck_expect_memory",
     "pooldeck_address",
@@ -171,7 +174,12 @@ impl Settings {
             labels: self
                 .get("pooldeck_labels", errors, value::labels)
                 .unwrap_or_default(),
+            taints: self
+                .get("pooldeck_taints", errors, value::taints)
+                .unwrap_or_default(),
+            ignores_gpus: self.get("pooldeck_use_gpus", errors, value::boolean) == Some(false),
             expected: ExpectedHardware {
+                gpus: self.get("pooldeck_expect_gpus", errors, value::number),
                 cores: self.get("pooldeck_expect_cores", errors, value::number),
                 memory: self.get("pooldeck_expect_memory", errors, value::bytes),
             },

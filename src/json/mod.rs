@@ -60,6 +60,9 @@ pub struct ErrorsJson {
 pub struct CapacityJson {
     cores: u32,
     memory_bytes: u64,
+    /// Omitted if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gpus: Option<u32>,
 }
 
 impl From<Capacity> for CapacityJson {
@@ -67,6 +70,7 @@ impl From<Capacity> for CapacityJson {
         Self {
             cores: capacity.cores,
             memory_bytes: capacity.memory.0,
+            gpus: Some(capacity.gpus).filter(|it| *it > 0),
         }
     }
 }
@@ -76,6 +80,8 @@ impl From<Capacity> for CapacityJson {
 struct DesiredJson {
     cores: Option<u32>,
     memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gpus: Option<u32>,
 }
 
 impl From<Capacity> for DesiredJson {
@@ -84,6 +90,7 @@ impl From<Capacity> for DesiredJson {
         Self {
             cores,
             memory_bytes: memory.map(|memory| memory.0),
+            gpus: Some(desired.gpus).filter(|it| *it > 0),
         }
     }
 }

@@ -53,6 +53,9 @@ struct PoolJson {
     workers: NodeCountJson,
     cpu_millicores: UsageJson,
     memory_bytes: UsageJson,
+    /// Omitted if the pool has none. Their actual use is not measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gpus: Option<UsageJson>,
     backup: Option<LastBackupJson>,
 }
 
@@ -72,6 +75,7 @@ impl From<&PoolRow> for PoolJson {
             },
             cpu_millicores: UsageJson::new(row.usage.cpu, &row.cpus),
             memory_bytes: UsageJson::new(row.usage.memory, &row.memory),
+            gpus: row.gpus.map(|it| UsageJson::new(None, &it)),
             backup: LastBackupJson::new(&row.backup),
         }
     }
@@ -144,6 +148,10 @@ impl LastBackupJson {
 
 /// Output of `pool show`.
 #[derive(Serialize, JsonSchema)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a pool"
+)]
 pub struct PoolDetailJson {
     #[serde(flatten)]
     summary: PoolJson,
@@ -163,6 +171,10 @@ pub struct PoolDetailJson {
     /// The faults of the pool, and then those of its members.
     faults: Vec<FaultJson>,
     protected: bool,
+    /// The label selector for new workers. Empty if any server may join.
+    selector: String,
+    control_plane_selector: String,
+    schedule_on_control_planes: bool,
     /// The label by which `pool usage --by label` groups.
     usage_label: String,
     automation: AutomationJson,
@@ -207,6 +219,9 @@ impl PoolDetailJson {
             faults: status.faults_of(row).map(Into::into).collect(),
             usage_label: pool.usage_label().to_owned(),
             protected: pool.protected,
+            selector: pool.scheduling.selector.to_string(),
+            control_plane_selector: pool.scheduling.control_plane_selector.to_string(),
+            schedule_on_control_planes: pool.scheduling.schedule_on_control_planes,
             automation: AutomationJson::new(&status.snapshot, pool, now),
             backup_schedule: BackupScheduleJson::new(status, pool),
             restore_test: backups::last_verification(status, pool).map(|(run, backup_at)| {

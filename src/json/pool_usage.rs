@@ -46,11 +46,16 @@ struct UsageGroupJson {
     pods: Option<u32>,
     /// Running pods without metrics. If there are any, used amounts are lower bounds.
     unmeasured_pods: Option<u32>,
+    /// Claims whose volume has not been measured. If there are any, used storage is a lower bound.
+    unmeasured_claims: Option<u32>,
     cpu_used_millicores: MetricJson,
     cpu_requested_millicores: MetricJson,
     memory_used_bytes: MetricJson,
     memory_requested_bytes: MetricJson,
+    storage_used_bytes: MetricJson,
     storage_requested_bytes: MetricJson,
+    /// In thousandths of a GPU, so that averages are exact enough.
+    gpu_requested_milli: MetricJson,
 }
 
 /// Current and past values of one quantity.
@@ -96,11 +101,14 @@ impl From<&GroupRow> for UsageGroupJson {
             name: row.name.clone(),
             pods: row.current.map(|it| it.pods),
             unmeasured_pods: row.current.map(|it| it.unmeasured_pods),
+            unmeasured_claims: row.current.map(|it| it.unmeasured_claims),
             cpu_used_millicores: metric(Metric::CpuUsed),
             cpu_requested_millicores: metric(Metric::CpuRequested),
             memory_used_bytes: metric(Metric::MemoryUsed),
             memory_requested_bytes: metric(Metric::MemoryRequested),
+            storage_used_bytes: metric(Metric::StorageUsed),
             storage_requested_bytes: metric(Metric::StorageRequested),
+            gpu_requested_milli: metric(Metric::GpuRequested),
         }
     }
 }

@@ -8,7 +8,10 @@ use super::{CapacityJson, power::BmcJson};
 use crate::{
     model::{
         Claim, ConnectError, ConnectErrorKind, Diagnostic, Facts, NodeStatus, Note, PendingCleanup,
-        PreflightFinding, Role, cluster_health::Pressure, usage::Ratio,
+        PreflightFinding, Role,
+        cluster_health::Pressure,
+        devices::{DiskKind, GpuVendor},
+        usage::Ratio,
     },
     status::{FleetStatus, ServerRow, runbook},
 };
@@ -199,6 +202,13 @@ struct FactsJson {
     boot_id: Option<String>,
     capacity: CapacityJson,
     sockets: u32,
+    cpu_model: Option<String>,
+    gpus: Vec<GpuJson>,
+    disks: Vec<DiskJson>,
+    /// Of the fastest network interface.
+    link_speed_mbps: Option<u32>,
+    /// An error is a fault for which the server should be replaced.
+    hardware_faults: Vec<PreflightFinding>,
     disk_total_bytes: u64,
     disk_free_bytes: u64,
     os: String,
@@ -224,14 +234,44 @@ struct FactsJson {
     reboot_required: bool,
 }
 
+#[derive(Serialize, JsonSchema)]
+struct GpuJson {
+    vendor: GpuVendor,
+    model: String,
+    memory_bytes: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DiskJson {
+    name: String,
+    kind: DiskKind,
+    size_bytes: u64,
+}
+
 impl From<&Facts> for FactsJson {
     fn from(facts: &Facts) -> Self {
+        let devices = &facts.devices;
+        let gpus = devices.gpus.iter().map(|it| GpuJson {
+            vendor: it.vendor,
+            model: it.model.clone(),
+            memory_bytes: it.memory.map(|it| it.0),
+        });
+        let disks = devices.disks.iter().map(|it| DiskJson {
+            name: it.name.clone(),
+            kind: it.kind,
+            size_bytes: it.size.0,
+        });
         Self {
             hostname: facts.hostname.clone(),
             machine_id: facts.machine.as_ref().map(ToString::to_string),
             boot_id: facts.boot.as_ref().map(ToString::to_string),
             capacity: facts.capacity.into(),
             sockets: facts.sockets,
+            cpu_model: devices.cpu_model.clone(),
+            gpus: gpus.collect(),
+            disks: disks.collect(),
+            link_speed_mbps: devices.link_speed,
+            hardware_faults: devices.faults.clone(),
             disk_total_bytes: facts.disk_total.0,
             disk_free_bytes: facts.disk_free.0,
             os: facts.os.clone(),

@@ -36,6 +36,8 @@ pub struct TokenJson {
     quota_cores: Option<u32>,
     /// `null` means unlimited.
     quota_memory_bytes: Option<u64>,
+    /// `null` means unlimited.
+    quota_gpus: Option<u32>,
     /// Total hardware of the pools in scope, including control planes.
     used: CapacityJson,
     expires: Timestamp,
@@ -50,6 +52,7 @@ impl TokenJson {
             pools: token.pools.iter().map(ToString::to_string).collect(),
             quota_cores: cores,
             quota_memory_bytes: memory.map(|it| it.0),
+            quota_gpus: token.has_quota().then_some(token.quota.gpus),
             used: token.usage(fleet).into(),
             expires: token.expires,
         }

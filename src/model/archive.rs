@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Capacity, Cni, Endpoint, FlannelRelease, Member, Pool, PoolName, ServerName, addon::Addons,
+    labels::PoolScheduling,
 };
 
 /// The archive's `pool.json`: the part of a pool's record that is needed to restore it.
@@ -30,6 +31,8 @@ pub struct ArchivedPool {
     /// Read them through [`super::addon::from_untrusted`].
     #[serde(default)]
     pub addons: Addons,
+    #[serde(default)]
+    pub scheduling: PoolScheduling,
     pub members: BTreeMap<ServerName, Member>,
 }
 
@@ -47,6 +50,7 @@ impl From<&Pool> for ArchivedPool {
             cni: pool.cni,
             flannel: pool.flannel,
             addons: pool.addons.clone(),
+            scheduling: pool.scheduling.clone(),
             members: pool.members.clone(),
         }
     }

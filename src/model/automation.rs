@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Bytes, Capacity, Diagnostic};
+use super::{Capacity, Diagnostic};
 
 /// A controller that starts runs by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
@@ -112,6 +112,8 @@ impl AutomationSettings {
         if !max.covers(min) {
             let message = if min.cores > max.cores {
                 format!("min-cores {} is above max-cores {}", min.cores, max.cores)
+            } else if min.gpus > max.gpus {
+                format!("min-gpus {} is above max-gpus {}", min.gpus, max.gpus)
             } else {
                 format!(
                     "min-memory {} is above max-memory {}",
@@ -154,8 +156,7 @@ impl AutomationSettings {
 
     /// Returns [`Self::max`] with the largest possible value in place of zero.
     pub fn upper_limit(&self) -> Capacity {
-        let (cores, memory) = self.max.constraints();
-        Capacity::new(cores.unwrap_or(u32::MAX), memory.unwrap_or(Bytes(u64::MAX)))
+        self.max.or_unlimited()
     }
 
     /// Returns whether the pool must be observed continuously. A heal proposal does not need that,
@@ -168,15 +169,8 @@ impl AutomationSettings {
 
     /// Formats the settings of one controller: `auto, after 5m`.
     pub fn describe(&self, automation: Automation) -> String {
-        let limit = |name: &str, capacity: Capacity| {
-            let (cores, memory) = capacity.constraints();
-            let parts: Vec<_> = cores
-                .map(|_| capacity.cpus())
-                .into_iter()
-                .chain(memory.map(|it| it.to_string()))
-                .collect();
-            (!parts.is_empty()).then(|| format!("{name} {}", parts.join(" and ")))
-        };
+        let limit =
+            |name: &str, capacity: Capacity| Some(format!("{name} {}", capacity.format_nonzero()?));
         let mut parts = Vec::new();
         match automation {
             Automation::AutoHeal => {

@@ -1,10 +1,10 @@
-//! CPU and memory quantities: arithmetic, parsing and formatting.
+//! CPU, memory and GPU quantities: arithmetic, parsing and formatting.
 
 use std::{fmt, iter::Sum, ops::Add, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Diagnostic, plural::count_formatted};
+use super::{Diagnostic, plural::count_formatted, scheduling::is_default};
 
 const GIB: u64 = 1 << 30;
 const UNITS: [(&str, u64); 8] = [
@@ -25,11 +25,79 @@ pub struct Capacity {
     pub cores: u32,
     /// `MemTotal` as reported by the kernel.
     pub memory: Bytes,
+    /// Physical GPUs of any vendor.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gpus: u32,
 }
 
 impl Capacity {
+    pub const UNLIMITED: Self = Self::new(u32::MAX, Bytes(u64::MAX)).with_gpus(u32::MAX);
+
+    /// Returns a capacity without GPUs.
     pub const fn new(cores: u32, memory: Bytes) -> Self {
-        Self { cores, memory }
+        Self {
+            cores,
+            memory,
+            gpus: 0,
+        }
+    }
+
+    #[must_use]
+    pub const fn with_gpus(self, gpus: u32) -> Self {
+        Self { gpus, ..self }
+    }
+
+    /// Returns the lower value of each dimension.
+    #[must_use]
+    pub fn min(self, other: Self) -> Self {
+        Self::new(self.cores.min(other.cores), self.memory.min(other.memory))
+            .with_gpus(self.gpus.min(other.gpus))
+    }
+
+    /// Returns the higher value of each dimension.
+    #[must_use]
+    pub fn max(self, other: Self) -> Self {
+        self + other.saturating_sub(self)
+    }
+
+    /// Interprets this as a limit, and replaces each zero with the largest possible value.
+    #[must_use]
+    pub fn or_unlimited(self) -> Self {
+        let (cores, memory) = self.constraints();
+        Self {
+            cores: cores.unwrap_or(u32::MAX),
+            memory: memory.unwrap_or(Bytes(u64::MAX)),
+            gpus: if self.gpus == 0 { u32::MAX } else { self.gpus },
+        }
+    }
+
+    /// Formats the GPU count, such as `2 GPUs`, or returns `None` if it is zero.
+    pub fn format_gpus(self) -> Option<String> {
+        (self.gpus > 0).then(|| count_formatted(&self.gpus.to_string(), "GPU"))
+    }
+
+    /// Returns `, 2 GPUs` for the end of a list of sizes, or an empty string without GPUs.
+    pub fn gpu_suffix(self) -> String {
+        self.format_gpus()
+            .map(|it| format!(", {it}"))
+            .unwrap_or_default()
+    }
+
+    /// Formats the dimensions that are not zero: `8 CPUs and 2 GPUs`. `None` if all are zero.
+    pub fn format_nonzero(self) -> Option<String> {
+        let (cores, memory) = self.constraints();
+        let parts = [
+            cores.map(|_| self.cpus()),
+            memory.map(|it| it.to_string()),
+            self.format_gpus(),
+        ];
+        let mut parts: Vec<_> = parts.into_iter().flatten().collect();
+        let last = parts.pop()?;
+        Some(if parts.is_empty() {
+            last
+        } else {
+            format!("{} and {last}", parts.join(", "))
+        })
     }
 
     /// Formats the core count: `1 CPU`, `24 CPUs`.
@@ -37,9 +105,9 @@ impl Capacity {
         count_formatted(&self.cores.to_string(), "CPU")
     }
 
-    /// Returns whether both cores and memory are at least `required`.
+    /// Returns whether every dimension is at least `required`.
     pub fn covers(self, required: Self) -> bool {
-        required.cores <= self.cores && required.memory <= self.memory
+        required.cores <= self.cores && required.memory <= self.memory && required.gpus <= self.gpus
     }
 
     /// Interprets this as a desired size, in which zero means unconstrained (`None`).
@@ -53,13 +121,14 @@ impl Capacity {
         let (cores, memory) = self.constraints();
         let cores = cores.map_or_else(|| "any CPUs".to_owned(), |_| self.cpus());
         let memory = memory.map_or_else(|| "any memory".to_owned(), |memory| memory.to_string());
-        format!("{cores}, {memory}")
+        format!("{cores}, {memory}{}", self.gpu_suffix())
     }
 
     pub fn saturating_sub(self, other: Self) -> Self {
         Self {
             cores: self.cores.saturating_sub(other.cores),
             memory: Bytes(self.memory.0.saturating_sub(other.memory.0)),
+            gpus: self.gpus.saturating_sub(other.gpus),
         }
     }
 }
@@ -70,6 +139,7 @@ impl Add for Capacity {
         Self {
             cores: self.cores.saturating_add(other.cores),
             memory: Bytes(self.memory.0.saturating_add(other.memory.0)),
+            gpus: self.gpus.saturating_add(other.gpus),
         }
     }
 }

@@ -18,6 +18,7 @@ pub mod cni;
 pub mod connect;
 pub mod control_plane;
 pub mod credentials;
+pub mod devices;
 pub mod discovery;
 pub mod drill;
 pub mod endpoint;
@@ -26,6 +27,7 @@ pub mod etcd;
 pub mod hardware_id;
 pub mod health;
 pub mod id;
+pub mod labels;
 pub mod logs;
 pub mod name;
 pub mod note;
@@ -85,7 +87,7 @@ pub use self::{
     name::{PoolName, ServerName},
     note::{Maintenance, Note},
     observed::{ClusterStatus, Facts, NodeStatus, Observed, ServerStatus, Usage},
-    pool::{Member, Pool, Role},
+    pool::{CONTROL_PLANE_RESERVE, Member, Pool, Role},
     pool_update::PoolUpdate,
     preflight::{MIN_DISK, PreflightFinding, PreflightReport},
     quarantine::Quarantine,

@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    addon::AddonObservations,
+    addon::{AddonObservations, Capability},
     backup::BackupStatus,
     capacity::{Bytes, Capacity},
     claim::Claim,
@@ -20,6 +20,7 @@ use super::{
     cni::Cni,
     connect::ConnectError,
     control_plane::Inspection,
+    devices::{Devices, count_gpus},
     discovery::Discovery,
     hardware_id::HardwareId,
     health::FaultOnset,
@@ -93,6 +94,27 @@ impl Observed {
             })
     }
 
+    /// Returns whether a GPU server that joins the pool would get a device plugin.
+    pub fn has_device_plugin(&self, pool: &Pool) -> bool {
+        // An operator's own plugin has no pod while the pool has no GPU node.
+        let is_plugin = |it: &PodTemplate| {
+            [
+                "nvidia-device-plugin",
+                "amdgpu-device-plugin",
+                "gpu-operator",
+            ]
+            .iter()
+            .any(|name| it.workload.name.contains(name))
+        };
+        pool.addons
+            .values()
+            .any(|it| it.provides.contains(&Capability::Gpu))
+            || self.pools.get(&pool.name).is_some_and(|cluster| {
+                cluster.nodes.values().any(|it| it.allocatable_gpus() > 0)
+                    || cluster.templates.iter().any(is_plugin)
+            })
+    }
+
     /// Returns the newest backup recorded on any of the pool's control planes.
     pub fn last_backup(&self, pool: &Pool) -> BackupStatus {
         let backup_of = |name| {
@@ -124,6 +146,11 @@ impl Observed {
             let facts = self.servers.get(*name).and_then(|it| it.facts.as_ref());
             facts.is_some_and(|it| it.external_ca)
         })
+    }
+
+    /// Returns the facts of the server's last successful probe, however old it is.
+    pub fn facts(&self, server: &ServerName) -> Option<&Facts> {
+        self.servers.get(server)?.facts.as_ref()
     }
 
     /// Returns the facts of a server whose last probe succeeded.
@@ -204,6 +231,7 @@ pub struct Facts {
     pub hardware: HardwareId,
     /// Zero cores or memory means unknown.
     pub capacity: Capacity,
+    pub devices: Devices,
     /// Number of CPU sockets.
     pub sockets: u32,
     /// Size of the file system that holds `/var/lib`.
@@ -422,6 +450,14 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// Returns the GPUs that the pods on `node` request.
+    pub fn requested_gpus(&self, node: &NodeStatus) -> u64 {
+        let pods = node.placed.iter().filter_map(|(id, count)| {
+            Some(count_gpus(&self.templates.get(*id)?.extended).saturating_mul((*count).into()))
+        });
+        pods.fold(0, u64::saturating_add)
+    }
+
     /// Returns the templates of the pods on `node`, with a count for each.
     pub fn pods_on<'a>(
         &'a self,
@@ -471,6 +507,9 @@ pub struct NodeStatus {
     pub labels: Labels,
     #[serde(skip_serializing_if = "is_default")]
     pub taints: Vec<Taint>,
+    /// The current labels (`KEY=VALUE`) and taints whose keys pooldeck has set, separated by spaces.
+    #[serde(skip_serializing_if = "is_default")]
+    pub managed: String,
     /// The pods on the node, with a count for each template.
     pub placed: Vec<(TemplateId, u32)>,
     /// Cluster Autoscaler's `scale-down-disabled` annotation.
@@ -506,6 +545,11 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Returns the GPUs that the node's device plugin advertises.
+    pub fn allocatable_gpus(&self) -> u64 {
+        count_gpus(&self.extended)
+    }
+
     /// Counts a pod in [`Self::placed`].
     pub fn place(&mut self, template: TemplateId) {
         match self.placed.binary_search_by_key(&template, |(id, _)| *id) {

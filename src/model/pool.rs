@@ -9,13 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::{
     AutomationSettings, BackupSettings, Diagnostic, ErrorKind,
     addon::{Addons, NodeRequirements},
-    capacity::Capacity,
+    capacity::{Bytes, Capacity},
     cni::{Cni, FlannelRelease},
     endpoint::{API_PORT, Endpoint, HostPort, VIP_PORT},
     id::MachineId,
+    labels::PoolScheduling,
     name::{PoolName, ServerName},
     pool_usage::DEFAULT_LABEL,
     repos::Repos,
+    scheduling::is_default,
 };
 
 /// A member's Kubernetes node role.
@@ -28,7 +30,18 @@ pub enum Role {
     Worker,
 }
 
+/// What a control plane that runs workloads keeps for etcd, the API server and the controllers.
+pub const CONTROL_PLANE_RESERVE: Capacity = Capacity::new(1, Bytes::gib(2));
+
 impl Role {
+    /// Returns the part of a server's hardware that workloads could use in this role.
+    pub fn usable(self, hardware: Capacity) -> Capacity {
+        match self {
+            Self::ControlPlane => hardware.saturating_sub(CONTROL_PLANE_RESERVE),
+            Self::Worker => hardware,
+        }
+    }
+
     /// Returns the name used in scripts, claims and JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -51,10 +64,12 @@ impl fmt::Display for Role {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
     pub name: PoolName,
-    /// Desired total capacity of the workers. Zero means unconstrained.
+    /// Desired [`Pool::capacity`]. Zero means unconstrained.
     pub desired: Capacity,
     /// Desired number of control planes. The members can differ after a failed run.
     pub control_planes: u8,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scheduling: PoolScheduling,
     pub endpoint: Endpoint,
     /// Whether the cluster was created outside pooldeck.
     pub adopted: bool,
@@ -211,10 +226,22 @@ impl Pool {
             .filter(move |(_, member)| member.role == role)
     }
 
-    /// Returns the total capacity of the workers.
+    /// Returns whether members with this role run workloads.
+    pub fn runs_workloads(&self, role: Role) -> bool {
+        role == Role::Worker || self.scheduling.schedule_on_control_planes
+    }
+
+    /// Returns the members that run workloads, with the capacity that each contributes.
+    pub fn workload_nodes(&self) -> impl Iterator<Item = (&ServerName, Capacity)> {
+        let members = self
+            .members
+            .iter()
+            .filter(|(_, it)| self.runs_workloads(it.role));
+        members.map(|(name, it)| (name, it.role.usable(it.capacity)))
+    }
+
+    /// Returns the total capacity for workloads.
     pub fn capacity(&self) -> Capacity {
-        self.with_role(Role::Worker)
-            .map(|(_, member)| member.capacity)
-            .sum()
+        self.workload_nodes().map(|(_, capacity)| capacity).sum()
     }
 }

@@ -10,6 +10,7 @@ use super::{
     AutomationMode, AutomationSettings, BackupLocation, BackupSettings, BackupTarget, Capacity,
     Diagnostic, Pool, PoolName, Recipient,
     automation::parse_duration,
+    labels::LabelSelector,
     pool_usage::parse_label_key,
     units::{Interval, Memory},
 };
@@ -33,6 +34,12 @@ pub struct PoolUpdate {
     /// Label of pods, volume claims or namespaces for `pool usage --by label` (initially team)
     #[arg(long, group = "change", value_name = "KEY", value_parser = parse_label_key)]
     pub usage_label: Option<String>,
+    /// Label selector that new workers must match; an empty value removes it
+    #[arg(long, group = "change", value_name = "SELECTOR")]
+    pub selector: Option<LabelSelector>,
+    /// Label selector that new control planes must match; an empty value removes it
+    #[arg(long, group = "change", value_name = "SELECTOR")]
+    pub control_plane_selector: Option<LabelSelector>,
     #[command(flatten)]
     pub automation: AutomationUpdate,
     #[command(flatten)]
@@ -48,6 +55,8 @@ impl PoolUpdate {
             protected: false,
             unprotected: false,
             usage_label: None,
+            selector: None,
+            control_plane_selector: None,
             automation: AutomationUpdate::default(),
             backups: BackupUpdate::default(),
         }
@@ -78,6 +87,12 @@ impl PoolUpdate {
         }
         if let Some(label) = &self.usage_label {
             pool.usage_label = Some(parse_label_key(label).map_err(|it| invalid(it.to_string()))?);
+        }
+        if let Some(selector) = &self.selector {
+            pool.scheduling.selector = selector.clone();
+        }
+        if let Some(selector) = &self.control_plane_selector {
+            pool.scheduling.control_plane_selector = selector.clone();
         }
         pool.protected = (pool.protected || self.protected) && !self.unprotected;
         pool.automation = self.automation.apply(pool.automation);
@@ -161,6 +176,14 @@ pub struct AutomationUpdate {
     /// Most worker memory that autoscaling grows to; 0 is unlimited
     #[arg(long, group = "change", value_name = "SIZE")]
     pub max_memory: Option<Memory>,
+    /// Fewest GPUs that autoscaling keeps
+    #[arg(long, group = "change", value_name = "N")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_gpus: Option<u32>,
+    /// Most GPUs that autoscaling grows to; 0 is unlimited
+    #[arg(long, group = "change", value_name = "N")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_gpus: Option<u32>,
     /// Grow to keep this share of CPU and memory unrequested (initially 0)
     #[arg(long, group = "change", value_name = "PERCENT", value_parser = parse_percent)]
     #[schemars(range(max = 80))]
@@ -198,6 +221,8 @@ impl AutomationUpdate {
             max_cores: changed!(max.cores),
             min_memory: changed!(min.memory).map(Memory),
             max_memory: changed!(max.memory).map(Memory),
+            min_gpus: changed!(min.gpus),
+            max_gpus: changed!(max.gpus),
             headroom: changed!(headroom),
             scale_down_utilization: changed!(scale_down_utilization),
             scale_down_unneeded_time: changed!(scale_down_unneeded_time).map(Interval),
@@ -216,11 +241,13 @@ impl AutomationUpdate {
             min: Capacity::new(
                 self.min_cores.unwrap_or(old.min.cores),
                 self.min_memory.map_or(old.min.memory, |it| it.0),
-            ),
+            )
+            .with_gpus(self.min_gpus.unwrap_or(old.min.gpus)),
             max: Capacity::new(
                 self.max_cores.unwrap_or(old.max.cores),
                 self.max_memory.map_or(old.max.memory, |it| it.0),
-            ),
+            )
+            .with_gpus(self.max_gpus.unwrap_or(old.max.gpus)),
             headroom: self.headroom.unwrap_or(old.headroom),
             scale_down_utilization: self
                 .scale_down_utilization

@@ -198,6 +198,8 @@ pub fn check_facts(facts: &Facts) -> Vec<PreflightFinding> {
             "check that /proc and /sys are mounted",
         ));
     }
+    found.extend(facts.devices.faults.iter().cloned());
+    found.extend(facts.devices.check_gpu_software());
     found.extend(check_os(&facts.os));
     let ahead = facts.clock_ahead;
     if ahead.abs() > MAX_CLOCK_SKEW_SECS {

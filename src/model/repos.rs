@@ -13,6 +13,7 @@ use super::{Diagnostic, credentials::Credentials, overrides::Overrides};
 /// A pool's sources and overrides. Serializes to the inventory's syntax, without defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Repos {
     /// Kubernetes version for new pools, such as `v1.37.3`.
     #[serde(skip_serializing_if = "is_default")]
@@ -71,6 +72,9 @@ pub struct Repos {
     /// of the enabled servers.
     #[serde(skip_serializing_if = "is_default")]
     pub node_networks: Vec<Ipv4Net>,
+    /// Flannel's `DirectRouting`: nodes in the same subnet exchange pod traffic without VXLAN.
+    #[serde(skip_serializing_if = "is_default")]
+    pub flannel_direct_routing: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_configuration: Overrides,
     #[serde(skip_serializing_if = "is_default")]

@@ -282,7 +282,7 @@ impl NodeAffinity {
     }
 }
 
-/// A `NoSchedule` or `NoExecute` taint.
+/// A taint of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Taint {
     pub key: String,

@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Diagnostic, Repos, SshOption, capacity::Bytes, name::ServerName, power::Bmc,
+    Diagnostic, Repos, SshOption, capacity::Bytes, name::ServerName, power::Bmc, scheduling::Taint,
     ssh_option::is_shell_safe,
 };
 
@@ -50,6 +50,12 @@ pub struct Server {
     pub zone: Option<String>,
     /// `pooldeck_labels`: Kubernetes node labels.
     pub labels: BTreeMap<String, String>,
+    /// `pooldeck_taints`: Kubernetes node taints.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub taints: Vec<Taint>,
+    /// `pooldeck_use_gpus: false`: the server counts as one without GPUs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_gpus: bool,
     /// `pooldeck_allowed_services`: listeners that do not make the server "in use", as process
     /// names, `PORT/tcp` or `PORT/udp`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -164,4 +170,7 @@ pub struct ExpectedHardware {
     pub cores: Option<u32>,
     /// `pooldeck_expect_memory`.
     pub memory: Option<Bytes>,
+    /// `pooldeck_expect_gpus`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<u32>,
 }

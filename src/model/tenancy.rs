@@ -70,12 +70,15 @@ impl Tenancy {
         }
         // Selection relies on the report, so a false one could take a pool past its quota.
         let min_memory = self.capacity.memory.0 / 100 * (100 - MEMORY_TOLERANCE_PERCENT);
-        (capacity.cores < self.capacity.cores || capacity.memory.0 < min_memory).then(|| {
-            format!(
-                "it reports less hardware than before {}",
-                self.describe(server)
-            )
-        })
+        (capacity.cores < self.capacity.cores
+            || capacity.gpus < self.capacity.gpus
+            || capacity.memory.0 < min_memory)
+            .then(|| {
+                format!(
+                    "it reports less hardware than before {}",
+                    self.describe(server)
+                )
+            })
     }
 
     pub fn allows(&self, pool: &PoolName) -> bool {
@@ -134,11 +137,8 @@ impl Fleet {
 
     /// Returns what a server that reports `capacity` counts for in a quota.
     pub fn charged_capacity(&self, server: &ServerName, capacity: Capacity) -> Capacity {
-        self.tenancies.get(server).map_or(capacity, |it| {
-            Capacity::new(
-                capacity.cores.max(it.capacity.cores),
-                capacity.memory.max(it.capacity.memory),
-            )
-        })
+        self.tenancies
+            .get(server)
+            .map_or(capacity, |it| capacity.max(it.capacity))
     }
 }

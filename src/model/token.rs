@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Bytes, Capacity, Diagnostic, ErrorKind, Fleet, Pool, PoolName, ServerName, checksum,
+    Capacity, Diagnostic, ErrorKind, Fleet, Pool, PoolName, ServerName, checksum,
     name::{TokenName, is_label},
     tenancy::Scope,
 };
@@ -153,6 +153,16 @@ impl Token {
         self.quota != Capacity::default()
     }
 
+    /// Returns the most that the pools may have. A quota that names no GPUs allows none.
+    fn ceiling(&self) -> Capacity {
+        let ceiling = self.quota.or_unlimited();
+        if self.has_quota() {
+            ceiling.with_gpus(self.quota.gpus)
+        } else {
+            ceiling
+        }
+    }
+
     /// Returns whether the pool is in scope. It need not exist.
     pub fn covers(&self, pool: &str) -> bool {
         self.pools.is_empty() || self.pools.iter().any(|it| it.matches(pool))
@@ -169,12 +179,9 @@ impl Token {
 
     /// Formats the quota: `64 cores and 256 GiB` or `unlimited`.
     pub fn limit(&self) -> String {
-        match self.quota.constraints() {
-            (Some(_), Some(memory)) => format!("{} and {memory}", self.quota.cpus()),
-            (Some(_), None) => self.quota.cpus(),
-            (None, Some(memory)) => memory.to_string(),
-            (None, None) => "unlimited".to_owned(),
-        }
+        self.quota
+            .format_nonzero()
+            .unwrap_or_else(|| "unlimited".to_owned())
     }
 
     /// Fails with `PermissionDenied` unless the token has at least `role`. `action` is an
@@ -212,7 +219,7 @@ impl Token {
 
     /// Returns the unused part of the quota. An unlimited component is close to its type's maximum.
     pub fn room(&self, fleet: &Fleet) -> Capacity {
-        self.upper_limit().saturating_sub(self.usage(fleet))
+        self.ceiling().saturating_sub(self.usage(fleet))
     }
 
     /// Fails with `PermissionDenied` if the `planned` pool records add a server and thereby exceed
@@ -248,7 +255,7 @@ impl Token {
             .copied()
             .chain(idle.clone().map(|(_, it)| it.capacity))
             .sum();
-        if added.is_empty() || self.upper_limit().covers(total) {
+        if added.is_empty() || self.ceiling().covers(total) {
             return Ok(());
         }
         let hint = match idle
@@ -266,17 +273,11 @@ impl Token {
         let message = format!("the plan exceeds the quota of token \"{}\"", self.name);
         Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
             .with_cause(format!(
-                "its pools would have {} and {}, including control planes; the quota is {}",
-                total.cpus(),
-                total.memory,
+                "its pools would have {}, including control planes; the quota is {}",
+                total.format_nonzero().unwrap_or_default(),
                 self.limit()
             ))
             .with_hint(hint))
-    }
-
-    fn upper_limit(&self) -> Capacity {
-        let (cores, memory) = self.quota.constraints();
-        Capacity::new(cores.unwrap_or(u32::MAX), memory.unwrap_or(Bytes(u64::MAX)))
     }
 
     /// Returns what each member of `pools` and each pending cleanup counts for, if it is in scope.

@@ -169,7 +169,7 @@ fn check_drainable(
             ),
         ));
     }
-    let others = pool.with_role(Role::Worker).map(|(other, _)| other);
+    let others = pool.workload_nodes().map(|(other, _)| other);
     let others: Vec<&ServerName> = others.filter(|other| *other != name).collect();
     let in_maintenance = |other: &&&ServerName| fleet.maintenance_windows.contains_key(**other);
     if let Some(other) = others.iter().find(in_maintenance) {
@@ -226,7 +226,9 @@ fn worker_capacity(pool: &Pool, name: &ServerName, verb: &str) -> Result<Capacit
     };
     let pool = &pool.name;
     let reason = format!("it is {relation} of pool \"{pool}\"");
-    let hint = format!("maintenance applies to workers only; see `pooldeck pool show {pool}`");
+    let hint = format!(
+        "maintenance applies to workers only; to reboot a control plane, run `pooldeck pool reboot {pool} --server NAME`"
+    );
     Err(PlanError::cannot(verb, name, reason, hint))
 }
 

@@ -24,6 +24,7 @@ pub mod resize_control_planes;
 pub mod restart;
 pub mod restore;
 pub mod set_endpoint;
+pub mod set_scheduling;
 pub mod set_sources;
 mod surge;
 pub mod upgrade;
@@ -151,6 +152,7 @@ operations! {
     repair_pool::RepairPool: Operator,
     replace::Replace: Admin,
     set_sources::SetSources: Admin,
+    set_scheduling::SetScheduling: Operator,
     move_server::Move: Operator,
     prewarm::Prewarm: Admin,
     clean::Clean: Admin,

@@ -32,7 +32,7 @@ impl Operation for Repair {
         let (cause, remedy) = self.diagnose(context, pool)?;
 
         let is_testable = !context.observed.awaits_cni(pool);
-        let mut variables = env::smoke_test(pool, name);
+        let mut variables = env::smoke_test(context, pool, name);
         variables.extend(env::env([("LOCAL_PEER", "1".to_owned())]));
         let test = is_testable.then_some((Action::VerifyNode, variables));
         let mut builder = StepBuilder::default();
@@ -200,7 +200,7 @@ impl Repair {
                 ("NETWORK_PODS", pods.to_string()),
             ])),
         );
-        let mut labels = env::await_ready(pool, name, member, context.fleet.servers.get(name));
+        let mut labels = env::await_ready(context, pool, name, member);
         // During an unfinished upgrade, the node's version is not the pool's.
         let version = context.facts(name).and_then(|it| it.kubelet.clone());
         labels.extend(

@@ -53,6 +53,7 @@ impl Operation for Replace {
         let is_down = context.is_down(pool, name)?;
         let mut survey = context.survey();
         placement::retain_compatible(context, pool, &mut survey);
+        survey.exclude(|it| placement::selector_mismatch(&pool.scheduling, Role::Worker, it));
         let spares = self.spares(context, pool, &survey)?;
 
         let worker = std::slice::from_ref(name);
@@ -70,10 +71,7 @@ impl Operation for Replace {
         );
         cidr::check_capacity(&next)?;
         let remaining = next.capacity().saturating_sub(pool.members[name].capacity);
-        next.desired = Capacity::new(
-            pool.desired.cores.min(remaining.cores),
-            pool.desired.memory.min(remaining.memory),
-        );
+        next.desired = pool.desired.min(remaining);
 
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&next.version)?)?;
         let joining: Vec<_> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
@@ -84,7 +82,7 @@ impl Operation for Replace {
         } else {
             builder::change(&builder::MembershipChange {
                 pool: &next,
-                fleet: context.fleet,
+                context,
                 repos: &repos,
                 incoming: &incoming,
                 outgoing,
@@ -264,7 +262,10 @@ pub(crate) fn missing_capacity(
 ) -> Capacity {
     let cluster = context.observed.pools.get(&pool.name);
     let failed_at = cluster.and_then(|it| it.nodes.get(worker.as_str())?.not_ready_since);
-    let has_others = pool.with_role(Role::Worker).count() > 1;
+    let has_others = pool.workload_nodes().count() > 1;
+    let previous = context
+        .facts(worker)
+        .and_then(|it| it.devices.previous_capacity);
     context
         .fleet
         .quarantined
@@ -272,17 +273,23 @@ pub(crate) fn missing_capacity(
         .filter(|it| {
             has_others && failed_at.is_none_or(|at| at.duration_since(it.since) < SAME_FAILURE)
         })
-        .map_or(pool.members[worker].capacity, |it| it.missing)
+        .map_or(
+            pool.members[worker]
+                .capacity
+                .max(previous.unwrap_or_default()),
+            |it| it.missing,
+        )
 }
 
 /// Returns the least capacity that counts as a replacement for `desired`. Servers with the same DIMMs
 /// report slightly different totals.
 pub(crate) fn sufficient(desired: Capacity) -> Capacity {
-    Capacity::new(desired.cores.max(1), Bytes(desired.memory.0 / 100 * 95))
+    Capacity::new(desired.cores.max(1), Bytes(desired.memory.0 / 100 * 95)).with_gpus(desired.gpus)
 }
 
 /// Selects spares with the worker's capacity, preferring those with its labels. Failing that, it
-/// settles for the pool's desired capacity. `None` if the spares provide neither.
+/// settles for the pool's desired capacity. `None` if the spares provide neither. A GPU worker is
+/// replaced only by as many GPUs of the same model.
 pub(crate) fn select(
     context: &PlanContext<'_>,
     pool: &Pool,
@@ -290,11 +297,15 @@ pub(crate) fn select(
     spares: &[Candidate<'_>],
 ) -> Option<BTreeSet<ServerName>> {
     let server = context.fleet.servers.get(worker)?;
+    let is_allowed = |it: &Candidate<'_>| {
+        placement::selector_mismatch(&pool.scheduling, Role::Worker, it).is_none()
+            && placement::has_gpu_model_of(context, worker, it)
+    };
     let choose = |desired: Capacity, is_suitable: &dyn Fn(&Candidate<'_>) -> bool| {
         let desired = sufficient(desired);
         let suitable: Vec<_> = spares
             .iter()
-            .filter(|it| is_suitable(it))
+            .filter(|it| is_allowed(it) && is_suitable(it))
             .cloned()
             .collect();
         let movable: Vec<_> = suitable.iter().map(placement::worker_option).collect();
@@ -320,15 +331,17 @@ pub(crate) fn select(
             .labels
             .iter()
             .all(|(key, value)| it.server.labels.get(key) == Some(value))
+            && it.server.taints == server.taints
     };
     let in_zone = |it: &Candidate<'_>| has_labels(it) && it.server.zone == server.zone;
     let missing = missing_capacity(context, pool, worker);
     let working = pool
-        .with_role(Role::Worker)
+        .workload_nodes()
         .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
     let shortfall = pool
         .desired
-        .saturating_sub(working.map(|(_, it)| it.capacity).sum());
+        .saturating_sub(working.map(|(_, capacity)| capacity).sum())
+        .with_gpus(missing.gpus);
     // Pods that spread over zones need the same zone, but that is not worth an extra server.
     [choose(missing, &in_zone), choose(missing, &has_labels)]
         .into_iter()

@@ -38,6 +38,8 @@ pub struct Resize {
     /// Logical CPUs.
     pub cores: Option<SizeChange<u32>>,
     pub memory: Option<SizeChange<Bytes>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<SizeChange<u32>>,
     pub add: BTreeSet<ServerName>,
     pub remove: BTreeSet<ServerName>,
     /// Allow an absolute size that removes workers.
@@ -54,6 +56,7 @@ impl Resize {
             pool,
             cores: None,
             memory: None,
+            gpus: None,
             add: BTreeSet::new(),
             remove: BTreeSet::new(),
             shrink: false,
@@ -78,6 +81,7 @@ impl Operation for Resize {
         CommandLine::new("pool resize", &self.pool)
             .option("cores", cores)
             .option("memory", self.memory.map(|it| signed(it, Bytes::exact)))
+            .option("gpus", self.gpus.map(|it| signed(it, |n| n.to_string())))
             .option("add", &self.add)
             .option("remove", &self.remove)
             .flag("shrink", self.shrink)
@@ -104,6 +108,7 @@ impl Operation for Resize {
         let retry = Request::from(Self {
             cores: Some(SizeChange::To(original.summary.desired.cores)),
             memory: Some(SizeChange::To(original.summary.desired.memory)),
+            gpus: Some(SizeChange::To(original.summary.desired.gpus)),
             add: retained.clone(),
             remove: BTreeSet::new(),
             shrink: true,
@@ -125,6 +130,7 @@ impl Operation for Resize {
                         remove: policy.leaving,
                         cores: None,
                         memory: None,
+                        gpus: None,
                         shrink: false,
                         ..self.clone()
                     });
@@ -172,6 +178,18 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     context.cluster(pool)?;
     let mut survey = context.survey();
     placement::retain_compatible(context, pool, &mut survey);
+    let staying = pool
+        .workload_nodes()
+        .filter(|(name, _)| !request.remove.contains(*name));
+    let gpus = staying.map(|(_, capacity)| capacity).sum::<Capacity>().gpus;
+    let needs_gpus = ResizeTotals::of(pool, request).is_some_and(|it| gpus < it.desired.gpus);
+    survey.exclude(|it| {
+        placement::worker_objection(
+            &pool.scheduling,
+            it,
+            needs_gpus || request.add.contains(it.name()),
+        )
+    });
     check_names(context, pool, request, &survey)?;
     let WorkerSelection {
         workers,
@@ -320,11 +338,7 @@ impl Resolution<'_> {
             self.pool.desired
         } else {
             // Servers added by name raise the desired capacity; removals cap it at what remains.
-            let desired = self.pool.desired + self.added();
-            Capacity::new(
-                desired.cores.min(after.cores),
-                desired.memory.min(after.memory),
-            )
+            (self.pool.desired + self.added()).min(after)
         };
         for name in &self.incoming {
             if let Some(it) = survey.candidates.iter().find(|it| it.name() == name) {
@@ -354,7 +368,7 @@ impl Resolution<'_> {
         }
         builder::change(&builder::MembershipChange {
             pool: next,
-            fleet: context.fleet,
+            context,
             repos,
             incoming: &self.incoming,
             outgoing: &self.outgoing,
@@ -383,12 +397,16 @@ impl Resolution<'_> {
         let weights = CapacityWeights::of(desired);
         let missing =
             |it: &WorkerOption<'_>| desired.saturating_sub(all.saturating_sub(it.capacity));
-        let members = self.workers.iter().filter(|it| it.member);
+        let members = self
+            .workers
+            .iter()
+            .filter(|it| it.member && !self.pool.is_control_plane(it.name));
         let first = members.min_by_key(|it| (weights.score(missing(it)), it.name))?;
         let left = all.saturating_sub(first.capacity);
         let reasons = [
             (left.cores < desired.cores).then(|| format::cpus(desired.cores)),
             (left.memory < desired.memory).then(|| desired.memory.to_string()),
+            desired.format_gpus().filter(|_| left.gpus < desired.gpus),
         ];
         let kept = reasons
             .into_iter()
@@ -507,11 +525,11 @@ fn select_workers<'a>(
         .unwrap_or_default();
     let disrupted_pods = |name: &ServerName| risks.get(name.as_str()).copied().unwrap_or(0);
     let members = pool
-        .with_role(Role::Worker)
+        .workload_nodes()
         .filter(|(name, _)| !request.remove.contains(*name))
-        .map(|(name, member)| WorkerOption {
+        .map(|(name, capacity)| WorkerOption {
             name,
-            capacity: member.capacity,
+            capacity,
             zone: zone(name),
             member: true,
             is_restricted: false,
@@ -523,8 +541,15 @@ fn select_workers<'a>(
     // A worker in maintenance is removed only by name.
     let in_maintenance =
         |it: &WorkerOption<'_>| context.fleet.maintenance(it.name, context.now).is_some();
+    let only_gpus = totals.as_ref().is_some_and(|it| it.only_gpus);
+    let must_stay = |it: &WorkerOption<'_>| {
+        !shrinks
+            || in_maintenance(it)
+            || pool.is_control_plane(it.name)
+            || only_gpus && it.capacity.gpus == 0
+    };
     let (fixed, mut movable): (Vec<_>, Vec<_>) =
-        all.partition(|it| is_named(it) || it.member && (!shrinks || in_maintenance(it)));
+        all.partition(|it| is_named(it) || it.member && must_stay(it));
     if totals.is_none() {
         movable.clear();
     }
@@ -548,6 +573,7 @@ fn select_workers<'a>(
             available: select::total(all),
             excluded: survey.excluded.iter().map(Exclusion::describe).collect(),
             new_pool: false,
+            fits_on_control_planes: false,
             near_match: near_match.map(|near_match| near_match.text),
         }))
     })?;
@@ -570,6 +596,8 @@ struct ResizeTotals {
     /// The desired capacity to store in the pool record.
     pub stored: Capacity,
     pub shrinks: bool,
+    /// Only the GPUs are lowered, so workers without any stay.
+    pub only_gpus: bool,
     /// Describes absolute values that lower a total: `CPUs 96 → 8: shrink by 88`.
     pub implicit_shrinks: Vec<String>,
 }
@@ -582,16 +610,20 @@ fn removes_everything(pool: &Pool, request: &Resize) -> bool {
 }
 
 impl ResizeTotals {
-    /// Returns `None` if the request gives neither cores nor memory.
+    /// Returns `None` if the request gives no size.
     pub fn of(pool: &Pool, request: &Resize) -> Option<Self> {
-        if request.cores.is_none() && request.memory.is_none() {
+        if request.cores.is_none() && request.memory.is_none() && request.gpus.is_none() {
             return None;
         }
         let current = pool.capacity();
-        let cores = request.cores.map(|change| {
-            let total = change.total(current.cores.into());
-            u32::try_from(total).unwrap_or(u32::MAX)
-        });
+        let count = |change: Option<SizeChange<u32>>, current: u32| {
+            change.map(|it| u32::try_from(it.total(current.into())).unwrap_or(u32::MAX))
+        };
+        let (cores, gpus) = (
+            count(request.cores, current.cores),
+            count(request.gpus, current.gpus),
+        );
+        let fewer_gpus = lowers(request.gpus, pool.desired.gpus, current.gpus);
         let memory = request
             .memory
             .map(|change| Bytes(change.total(current.memory.0)));
@@ -612,17 +644,34 @@ impl ResizeTotals {
                 current.memory
             ));
         }
+        if let (Some(SizeChange::To(to)), true) = (request.gpus, fewer_gpus) {
+            let decrease = current.gpus - to;
+            implicit_shrinks.push(format!(
+                "GPUs {} → {to}: shrink by {decrease}",
+                current.gpus
+            ));
+        }
+        let or_else = |other: Capacity| Capacity {
+            cores: cores.unwrap_or(other.cores),
+            memory: memory.unwrap_or(other.memory),
+            gpus: gpus.unwrap_or(other.gpus),
+        };
+        let (mut kept, mut stored) = (pool.desired.min(current), pool.desired);
+        if fewer_gpus && !fewer && !less {
+            // Only GPU servers leave, and their cores and memory leave with them.
+            let others = pool
+                .workload_nodes()
+                .map(|(_, it)| it)
+                .filter(|it| it.gpus == 0);
+            kept = kept.min(others.sum());
+            stored = kept;
+        }
         Some(Self {
             // Do not make up an existing shortfall in a dimension that was not requested.
-            desired: Capacity::new(
-                cores.unwrap_or(pool.desired.cores.min(current.cores)),
-                memory.unwrap_or(pool.desired.memory.min(current.memory)),
-            ),
-            stored: Capacity::new(
-                cores.unwrap_or(pool.desired.cores),
-                memory.unwrap_or(pool.desired.memory),
-            ),
-            shrinks: fewer || less,
+            desired: or_else(kept),
+            stored: or_else(stored),
+            shrinks: fewer || less || fewer_gpus,
+            only_gpus: fewer_gpus && !fewer && !less,
             implicit_shrinks,
         })
     }

@@ -89,6 +89,13 @@ impl Operation for SetSources {
             .notes
             .push(format!("settings are those of {first} in the inventory"));
         describe_effects(summary, &old.repos, &pool.repos, wanted);
+        if pool.cni == Cni::Flannel
+            && old.repos.flannel_direct_routing != pool.repos.flannel_direct_routing
+        {
+            // Routes are asymmetric until both ends have restarted, which `rp_filter=1` rejects.
+            let message = "restarts Flannel on one node at a time; pod traffic between nodes can be interrupted until all have restarted";
+            summary.warn(WarningKind::Disruption, &pool.name, message.to_owned());
+        }
         if !skipped.is_empty() {
             let names = format::list(skipped.iter().map(|(name, _)| name), usize::MAX);
             let message = format!(

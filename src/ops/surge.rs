@@ -38,15 +38,15 @@ impl Surge {
             let sizes = batch.iter().map(|name| pool.members[name].capacity);
             sizes.sum::<Capacity>()
         });
-        let largest = sizes.fold(Capacity::default(), |a, b| {
-            Capacity::new(a.cores.max(b.cores), a.memory.max(b.memory))
-        });
+        let largest = sizes.fold(Capacity::default(), Capacity::max);
         let mut survey = context.survey();
         placement::retain_compatible(context, pool, &mut survey);
+        survey.exclude(|it| placement::selector_mismatch(&pool.scheduling, Role::Worker, it));
         let candidates = survey.candidates.iter();
         let selection = workers::choose(&WorkerQuery {
             // Servers with the same DIMMs report slightly different totals.
-            desired: Capacity::new(largest.cores, Bytes(largest.memory.0 / 100 * 95)),
+            desired: Capacity::new(largest.cores, Bytes(largest.memory.0 / 100 * 95))
+                .with_gpus(largest.gpus),
             shrinks: false,
             fixed: &[],
             movable: &candidates
@@ -101,7 +101,7 @@ impl Surge {
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version)?)?;
         let membership = MembershipChange {
             pool,
-            fleet: context.fleet,
+            context,
             repos: &repos,
             incoming: &[],
             outgoing: &[],
@@ -117,9 +117,7 @@ impl Surge {
             let mut draft = Draft::for_pool(request, pool, steps);
             draft.baseline(context, &self.pool);
             // If the pool is already below its desired size, the preview must not report that as new.
-            let desired = &mut draft.summary.desired;
-            desired.cores = desired.cores.min(own_capacity.cores);
-            desired.memory = desired.memory.min(own_capacity.memory);
+            draft.summary.desired = draft.summary.desired.min(own_capacity);
             draft
         };
 
@@ -128,9 +126,12 @@ impl Surge {
             rescheduling: None,
             ..change.summary.pods.clone()
         };
+        // The preview says that volumes return with their server, which a spare's would not.
+        let mut without_volumes = pods.clone();
+        without_volumes.affected.retain(|it| !it.pod.local_volume);
         let steps = builder::change(&MembershipChange {
             outgoing: &self.spares,
-            accepted_losses: &pods.accepted_losses(),
+            accepted_losses: &without_volumes.accepted_losses(),
             ..membership
         });
         let resize = Resize {

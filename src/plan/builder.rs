@@ -3,15 +3,16 @@
 use std::net::IpAddr;
 
 use super::{
-    Action, OnFailure, StateChange, Step, StepId, StepPolicy, StepScope, UndoRule,
+    Action, OnFailure, PlanContext, StateChange, Step, StepId, StepPolicy, StepScope, UndoRule,
     addons::{self, Installation},
-    endpoint, env,
-    env::Env,
+    endpoint,
+    env::{self, Env},
+    gpus,
     pods::ANY_WORKLOAD,
     repos::ResolvedRepos,
 };
 use crate::{
-    model::{Cni, Fleet, Member, Pool, Role, RunId, ServerName, addon::NodeRequirements},
+    model::{Cni, Member, Pool, Role, RunId, ServerName, addon::NodeRequirements},
     steps::DRAIN_SECONDS,
 };
 
@@ -20,7 +21,7 @@ pub(crate) struct MembershipChange<'a> {
     /// Includes joining and leaving members.
     pub pool: &'a Pool,
     /// For zones and labels.
-    pub fleet: &'a Fleet,
+    pub context: &'a PlanContext<'a>,
     pub repos: &'a ResolvedRepos,
     pub incoming: &'a [ServerName],
     pub outgoing: &'a [ServerName],
@@ -399,15 +400,18 @@ pub(crate) fn join_servers(
         builder.policy(node_ready).undo = UndoRule::CleansUpAfter(join);
         ready.push(node_ready);
     }
-    let tests = if change.awaits_cni {
+    let mut tests = if change.awaits_cni {
         Vec::new()
     } else {
-        smoke_tests(
-            builder,
-            change.pool,
-            ready.split_at(etcd.len() - voters.len()),
-        )
+        smoke_tests(builder, change, ready.split_at(etcd.len() - voters.len()))
     };
+    // A new pool gets its device plugin later, with its other add-ons.
+    for test in tests.iter_mut().filter(|_| init.is_none()) {
+        let name = builder.steps[test.0 as usize].target.clone();
+        builder.policy(*test).pauses_on_timeout = true;
+        *test = gpus::await_advertised(builder, change.context, change.pool, &name, &[*test])
+            .unwrap_or(*test);
+    }
     for step in if change.awaits_cni { &ready } else { &tests } {
         builder
             .policy(*step)
@@ -431,18 +435,14 @@ pub(crate) fn join_servers(
 /// which takes no pods until it has passed its own test.
 fn smoke_tests(
     builder: &mut StepBuilder,
-    pool: &Pool,
+    change: &MembershipChange<'_>,
     (control_planes, workers): (&[StepId], &[StepId]),
 ) -> Vec<StepId> {
     let mut add = |ready: StepId, peers: &[StepId]| {
         let name = builder.steps[ready.0 as usize].target.clone();
         let needs = [&[ready], peers].concat();
-        builder.add(
-            Action::SmokeTest,
-            &name,
-            &needs,
-            env::smoke_test(pool, &name),
-        )
+        let variables = env::smoke_test(change.context, change.pool, &name);
+        builder.add(Action::SmokeTest, &name, &needs, variables)
     };
     let mut tests: Vec<_> = workers.iter().map(|it| add(*it, &[])).collect();
     let peers = tests.clone();
@@ -484,8 +484,7 @@ fn await_env(
     member: &Member,
     etcd: &[IpAddr],
 ) -> Env {
-    let server = change.fleet.servers.get(name);
-    let mut env = env::await_ready(change.pool, name, member, server);
+    let mut env = env::await_ready(change.context, change.pool, name, member);
     env.extend(env::etcd_members(etcd));
     env
 }

@@ -144,6 +144,12 @@ fn capacity<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>, found: &mut Vec<String
             before.cores
         ));
     }
+    if after.gpus < before.gpus {
+        found.push(format!(
+            "the pool would have {} of its {} GPUs",
+            after.gpus, before.gpus
+        ));
+    }
     if after.memory < before.memory {
         found.push(format!(
             "the pool would have {}, not {}",

@@ -21,7 +21,7 @@ use super::{
     repos::{ResolvedRepos, parse_version},
     select::CapacityWeights,
 };
-use crate::model::{Capacity, ConnectErrorKind, Endpoint, Observed, Pool, Role, ServerName};
+use crate::model::{Bytes, Capacity, ConnectErrorKind, Endpoint, Observed, Pool, Role, ServerName};
 
 /// Supported control-plane counts. An even count adds no etcd fault tolerance.
 pub const CONTROL_PLANES: [u8; 3] = [1, 3, 5];
@@ -115,10 +115,42 @@ pub(crate) fn select<'s, 'a>(
     let chosen = placement::named_control_planes(named, spares, vip)?;
     let weights = CapacityWeights::of(Capacity::default());
     let size = |it: &Candidate<'_>| weights.score(it.capacity);
+    let mismatch =
+        |it: &Candidate<'_>| placement::selector_mismatch(&pool.scheduling, Role::ControlPlane, it);
+    if let Some((name, reason)) = chosen
+        .iter()
+        .find_map(|it| Some((it.name(), mismatch(it)?)))
+    {
+        return Err(PlanError::cannot(
+            "add",
+            name,
+            format!("it {reason}"),
+            spare_hint(pool),
+        ));
+    }
+    // A control plane that runs workloads must have room for the pods of the one that it replaces.
+    let replaced = pool
+        .workload_nodes()
+        .map(|(name, _)| name)
+        .filter(|name| pool.is_control_plane(name) && !staying.contains(name));
+    let replaced: Vec<_> = replaced.collect();
+    let needed = replaced.iter().fold(Capacity::default(), |all, name| {
+        all.max(pool.members[*name].capacity)
+    });
+    let needed = Capacity {
+        memory: Bytes(needed.memory.0 / 100 * 95),
+        ..needed
+    };
     let mut eligible: Vec<_> = spares
         .iter()
         .filter(|it| !named.contains(it.name()) && placement::can_be_control_plane(it, vip))
+        .filter(|it| mismatch(it).is_none() && (it.capacity.gpus == 0 || needed.gpus > 0))
+        .filter(|it| (replaced.iter()).all(|old| placement::has_gpu_model_of(context, old, it)))
         .collect();
+    // Quorum matters more than capacity, so the closest spares stand in if too few are large enough.
+    eligible.sort_by_key(|it| Reverse((it.capacity.covers(needed), it.capacity.gpus, size(it))));
+    let sufficient = eligible.iter().filter(|it| it.capacity.covers(needed));
+    eligible.truncate(sufficient.count().max(count.saturating_sub(chosen.len())));
     eligible.sort_by_key(|it| (size(it), it.name()));
     let zones: Vec<_> = staying
         .iter()
@@ -137,7 +169,15 @@ pub(crate) fn select<'s, 'a>(
 
 /// Says which servers could become control planes of `pool`.
 pub(crate) fn spare_hint(pool: &Pool) -> String {
-    placement::control_plane_hint(pool.endpoint.vip())
+    let (hint, selector) = (
+        placement::control_plane_hint(pool.endpoint.vip()),
+        &pool.scheduling.control_plane_selector,
+    );
+    if selector.is_empty() {
+        hint
+    } else {
+        format!("{hint} that match `{selector}`")
+    }
 }
 
 /// Lists the failures that the control planes of `pool` survive, and warns of a zone that holds too
@@ -233,10 +273,16 @@ impl ControlPlaneChange<'_> {
         );
         cidr::check_capacity(&during)?;
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&during.version)?)?;
-        let impact = PodImpact::of(context, pool, &outgoing, &present.failed, &[]);
+        let joining = spares
+            .iter()
+            .filter(|_| pool.runs_workloads(Role::ControlPlane));
+        let joining: Vec<_> = joining
+            .map(|it| (it.name(), Role::ControlPlane.usable(it.capacity)))
+            .collect();
+        let impact = PodImpact::of(context, pool, &outgoing, &present.failed, &joining);
         let change = MembershipChange {
             pool: &during,
-            fleet: context.fleet,
+            context,
             repos: &repos,
             incoming: &incoming,
             outgoing: &outgoing,
@@ -281,6 +327,7 @@ impl ControlPlaneChange<'_> {
             ),
         });
         draft.baseline(context, pool);
+        draft.summary.after = without(&during, &outgoing).capacity();
         draft.summary.pods = impact;
         if !abandoned.is_empty() {
             let caution = format!(

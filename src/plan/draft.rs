@@ -121,6 +121,11 @@ impl<R> Draft<R> {
         if pool.cni == Cni::Flannel {
             let mut capabilities = pool.addons.values().flat_map(|it| &it.provides);
             let mut note = "CNI: Flannel (VXLAN, UDP port 8472)".to_owned();
+            if pool.repos.flannel_direct_routing {
+                note.push_str(
+                    " with direct routing within each subnet, which firewalld must trust",
+                );
+            }
             if !capabilities.any(|it| *it == Capability::NetworkPolicy) {
                 note.push_str("; NetworkPolicies need the add-on network-policy");
             }

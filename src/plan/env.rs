@@ -7,12 +7,11 @@ use std::{collections::BTreeMap, net::IpAddr};
 use serde_json::json;
 
 use super::{
-    Step, flannel, kubeadm,
+    PlanContext, Step, flannel, kubeadm,
     repos::{ResolvedRepos, parse_version},
 };
 use crate::model::{
-    Cni, MIN_DISK, Member, Pool, Repos, Role, RunId, Server, ServerName,
-    credentials::PROXY_CREDENTIALS,
+    Cni, MIN_DISK, Member, Pool, Repos, Role, RunId, ServerName, credentials::PROXY_CREDENTIALS,
 };
 
 /// Script variables by full name, including the `POOLDECK_` prefix.
@@ -23,6 +22,9 @@ pub(crate) const ETCD: &str = "POOLDECK_ETCD";
 
 /// Set on a step that needs the names of all nodes, which are added when its script is sent.
 pub(crate) const ALL_NODES: &str = "POOLDECK_ALL_NODES";
+
+/// Whether a control plane runs workloads: `1` or `0`. If it is unset, the Node keeps its state.
+pub(crate) const SCHEDULABLE: &str = "POOLDECK_SCHEDULABLE";
 
 /// Free bytes a control plane needs in `/var/lib`: the node minimum plus its images and etcd data.
 pub(crate) const CONTROL_PLANE_DISK: u64 = MIN_DISK.0 + (1 << 30);
@@ -152,39 +154,57 @@ pub(crate) fn leave_etcd(
 }
 
 pub(crate) fn await_ready(
+    context: &PlanContext<'_>,
     pool: &Pool,
     name: &ServerName,
     member: &Member,
-    server: Option<&Server>,
 ) -> Env {
-    let labels: Vec<String> = server
-        .map(|server| &server.labels)
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| format!("{key}={value}"))
-        .collect();
-    env([
-        ("NODE", name.to_string()),
+    let mut variables = labels(context, pool, name);
+    variables.extend(env([
         ("CNI", pool.cni.to_string()),
-        ("MACHINE_ID", member.machine.to_string()),
         ("NODE_IP", member.address.to_string()),
         ("VERSION", pool.version.clone()),
-        (
-            "ZONE",
-            server
-                .and_then(|server| server.zone.clone())
-                .unwrap_or_default(),
-        ),
-        ("LABELS", labels.join(",")),
-    ])
+    ]));
+    variables
 }
 
-pub(crate) fn smoke_test(pool: &Pool, name: &ServerName) -> Env {
+/// Returns the variables of `assets/steps/labels-lib.sh`.
+pub(crate) fn labels(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Env {
+    let server = context.fleet.servers.get(name);
+    let labels = server
+        .into_iter()
+        .flat_map(|it| it.node_labels(context.facts(name)));
+    let mut variables = node(pool, name);
+    variables.extend(env([
+        (
+            "LABELS",
+            space_separated(labels.map(|(key, value)| format!("{key}={value}"))),
+        ),
+        (
+            "TAINTS",
+            space_separated(server.into_iter().flat_map(|it| &it.taints)),
+        ),
+    ]));
+    if pool.is_control_plane(name) && pool.scheduling.schedule_on_control_planes {
+        variables.insert(SCHEDULABLE.to_owned(), "1".to_owned());
+    }
+    variables
+}
+
+pub(crate) fn smoke_test(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Env {
     let mut env = node(pool, name);
     env.insert(
         "POOLDECK_SMOKE_IMAGE".to_owned(),
         smoke_image(&pool.repos).to_owned(),
     );
+    // If no other node can run CoreDNS, the test uses the replicas on its own node. kubeadm's
+    // CoreDNS pods tolerate only the taint of control planes.
+    let servers = &context.fleet.servers;
+    let mut others = pool.members.keys().filter(|it| *it != name);
+    let has_peer = others.any(|it| servers.get(it).is_none_or(|it| it.taints.is_empty()));
+    if !has_peer || pool.members.keys().all(|it| pool.is_control_plane(it)) {
+        env.insert("POOLDECK_LOCAL_PEER".to_owned(), "1".to_owned());
+    }
     env
 }
 

@@ -70,6 +70,8 @@ pub struct Shortage {
     pub new_pool: bool,
     /// Describes a set of servers that `--accept-less` would take.
     pub near_match: Option<String>,
+    /// Whether the request would succeed if the control planes ran workloads.
+    pub fits_on_control_planes: bool,
 }
 
 impl Shortage {
@@ -87,6 +89,10 @@ impl Shortage {
         );
         let hint = if let Some(near_match) = &self.near_match {
             format!("{near_match}; pass `--accept-less` to accept that")
+        } else if self.fits_on_control_planes {
+            "pass `--schedule-on-control-planes` to run workloads on the control planes too, or enable more servers".to_owned()
+        } else if self.available.gpus < self.desired.gpus {
+            "request fewer GPUs, or free more GPU servers; see `pooldeck server list`".to_owned()
         } else if self.available == Capacity::default() {
             "enable more servers with `pooldeck_use: true`; see `pooldeck server list`".to_owned()
         } else {

@@ -69,7 +69,10 @@ fn namespaced(api: &str, kind: &str, name: &str) -> Value {
 }
 
 fn config(pool: &Pool) -> Value {
-    let network = json!({"Network": pool.pod_cidr, "Backend": {"Type": "vxlan"}});
+    let mut network = json!({"Network": pool.pod_cidr, "Backend": {"Type": "vxlan"}});
+    if pool.repos.flannel_direct_routing {
+        network["Backend"]["DirectRouting"] = json!(true);
+    }
     let cni = json!({
         "cniVersion": "0.3.1",
         "name": "cbr0",
@@ -140,5 +143,9 @@ fn daemon_set(pool: &Pool) -> Value {
         "selector": {"matchLabels": {"app": "flannel"}},
         "template": {"metadata": {"labels": {"app": "flannel"}}, "spec": pod},
     });
+    // flanneld reads its configuration only at startup, and this annotation restarts it.
+    if pool.repos.flannel_direct_routing {
+        set["spec"]["template"]["metadata"]["annotations"] = json!({"pooldeck/routing": "direct"});
+    }
     set
 }

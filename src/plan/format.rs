@@ -2,27 +2,28 @@
 
 use std::fmt::Display;
 
+use crate::model::Capacity;
 pub(crate) use crate::model::plural::count;
-use crate::model::{Bytes, Capacity};
 
 /// `1 CPU`, `8 CPUs`.
 pub(crate) fn cpus(n: u32) -> String {
     count(n as usize, "CPU")
 }
 
-/// `8 CPUs and 31 GiB`.
+/// `8 CPUs and 31 GiB`, or `8 CPUs, 31 GiB and 2 GPUs`.
 pub(crate) fn size(capacity: Capacity) -> String {
-    format!("{} and {}", cpus(capacity.cores), capacity.memory)
+    let (cpus, memory) = (cpus(capacity.cores), capacity.memory);
+    match capacity.format_gpus() {
+        Some(gpus) => format!("{cpus}, {memory} and {gpus}"),
+        None => format!("{cpus} and {memory}"),
+    }
 }
 
-/// As [`size`], without a part that is zero; `nothing` when both are.
+/// As [`size`], without a part that is zero; `nothing` when all are.
 pub(crate) fn amount(capacity: Capacity) -> String {
-    match (capacity.cores, capacity.memory) {
-        (0, Bytes(0)) => "nothing".to_owned(),
-        (0, memory) => memory.to_string(),
-        (cores, Bytes(0)) => cpus(cores),
-        _ => size(capacity),
-    }
+    capacity
+        .format_nonzero()
+        .unwrap_or_else(|| "nothing".to_owned())
 }
 
 /// Lists at most `limit` items: `s01, s02 and 3 more`.

@@ -105,7 +105,7 @@ pub fn quorum_error(
 
 fn confirm_downtime<R>(draft: &mut Draft<R>, pool: &Pool, server: &ServerName, role: &str) {
     let message =
-        format!("API downtime while {server}, {role}, restarts; pods on workers keep running");
+        format!("API downtime while {server}, {role}, restarts; pods on other nodes keep running");
     draft.summary.warn(WarningKind::Disruption, server, message);
     draft.require_name(&pool.name, "the Kubernetes API will be down".to_owned());
 }

@@ -201,7 +201,13 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
         if let Some(verify) = self.steps(Action::VerifyPool).last() {
             // A restore deletes the old cluster, and add-ons are installed, only after the verification.
             let restores = self.restores();
-            let may_follow = |step: &Step| restores || step.action.phase() == Phase::Addons;
+            let creates = self.steps(Action::Init).next().is_some();
+            let may_follow = |step: &Step| {
+                restores
+                    || step.action.phase() == Phase::Addons
+                    // The device plugin is one of those add-ons.
+                    || creates && step.action == Action::AwaitGpus
+            };
             let is_earlier =
                 |step: &&Step| step.id < verify.id || step.id > verify.id && !may_follow(step);
             self.require_after(verify, plan.steps.iter().filter(is_earlier));
@@ -385,14 +391,19 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
 
     fn check_capacity(&mut self, pool: &Pool) {
         let summary = &self.plan.summary;
-        let workers_except = |absent: BTreeSet<&ServerName>| -> Vec<Capacity> {
-            let workers = pool.with_role(Role::Worker);
-            let present = workers.filter(|(name, _)| !absent.contains(name));
-            present.map(|(_, member)| member.capacity).collect()
+        let workers_except = |pool: &Pool, absent: BTreeSet<&ServerName>| -> Vec<Capacity> {
+            let present = pool
+                .workload_nodes()
+                .filter(|(name, _)| !absent.contains(name));
+            present.map(|(_, capacity)| capacity).collect()
         };
         let returning = &self.targets(Action::Uncordon) - &self.targets(Action::Cordon);
-        let before = workers_except(&self.joining | &returning);
-        let after = workers_except(&self.leaving | &self.left_cordoned());
+        let before = workers_except(pool, &self.joining | &returning);
+        let target = self.plan.target_pool();
+        let after = workers_except(
+            target.as_ref().unwrap_or(pool),
+            &self.leaving | &self.left_cordoned(),
+        );
         // A pool that was adopted or restored without workers has none until it is resized.
         if after.is_empty() && (!before.is_empty() || self.steps(Action::Init).next().is_some()) {
             self.report("no worker remains in service");

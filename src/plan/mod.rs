@@ -20,9 +20,11 @@ pub mod env;
 pub mod error;
 pub(crate) mod flannel;
 pub mod format;
+pub(crate) mod gpus;
 pub mod health;
 pub(crate) mod kubeadm;
 pub mod lint;
+mod local_volumes;
 pub mod placement;
 pub mod pods;
 pub mod policy;
@@ -79,7 +81,9 @@ pub(crate) fn complete<R: PlanRequest>(
     context: &PlanContext<'_>,
 ) -> Result<Plan<R>, PlanError> {
     availability::check_host_keys(&draft, context)?;
+    gpus::require_device_plugin(&draft, context)?;
     health::check_quorum(&mut draft, context)?;
+    local_volumes::confirm_deletion(&mut draft, context);
     health::account_for_faults(&mut draft, context)?;
     availability::warn_unavailable(&mut draft, context);
     preflight::add_cautions(&mut draft, context);

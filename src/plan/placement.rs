@@ -13,7 +13,7 @@ use super::{
     format, repos,
     select::WorkerOption,
 };
-use crate::model::{Bytes, Capacity, Pool, PoolName, Role, ServerName};
+use crate::model::{Bytes, Capacity, Pool, PoolName, Role, ServerName, labels::PoolScheduling};
 
 /// Excludes candidates that `pool` may not use because a scoped token had root on them.
 pub(crate) fn retain_trusted(context: &PlanContext<'_>, pool: &PoolName, survey: &mut Survey<'_>) {
@@ -59,6 +59,33 @@ pub(crate) fn retain_compatible(context: &PlanContext<'_>, pool: &Pool, survey: 
             .map(|reason| format!("{reason} and run `pooldeck pool set-sources {}`", pool.name))
     };
     survey.exclude(incompatibility);
+}
+
+/// Returns why the candidate does not match the selector for `role`.
+pub(crate) fn selector_mismatch(
+    scheduling: &PoolScheduling,
+    role: Role,
+    candidate: &Candidate<'_>,
+) -> Option<String> {
+    let selector = scheduling.selector_for(role);
+    (!selector.matches(candidate.server, Some(candidate.facts)))
+        .then(|| format!("does not match the selector `{selector}`"))
+}
+
+/// Returns why the candidate cannot be a worker. `may_have_gpus` is set if the request needs GPUs or
+/// names the server.
+pub(crate) fn worker_objection(
+    scheduling: &PoolScheduling,
+    candidate: &Candidate<'_>,
+    may_have_gpus: bool,
+) -> Option<String> {
+    selector_mismatch(scheduling, Role::Worker, candidate).or_else(|| {
+        let gpus = candidate
+            .capacity
+            .format_gpus()
+            .filter(|_| !may_have_gpus)?;
+        Some(format!("has {gpus}, which the request does not need"))
+    })
 }
 
 /// kubeadm's minimum: 2 CPUs and 1700 MB, which is what the kernel leaves of 2 GiB.
@@ -182,6 +209,19 @@ pub(crate) fn shortage<'a>(
         available: rest.into_iter().sum(),
         excluded: excluded.iter().map(Exclusion::describe).collect(),
         new_pool: true,
+        fits_on_control_planes: false,
         near_match: near_match.map(|near_match| near_match.text),
     }))
+}
+
+/// Returns whether any GPUs of the candidate have the model of those in `replaced`.
+pub(crate) fn has_gpu_model_of(
+    context: &PlanContext<'_>,
+    replaced: &ServerName,
+    candidate: &Candidate<'_>,
+) -> bool {
+    let wanted = context
+        .facts(replaced)
+        .and_then(|it| it.devices.gpu_model());
+    (candidate.facts.devices.gpu_model().zip(wanted)).is_none_or(|(own, wanted)| own == wanted)
 }

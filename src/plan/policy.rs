@@ -230,6 +230,8 @@ pub enum StateChange {
     SetEndpoint(Endpoint),
     /// Sets the desired number of control planes.
     SetControlPlanes(u8),
+    /// Sets whether the control planes run workloads.
+    ScheduleOnControlPlanes(bool),
     /// Replaces the record of an add-on, or removes it.
     SetAddon(AddonName, Option<Box<InstalledAddon>>),
 }
@@ -242,6 +244,10 @@ impl StateChange {
             Self::SetRepos(repos) => pool.repos.clone_from(repos),
             Self::SetEndpoint(endpoint) => pool.endpoint = endpoint.clone(),
             Self::SetControlPlanes(count) => pool.control_planes = *count,
+            Self::ScheduleOnControlPlanes(on) => {
+                pool.scheduling.schedule_on_control_planes = *on;
+                pool.desired = pool.desired.min(pool.capacity());
+            }
             Self::SetAddon(name, Some(addon)) => {
                 pool.addons.insert(name.clone(), (**addon).clone());
             }

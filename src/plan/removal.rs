@@ -4,7 +4,7 @@ use super::{
     Confirmation, IfBlocked, PlanContext, PlanSummary, WarningKind, draft::Draft, format, pods,
 };
 use crate::{
-    model::{Capacity, Pool, Role, ServerName},
+    model::{Capacity, Pool, ServerName},
     steps::DRAIN_SECONDS,
 };
 
@@ -74,10 +74,7 @@ fn no_healthy_worker_left<R>(
 ) -> Option<String> {
     let outgoing = &draft.summary.outgoing;
     let is_leaving = |name: &ServerName| outgoing.iter().any(|it| it.server == *name);
-    let members = draft
-        .pool
-        .iter()
-        .flat_map(|next| next.with_role(Role::Worker));
+    let members = draft.pool.iter().flat_map(Pool::workload_nodes);
     let remaining: Vec<&ServerName> = members
         .map(|(name, _)| name)
         .filter(|name| !is_leaving(name))
@@ -183,9 +180,10 @@ pub(crate) fn confirmation_reason(pool: &Pool, count: usize, capacity: Capacity)
 /// Returns a reason if a large share of the workers, cores or memory is removed.
 fn large_share(pool: &Pool, outgoing: usize, removed: Capacity) -> Option<String> {
     let all = pool.capacity();
-    let workers = pool.with_role(Role::Worker).count();
+    let workers = pool.workload_nodes().count();
     let is_large = |part: u128, total: u128| part * LARGE_SHARE_DIVISOR >= total && total > 0;
     let large = is_large(outgoing as u128, workers as u128)
+        || is_large(removed.gpus.into(), all.gpus.into())
         || is_large(removed.cores.into(), all.cores.into())
         || is_large(removed.memory.0.into(), all.memory.0.into());
     large.then(|| format!("this affects 25% or more of {}", pool.name))

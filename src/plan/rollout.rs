@@ -19,6 +19,7 @@ const LISTED_SERVERS: usize = 8;
 /// The order in which a change reaches the nodes of a pool.
 pub(crate) struct Rollout<'a> {
     pub pool: &'a Pool,
+    pub context: &'a PlanContext<'a>,
     /// One batch per server.
     pub control_planes: Vec<Vec<ServerName>>,
     /// The first batch is the canary, a single worker.
@@ -33,7 +34,7 @@ impl<'a> Rollout<'a> {
     /// # Errors
     /// If etcd is external, or any member is out of service. Skipping one would leave the pool in a mixed state.
     pub fn new(
-        context: &PlanContext<'_>,
+        context: &'a PlanContext<'a>,
         pool: &'a Pool,
         verb: &str,
         max_unavailable: NonZeroUsize,
@@ -64,6 +65,7 @@ impl<'a> Rollout<'a> {
         let workers = canary.chunks(1).chain(rest.chunks(max_unavailable.get()));
         Ok(Self {
             pool,
+            context,
             control_planes: control_planes.chunks(1).map(<[_]>::to_vec).collect(),
             workers: workers.map(<[_]>::to_vec).collect(),
             coordinator: coordinator.clone(),
@@ -97,7 +99,12 @@ impl<'a> Rollout<'a> {
     /// Returns the smoke test of `name` if it is the canary.
     pub fn canary_test(&self, name: &ServerName) -> Option<(Action, Env)> {
         let is_canary = self.workers.first().is_some_and(|it| it.contains(name));
-        is_canary.then(|| (Action::RetestNode, env::smoke_test(self.pool, name)))
+        is_canary.then(|| {
+            (
+                Action::RetestNode,
+                env::smoke_test(self.context, self.pool, name),
+            )
+        })
     }
 
     /// Adds a check of every control plane, followed by a backup. Returns the dependencies for

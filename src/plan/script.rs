@@ -190,6 +190,15 @@ fn add_pool_env<R: PlanRequest>(
                 "FLANNEL_IMAGES",
                 flannel::images(&pool.repos, pool.flannel).join(" "),
             ),
+            (
+                "FLANNEL_ROUTING",
+                if pool.repos.flannel_direct_routing {
+                    "direct"
+                } else {
+                    ""
+                }
+                .to_owned(),
+            ),
         ]),
         Action::VerifyPool => {
             let nodes = expected_nodes(pool, step, plan, env);

@@ -105,7 +105,7 @@ pub(crate) fn prefer<'a>(
         let (size, shortfall) = (cold.capacity, desired.saturating_sub(total));
         let others = total.saturating_sub(size);
         let comparable = unused.iter().enumerate().filter(|(_, it)| {
-            it.capacity.cores == size.cores
+            (it.capacity.cores, it.capacity.gpus) == (size.cores, size.gpus)
                 && it.capacity.memory.0.abs_diff(size.memory.0)
                     <= size.memory.0 / 100 * COMPARABLE_MEMORY_PERCENT
                 && (others + it.capacity + shortfall).covers(desired)

@@ -36,9 +36,64 @@ pub(crate) struct WorkerSelection<'a> {
 
 /// Selects the workers. If the desired capacity is unreachable, the error holds the near match, if
 /// any.
+///
+/// GPU servers join only if GPUs are missing, and as few as possible.
 pub(crate) fn choose<'a>(
     query: &WorkerQuery<'_, 'a>,
 ) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
+    let is_gpu_spare = |it: &WorkerOption<'_>| !it.member && it.capacity.gpus > 0;
+    if !query.movable.iter().any(is_gpu_spare) {
+        return choose_among(query);
+    }
+    let (gpu_spares, others): (Vec<_>, Vec<_>) =
+        query.movable.iter().copied().partition(is_gpu_spare);
+    let present = select::total(
+        query
+            .fixed
+            .iter()
+            .chain(others.iter().filter(|it| it.member)),
+    );
+    let missing = query.desired.saturating_sub(present).gpus;
+    if missing == 0 {
+        return choose_among(&WorkerQuery {
+            movable: &others,
+            ..*query
+        });
+    }
+    // Counting GPUs as cores makes the search minimize the servers, and then the surplus GPUs.
+    let as_cores = |it: &WorkerOption<'a>| WorkerOption {
+        capacity: Capacity::new(it.capacity.gpus, it.capacity.memory),
+        ..*it
+    };
+    let for_gpus = choose_among(&WorkerQuery {
+        desired: Capacity::new(missing, Bytes(0)),
+        shrinks: false,
+        fixed: &[],
+        movable: &gpu_spares.iter().map(as_cores).collect::<Vec<_>>(),
+        accept_less: false,
+    })
+    .map_err(|_| None)?;
+    let is_chosen =
+        |it: &&WorkerOption<'_>| for_gpus.workers.iter().any(|other| other.name == it.name);
+    let fixed: Vec<_> = query
+        .fixed
+        .iter()
+        .chain(gpu_spares.iter().filter(is_chosen))
+        .copied()
+        .collect();
+    let Ok(mut selection) = choose_among(&WorkerQuery {
+        fixed: &fixed,
+        movable: &others,
+        ..*query
+    }) else {
+        // Only other GPU servers can provide the cores or memory.
+        return choose_among(query);
+    };
+    selection.rank.moved += for_gpus.rank.moved;
+    Ok(selection)
+}
+
+fn choose_among<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, Option<NearMatch>> {
     // Every other spare that a tenant uses becomes restricted too, so try without them first.
     let reusable = query
         .movable
@@ -153,6 +208,7 @@ pub(crate) fn near_match_floor(desired: Capacity) -> Capacity {
         u32::try_from(less(desired.cores.into())).unwrap_or(u32::MAX),
         Bytes(less(desired.memory.0)),
     )
+    .with_gpus(desired.gpus)
 }
 
 /// Describes the dimensions that fall short: `3 servers give 188.1 of 192 GiB`.
@@ -194,11 +250,14 @@ pub(crate) fn reason_to_add(
     let Some(it) = workers.iter().find(|it| it.name == name) else {
         return "requested by name".to_owned();
     };
+    if let Some(gpus) = it.capacity.format_gpus() {
+        return format!("provides {gpus}");
+    }
     let added = workers.iter().filter(|other| !other.member).count();
     let total = select::total(workers);
     // An unconstrained dimension has no surplus.
     let surplus = match desired.constraints() {
-        (Some(_), Some(_)) => total.saturating_sub(desired),
+        (Some(_), Some(_)) => total.saturating_sub(desired).with_gpus(0),
         (Some(_), None) => Capacity::new(total.saturating_sub(desired).cores, Bytes(0)),
         (None, _) => Capacity::new(0, total.saturating_sub(desired).memory),
     };

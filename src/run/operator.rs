@@ -346,14 +346,13 @@ impl Run {
         };
         if let Some(facts) = facts
             && (facts.capacity.cores < joining.capacity.cores
+                || facts.capacity.gpus < joining.capacity.gpus
                 || facts.capacity.memory.0 < joining.capacity.memory.0 / 100 * MIN_MEMORY_PERCENT)
         {
             preview.blockers.push(format!(
-                "{name} has {} and {}, expected {} and {}",
-                facts.capacity.cpus(),
-                facts.capacity.memory,
-                joining.capacity.cores,
-                joining.capacity.memory
+                "{name} has {}, expected {}",
+                format::size(facts.capacity),
+                format::size(joining.capacity)
             ));
         }
         if self.has_started_on(name) {

@@ -754,6 +754,7 @@ impl Run {
             clamp_between(reached.cores, before.cores, requested.cores),
             clamp_between(reached.memory, before.memory, requested.memory),
         )
+        .with_gpus(clamp_between(reached.gpus, before.gpus, requested.gpus))
     }
 
     fn has_original_members(&self, pool: &Pool) -> bool {

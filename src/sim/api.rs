@@ -174,7 +174,7 @@ fn nodes(
     let mut leaving = cluster.evictable(now);
     let status = cluster.nodes.iter().map(|(name, node)| {
         let taints = [
-            node.control_plane.then_some(Taint::CONTROL_PLANE),
+            (node.control_plane && !node.runs_workloads).then_some(Taint::CONTROL_PLANE),
             node.startup_taint.then_some(STARTUP_TAINT),
         ];
         let status = NodeStatus {
@@ -191,12 +191,15 @@ fn nodes(
                 .into_iter()
                 .flatten()
                 .map(Taint::no_schedule)
+                .chain(node.taints.iter().cloned())
                 .collect(),
             evictable: Some(Arc::new(leaving.remove(name.as_str()).unwrap_or_default())),
             not_ready_since: (!node.ready && !cluster.lacks_cni(node, now))
                 .then_some(node.last_heartbeat),
             pressures: Vec::new(),
-            tainted: node.startup_taint,
+            managed: node.managed.clone(),
+            extended: super::cluster::gpu_resource(cluster.advertised_gpus(node)),
+            tainted: node.startup_taint || !node.taints.is_empty(),
             startup_taint: node.startup_taint,
             lacks_cni: cluster.lacks_cni(node, now),
             network_problem: node.network_problem.clone(),

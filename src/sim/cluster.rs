@@ -7,13 +7,17 @@ use std::{collections::BTreeMap, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{drill::SimDrill, host::SimHost};
-use crate::model::{
-    Bytes, Capacity, ServerName,
-    blocked_pod::BlockCause,
-    cluster_health::BrokenWebhook,
-    etcd::EtcdAlarm,
-    pods::{BudgetStatus, EvictablePods, NamedPod},
-    scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
+use crate::{
+    model::{
+        Bytes, Capacity, ServerName,
+        blocked_pod::BlockCause,
+        cluster_health::BrokenWebhook,
+        devices::GpuVendor,
+        etcd::EtcdAlarm,
+        pods::{BudgetStatus, EvictablePods, NamedPod},
+        scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
+    },
+    plan::gpus::NVIDIA_ADDON,
 };
 
 /// Kubernetes' `node-monitor-grace-period`: a node without heartbeats for this long becomes
@@ -27,6 +31,10 @@ pub const ETCD_SIZE: Bytes = Bytes(40 << 20);
 
 /// A Node object.
 #[derive(Debug, Clone, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a Node"
+)]
 pub struct SimNode {
     /// `status.nodeInfo.machineID`.
     pub machine: String,
@@ -41,6 +49,13 @@ pub struct SimNode {
     /// Run ID and start time of the current drain.
     pub drain: Option<(String, Timestamp)>,
     pub labels: BTreeMap<String, String>,
+    /// Besides the startup taint and that of a control plane.
+    pub taints: Vec<Taint>,
+    /// The labels and taints that pooldeck has set, as in [`NodeStatus::managed`](crate::model::NodeStatus).
+    pub managed: String,
+    /// A control plane whose taint has been removed.
+    pub runs_workloads: bool,
+    /// Includes the GPUs, which pods can request only with a device plugin.
     pub allocatable: Capacity,
     pub last_heartbeat: Timestamp,
     pub ready: bool,
@@ -78,6 +93,8 @@ pub struct SimPod {
     pub millicores: u64,
     /// Memory request.
     pub memory: Bytes,
+    /// GPU request.
+    pub gpus: u32,
     pub ready_at: Timestamp,
     /// When a terminating pod disappears.
     pub terminates_at: Option<Timestamp>,
@@ -208,6 +225,7 @@ impl SimCluster {
     ) -> &mut SimPod {
         self.pods_created += 1;
         self.pods.push(SimPod {
+            gpus: 0,
             name: format!(
                 "{workload}-{:04x}",
                 super::prng::mix(self.pods_created) & 0xffff
@@ -235,7 +253,11 @@ impl SimCluster {
             machine: machine.hardware.machine.to_string(),
             address: machine.hardware.address.to_string(),
             version: version.clone().unwrap_or_default(),
-            allocatable: allocatable(size),
+            allocatable: allocatable(size).with_gpus(if machine.faults.broken_gpu_driver {
+                0
+            } else {
+                size.gpus
+            }),
             last_heartbeat: now,
             startup_taint: machine
                 .disk
@@ -323,11 +345,30 @@ impl SimCluster {
         }
     }
 
+    /// Returns the GPUs that pods can request on the node.
+    pub fn advertised_gpus(&self, node: &SimNode) -> u32 {
+        if node.allocatable.gpus > 0 && self.addons.installed.contains_key(NVIDIA_ADDON) {
+            node.allocatable.gpus
+        } else {
+            0
+        }
+    }
+
     pub(super) fn schedule_pods(&mut self, now: Timestamp) {
         if self.pods.iter().all(|pod| pod.node.is_some()) {
             return;
         }
         let mut requested = self.requested();
+        let nodes = self
+            .nodes
+            .iter()
+            .map(|(name, node)| (name.clone(), self.advertised_gpus(node)));
+        let mut free_gpus: BTreeMap<_, _> = nodes.filter(|(_, gpus)| *gpus > 0).collect();
+        for pod in &self.pods {
+            if let Some(free) = pod.node.as_ref().and_then(|it| free_gpus.get_mut(it)) {
+                *free = free.saturating_sub(pod.gpus);
+            }
+        }
         for pod in self.pods.iter_mut().filter(|pod| pod.node.is_none()) {
             if self.awaiting_volume.contains(&pod.workload.as_str()) {
                 continue;
@@ -335,9 +376,13 @@ impl SimCluster {
             let fits = |(name, node): &(&String, &SimNode)| {
                 let (cpu, memory) = requested.get(*name).copied().unwrap_or_default();
                 let has_capacity = u64::from(node.allocatable.cores) * 1000 >= cpu + pod.millicores
-                    && node.allocatable.memory.0 >= memory + pod.memory.0;
+                    && node.allocatable.memory.0 >= memory + pod.memory.0
+                    && pod.gpus <= free_gpus.get(*name).copied().unwrap_or(0);
                 // Only system pods tolerate the control-plane taint.
-                let tolerated = !node.control_plane || pod.workload.starts_with("kube-system/");
+                let tolerated = node.taints.is_empty()
+                    && (!node.control_plane
+                        || node.runs_workloads
+                        || pod.workload.starts_with("kube-system/"));
                 node.ready
                     && !node.startup_taint
                     && node.cordoned.is_none()
@@ -354,6 +399,9 @@ impl SimCluster {
             if let Some((name, _)) = place {
                 let sum = requested.entry(name.clone()).or_default();
                 *sum = (sum.0 + pod.millicores, sum.1 + pod.memory.0);
+                free_gpus
+                    .entry(name.clone())
+                    .and_modify(|it| *it -= pod.gpus);
                 pod.node = Some(name.clone());
                 pod.ready_at = now.checked_add(POD_STARTUP).unwrap_or(now);
             }
@@ -460,6 +508,12 @@ impl SimCluster {
     }
 }
 
+/// Returns the extended resources for a number of GPUs.
+pub(super) fn gpu_resource(gpus: u32) -> BTreeMap<String, u64> {
+    let resource = (gpus > 0).then(|| (GpuVendor::Nvidia.resource().to_owned(), gpus.into()));
+    resource.into_iter().collect()
+}
+
 /// Subtracts the system and kubelet reservations.
 fn allocatable(size: Capacity) -> Capacity {
     Capacity::new(
@@ -506,6 +560,7 @@ impl SimPod {
                 PodController::None => Workload::new("Pod", &self.name),
             },
             requests: (self.millicores, self.memory).into(),
+            extended: gpu_resource(self.gpus),
             node_selector: Selector::equal(self.node_selector),
             tolerations: is_system.then(toleration).into_iter().collect(),
             terminating: self.terminates_at.is_some(),

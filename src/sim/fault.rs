@@ -98,7 +98,13 @@ pub struct ScheduledFault {
 
 /// The faults active on one server.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent faults")]
 pub struct HostFaults {
+    pub degraded_raid: bool,
+    /// The disk holds a `local-path` volume that Kubernetes does not know.
+    pub orphaned_volume: bool,
+    /// Keeps the device plugin from advertising the GPUs.
+    pub broken_gpu_driver: bool,
     /// The host keeps running, but is cut off from SSH and from its cluster.
     pub partitioned: bool,
     /// Fails every command with this error.

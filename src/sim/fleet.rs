@@ -137,6 +137,8 @@ fn inventory_entry(name: ServerName, address: Ipv4Addr, rack: usize) -> Server {
         enabled: true,
         zone: Some(format!("r{rack}")),
         labels: BTreeMap::new(),
+        taints: Vec::new(),
+        ignores_gpus: false,
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,

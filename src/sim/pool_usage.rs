@@ -43,6 +43,7 @@ pub(super) fn sample(
         name: &pod.name,
         label: pod.name.split_once('/').and_then(|(it, _)| label_of(it)),
         requests: (pod.millicores, pod.memory).into(),
+        gpus: pod.gpus.into(),
         is_running: true,
         used: (cluster.has_metrics_server() && node.ready).then(|| used(pod, load, at)),
         images,
@@ -53,6 +54,7 @@ pub(super) fn sample(
         namespace: namespace.clone(),
         label: label_of(namespace).map(str::to_owned),
         requested: *requested,
+        used: Some(Bytes(requested.0 / 100 * (30 + hash(namespace) % 50))),
     });
     UsageSample {
         at,

@@ -73,6 +73,22 @@ fn machine_lines(lines: &mut ProbeWriter, machine: &SimHost, now: Timestamp) {
     lines.out("arch", "x86_64");
     lines.out("cores", hardware.capacity.cores);
     lines.out("sockets", hardware.sockets);
+    lines.out("cpu_model", "Intel(R) Xeon(R) Silver 4314 CPU @ 2.40GHz");
+    for _ in 0..hardware.capacity.gpus {
+        lines.out("gpu", "nvidia nvidia 48305799168 NVIDIA L40S");
+        lines.out("nvidia_toolkit", 1);
+    }
+    lines.out(
+        "disk",
+        format_args!("nvme0n1 nvme {}", hardware.disk.0 / 512),
+    );
+    lines.out("link_speed", 25_000);
+    if machine.faults.degraded_raid {
+        lines.out("raid", "md0 1 idle");
+    }
+    if machine.faults.orphaned_volume {
+        lines.out("local_volumes", "1 pvc-0c1e_shop_orders");
+    }
     lines.out("swap", 0);
     lines.out("disk_total", hardware.disk.0);
     lines.out("disk_free", machine.disk.free.0);

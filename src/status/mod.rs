@@ -14,6 +14,7 @@ pub mod events;
 pub mod failover;
 pub mod fleet_map;
 pub mod format;
+pub mod hardware;
 mod health;
 mod history;
 pub mod onboarding;
@@ -245,6 +246,11 @@ impl FleetStatus {
 
     pub fn spares(&self) -> impl Iterator<Item = &ServerRow> {
         self.servers.iter().filter(|row| row.is_spare())
+    }
+
+    /// Returns whether any server has a GPU.
+    pub fn has_gpus(&self) -> bool {
+        self.servers.iter().any(|it| it.gpus().is_some())
     }
 
     /// Counts enabled servers outside pools whose state is unknown.

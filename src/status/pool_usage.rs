@@ -157,11 +157,21 @@ impl GroupRow {
         sum.checked_div(known.count() as u128)?.try_into().ok()
     }
 
+    /// Returns whether any GPU is requested now or was during the range.
+    pub fn has_gpus(&self) -> bool {
+        let current = self.current.map(|it| it.amounts);
+        let mut all = self.history.iter().chain(&current);
+        all.any(|it| it.get(Metric::GpuRequested) > Some(0))
+    }
+
     /// Formats the current value in cores or GiB. `-` is unknown, and `≥` marks a lower bound.
     pub fn current_text(&self, metric: Metric) -> String {
         let value = self.current.and_then(|it| it.amounts.get(metric));
-        let is_partial = matches!(metric, Metric::CpuUsed | Metric::MemoryUsed)
-            && self.current.is_some_and(|it| it.unmeasured_pods > 0);
+        let is_partial = self.current.is_some_and(|it| match metric {
+            Metric::CpuUsed | Metric::MemoryUsed => it.unmeasured_pods > 0,
+            Metric::StorageUsed => it.unmeasured_claims > 0,
+            _ => false,
+        });
         let prefix = if is_partial && value.is_some() {
             "≥"
         } else {

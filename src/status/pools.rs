@@ -38,7 +38,7 @@ impl Total {
     }
 }
 
-/// CPU (millicores) or memory (bytes) totals of a pool's workers. `None` means unknown.
+/// CPU (millicores), memory (bytes) or GPU totals of the nodes that run workloads. `None` means unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ResourceTotals {
     /// Sum of pod requests.
@@ -47,6 +47,17 @@ pub struct ResourceTotals {
     pub allocatable: Option<Total>,
     /// Hardware capacity.
     pub capacity: Option<Total>,
+}
+
+impl ResourceTotals {
+    /// Returns the requested share of the capacity, if both are known.
+    pub fn requested_ratio(&self) -> Option<Ratio> {
+        let requested = self.requested?;
+        Some(Ratio {
+            partial: requested.partial,
+            ..Ratio::new(requested.value, self.capacity?.value)?
+        })
+    }
 }
 
 /// The state of a pool, or of its open run if it has one. `Display` gives its table label.
@@ -136,6 +147,8 @@ pub struct PoolRow {
     pub usage: Utilization,
     pub cpus: ResourceTotals,
     pub memory: ResourceTotals,
+    /// `None` if the pool has no GPUs.
+    pub gpus: Option<ResourceTotals>,
     /// If set, the requested and allocatable totals are the last known values.
     pub api_unreachable: bool,
     pub backup: BackupStatus,
@@ -250,7 +263,7 @@ impl PoolRow {
             _ if state == PoolState::Ok && !health.is_fully_checked() => PoolState::Unknown,
             _ => state,
         };
-        let (cpus, memory) = resource_totals(pool, recent, &members);
+        let (cpus, memory, gpus) = resource_totals(pool, recent, &members);
         Self {
             name: pool.name.clone(),
             env: pool.env.clone(),
@@ -266,6 +279,7 @@ impl PoolRow {
             usage: Utilization::of_pool(pool, &snapshot.observed, now),
             cpus,
             memory,
+            gpus,
             api_unreachable,
             backup: snapshot.observed.last_backup(pool),
             partitioned,
@@ -359,10 +373,10 @@ fn resource_totals(
     pool: &Pool,
     cluster: Option<&ClusterStatus>,
     members: &[&ServerRow],
-) -> (ResourceTotals, ResourceTotals) {
+) -> (ResourceTotals, ResourceTotals, Option<ResourceTotals>) {
     let workers: Vec<&&ServerRow> = members
         .iter()
-        .filter(|row| row.role == Some(Role::Worker))
+        .filter(|row| row.role.is_some_and(|it| pool.runs_workloads(it)))
         .collect();
     let hardware = pool.capacity();
     let exact = |value| {
@@ -371,7 +385,7 @@ fn resource_totals(
             partial: false,
         })
     };
-    let nodes = |part: fn(&NodeStatus) -> Option<u64>| {
+    let nodes = |part: &dyn Fn(&NodeStatus) -> Option<u64>| {
         cluster.and_then(|cluster| {
             total(
                 workers
@@ -381,8 +395,8 @@ fn resource_totals(
         })
     };
     let cpus = ResourceTotals {
-        requested: nodes(|node| Some(node.requested_millicores)),
-        allocatable: nodes(|node| {
+        requested: nodes(&|node| Some(node.requested_millicores)),
+        allocatable: nodes(&|node| {
             Some(if node.is_schedulable() {
                 node.allocatable_millicores
             } else {
@@ -392,8 +406,8 @@ fn resource_totals(
         capacity: exact(u64::from(hardware.cores) * 1000),
     };
     let memory = ResourceTotals {
-        requested: nodes(|node| Some(node.requested_memory.0)),
-        allocatable: nodes(|node| {
+        requested: nodes(&|node| Some(node.requested_memory.0)),
+        allocatable: nodes(&|node| {
             Some(if node.is_schedulable() {
                 node.allocatable_memory.0
             } else {
@@ -402,5 +416,16 @@ fn resource_totals(
         }),
         capacity: exact(hardware.memory.0),
     };
-    (cpus, memory)
+    let gpus = (hardware.gpus > 0).then(|| ResourceTotals {
+        requested: nodes(&|node| Some(cluster?.requested_gpus(node))),
+        allocatable: nodes(&|node| {
+            Some(if node.is_schedulable() {
+                node.allocatable_gpus()
+            } else {
+                0
+            })
+        }),
+        capacity: exact(hardware.gpus.into()),
+    });
+    (cpus, memory, gpus)
 }

@@ -287,6 +287,12 @@ fn changes(plan: &Plan, temporary: bool) -> Vec<Change> {
                 workers(&summary.outgoing, after.cores < before.cores),
             ),
         ]);
+        if before.gpus > 0 || after.gpus > 0 {
+            changes.insert(
+                2,
+                Change::count("GPUs", before.gpus as usize, after.gpus as usize),
+            );
+        }
     }
     let (before, after) = if temporary {
         (quorum.before.0, quorum.lowest.0)

@@ -232,6 +232,8 @@ mod tests {
             enabled: false,
             zone: None,
             labels: std::collections::BTreeMap::new(),
+            taints: Vec::new(),
+            ignores_gpus: false,
             allowed_services: Vec::new(),
             expected: ExpectedHardware::default(),
             node_address: None,

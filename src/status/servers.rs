@@ -289,6 +289,11 @@ impl ServerRow {
         })
     }
 
+    /// Returns the number of GPUs, or `None` if there are none.
+    pub fn gpus(&self) -> Option<u32> {
+        self.capacity.map(|it| it.gpus).filter(|it| *it > 0)
+    }
+
     /// Returns whether the server can join a pool now.
     pub fn is_spare(&self) -> bool {
         self.state == ServerState::Spare

@@ -22,6 +22,8 @@ pub fn export(report: &UsageReport, section: UsageSection) -> io::Result<String>
                 "memory_used_bytes",
                 "memory_requested_bytes",
                 "storage_requested_bytes",
+                "gpu_requested_milli",
+                "storage_used_bytes",
             ])?;
             for (index, time) in report.times.iter().enumerate() {
                 for row in &report.groups {

@@ -68,6 +68,8 @@ registry! {
     Network => node::NETWORK,
     AwaitReady => node::AWAIT_READY,
     SmokeTest => node::SMOKE_TEST,
+    AwaitGpus => node::AWAIT_GPUS,
+    LabelNode => node::LABEL_NODE,
     Cordon => node::CORDON,
     Drain => node::DRAIN,
     UpdateOs => host::UPDATE_OS,
@@ -126,7 +128,7 @@ registry! {
 }
 
 /// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 16] = [
+pub const LIBRARIES: [&str; 17] = [
     "lib",
     "etcd-lib",
     "packages-lib",
@@ -141,6 +143,7 @@ pub const LIBRARIES: [&str; 16] = [
     "rollout-lib",
     "addon-lib",
     "startup-lib",
+    "labels-lib",
     "drill-lib",
     "cleanup-lib",
 ];
@@ -174,6 +177,7 @@ const SUPPORT_SCRIPTS: &[ScriptFile] = &[
     script!("certificates-lib"),
     script!("rollout-lib"),
     script!("startup-lib"),
+    script!("labels-lib"),
     script!("drill-lib"),
     script!("probe"),
     script!("token"),

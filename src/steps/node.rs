@@ -10,7 +10,7 @@ const API_RESTART_SECONDS: u32 = 300;
 
 /// Needs no undo: the objects belong to the cluster, not to the step's server.
 pub(super) const NETWORK: StepSpec = StepSpec {
-    description: "Install Flannel, or update it if the pool's images have changed",
+    description: "Install Flannel, or update it if the pool's images or routing have changed",
     label: "network",
     hint: "check `kubectl -n kube-flannel get daemonsets,events`",
     timeout_s: API_RESTART_SECONDS,
@@ -56,6 +56,39 @@ pub(super) const SMOKE_TEST: StepSpec = StepSpec {
         RunsOn::ControlPlane,
         Undo::NotNeeded,
         Phase::Test,
+    )
+};
+
+pub(super) const AWAIT_GPUS: StepSpec = StepSpec {
+    description: "Wait until the node advertises its GPUs",
+    label: "testing",
+    hint: "check the GPU driver, and the log of the device plugin's pod on the node",
+    timeout_s: API_RESTART_SECONDS,
+    awaits_pods: true,
+    waits_only: true,
+    applies_to: AppliesTo::Joining,
+    after: &[Action::AwaitReady],
+    variables: &["NODE", "GPUS"],
+    ..StepSpec::new(
+        script!("await-gpus"),
+        RunsOn::ControlPlane,
+        Undo::NotNeeded,
+        Phase::Test,
+    )
+};
+
+/// Has no undo: repeating the operation with the former settings reverts it.
+pub(super) const LABEL_NODE: StepSpec = StepSpec {
+    description: "Update the node's labels and taints",
+    label: "labelling",
+    hint: "check that the pool's Kubernetes API is reachable and accepts writes",
+    timeout_s: API_RESTART_SECONDS,
+    variables: &["NODE", "MACHINE_ID"],
+    ..StepSpec::new(
+        script!("label-node"),
+        RunsOn::ControlPlane,
+        Undo::NotNeeded,
+        Phase::Ready,
     )
 };
 

@@ -214,6 +214,9 @@ pub struct WallPool {
     pub interval_seconds: u32,
     pub cpu: WallUsage,
     pub memory: WallUsage,
+    /// Requested and installed GPUs. Omitted if the pool has none or the requests are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<Ratio>,
 }
 
 impl WallPool {
@@ -236,6 +239,7 @@ impl WallPool {
             interval_seconds: u32::try_from(interval.max(API_POLL_SECONDS)).unwrap_or(u32::MAX),
             cpu,
             memory,
+            gpus: row.gpus.and_then(|it| it.requested_ratio()),
         }
     }
 }

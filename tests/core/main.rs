@@ -8,6 +8,7 @@ mod declarative;
 mod drain_script;
 mod drill_scripts;
 mod fuzz_corpus;
+mod hardware_probe;
 mod inventory;
 mod kubeadm_script;
 mod plan;

@@ -19,6 +19,7 @@ k() {
     say "$*" >>calls
     case $* in
         ${rejected:-none}) say "Error from server: $webhook" >&2; return 1 ;;
+        *'get node '*pooldeck/managed*) ;;
         *'get node '*go-template*) say 'm 10.0.0.7 v1 true False' ;;
         *'get node '*machineID*) say m ;;
         *'get node '*'"Ready"'*) say "$ready" ;;
@@ -46,7 +47,9 @@ struct Attempt {
 fn apply(step: &str, setup: &str) -> Attempt {
     let directory = tempfile::tempdir().unwrap();
     let source = |name| pooldeck::steps::source(name).unwrap();
-    let libraries = ["lib", "rollout-lib", "startup-lib"].map(source).join("\n");
+    let libraries = ["lib", "rollout-lib", "startup-lib", "labels-lib"]
+        .map(source)
+        .join("\n");
     let step = source(step);
     let script = format!("exec 2>&1\n{libraries}\n{FAKES}\n{step}\n{setup}\nset -e\napply");
     let output = Command::new("sh")
@@ -163,7 +166,7 @@ fn rejected_write_quotes_the_api_server() {
         ("cordon", "rejected='patch *'", "failed to cordon the node"),
         (
             "await-ready",
-            "rejected='patch *'",
+            "rejected='patch *' POOLDECK_LABELS=rack=a",
             "failed to label the node",
         ),
         (

@@ -21,9 +21,9 @@ const CONSTRAINTS: [(&str, &str, &str); 16] = [
     ("init containers", "Pod", "/spec/initContainers"),
     ("sidecars", "Pod", "/spec/initContainers/0/restartPolicy"),
     (
-        "extended resources",
+        "GPUs",
         "Pod",
-        "/spec/containers/0/resources/*/example.com~1gpu",
+        "/spec/containers/0/resources/*/nvidia.com~1gpu",
     ),
     ("pod count", "Node", "/status/allocatable/pods"),
     ("nodeName", "Pod", "/metadata/managedFields"),

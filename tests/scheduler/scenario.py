@@ -2,10 +2,11 @@
 
 import random
 
-HOST, ZONE, GPU = "kubernetes.io/hostname", "topology.kubernetes.io/zone", "example.com/gpu"
+HOST, ZONE, GPU = "kubernetes.io/hostname", "topology.kubernetes.io/zone", "nvidia.com/gpu"
+CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 FEATURES = """requests init_container sidecar extended pod_count node_name node_selector node_affinity taint toleration
-pod_affinity anti_affinity spread host_port volume daemon_set""".split()
+pod_affinity anti_affinity spread host_port volume daemon_set control_plane""".split()
 
 
 def container(name, cpu, mib=64, **fields):
@@ -84,7 +85,18 @@ class Scenario:
     def extended(self, pod):
         for item in self.some_nodes():
             item["status"]["allocatable"][GPU] = self.pick("1", "2", "4")
+            if self.chance(30) and all(it["key"] != GPU for it in item["spec"]["taints"]):
+                item["spec"]["taints"].append({"key": GPU, "value": "present", "effect": "NoSchedule"})
+        pod.setdefault("tolerations", []).append({"key": GPU, "operator": "Exists"})
         pod["containers"][0]["resources"]["limits"] = {GPU: "1"}
+
+    def control_plane(self, _):
+        """Makes the first nodes control planes. Most have no taint, as in a small pool, and so run workloads."""
+        is_schedulable = self.chance(75)
+        for item in self.nodes[: 3 if is_schedulable else 1]:
+            if CONTROL_PLANE not in item["metadata"]["labels"]:
+                item["metadata"]["labels"][CONTROL_PLANE] = ""
+                item["spec"]["taints"] += [] if is_schedulable else [{"key": CONTROL_PLANE, "effect": "NoSchedule"}]
 
     def pod_count(self, _):
         for item in self.nodes[1:]:

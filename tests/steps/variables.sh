@@ -32,7 +32,7 @@ variables() {
             printf '%s\n' "POOLDECK_VERSION=$version" "POOLDECK_PACKAGES=http://$LAB_NET.1:8080 ./" "POOLDECK_PACKAGES_KEY=http://$LAB_NET.1:8080/Release.key" "POOLDECK_IMAGES=$LAB_NET.1:5000" \
                 POOLDECK_INSECURE_REGISTRY=1 "POOLDECK_NODE_NETWORKS=$LAB_NET.0/24" "POOLDECK_ENDPOINT=$endpoint" "POOLDECK_ENDPOINT_IP=${address[s01]}" "POOLDECK_POD_CIDR=$pods.0.0/16" POOLDECK_CNI=flannel \
                 "POOLDECK_CONTAINERD_PACKAGES=http://$LAB_NET.1:8080/containerd bookworm stable" "POOLDECK_CONTAINERD_PACKAGES_KEY=http://$LAB_NET.1:8080/containerd/gpg" POOLDECK_CONTAINERD_MIN=2.2.0 ;;
-        network) say "POOLDECK_FLANNEL_IMAGES=$LAB_NET.1:5000/flannel:v0.28.11 $LAB_NET.1:5000/flannel-cni-plugin:lab" ;;
+        network) printf '%s\n' POOLDECK_FLANNEL_ROUTING= "POOLDECK_FLANNEL_IMAGES=$LAB_NET.1:5000/flannel:v0.28.11 $LAB_NET.1:5000/flannel-cni-plugin:lab" ;;
         smoke-test) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_SMOKE_IMAGE=$LAB_NET.1:5000/busybox:1" ;;
         await-ready)
             printf '%s\n' "POOLDECK_NODE=$s" POOLDECK_CNI=flannel "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \

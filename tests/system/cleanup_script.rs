@@ -86,3 +86,17 @@ fn separate_disk_for_pod_logs_is_emptied() {
     let result = clean_up("", "/var/log/pods", CLEAN);
     assert_eq!(result, (Some(0), [false, false]));
 }
+
+#[test]
+fn local_volumes_are_deleted_only_up_to_the_confirmed_count() {
+    // The kubelet's file stands for the outcome: it is deleted only if the volumes are gone.
+    let layout = "mkdir -p /var/lib/pooldeck-volumes/pvc-a /var/lib/pooldeck-volumes/pvc-b";
+    for (confirmed, are_kept) in [("", true), ("1", true), ("2", false)] {
+        let commands = format!(
+            "POOLDECK_VOLUMES={confirmed}; (remove_local_volumes) || :
+            has_local_volumes || rm /var/lib/kubelet/config.yaml"
+        );
+        let result = clean_up(layout, "/mnt", &commands);
+        assert_eq!(result, (Some(0), [true, are_kept]), "{confirmed}");
+    }
+}

@@ -426,6 +426,7 @@ async fn attack() {
         pool: "batch".parse().unwrap(),
         cores: Some("+4".parse().unwrap()),
         memory: None,
+        gpus: None,
         add: BTreeSet::new(),
         remove: BTreeSet::new(),
         shrink: false,

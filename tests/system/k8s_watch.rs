@@ -7,7 +7,9 @@ use pooldeck::{
         k8s::{ClusterApi, watch::KubeApi},
         ssh::Transport,
     },
-    model::{AutomationSettings, Capacity, Cni, FlannelRelease, Pool, Repos},
+    model::{
+        AutomationSettings, Capacity, Cni, FlannelRelease, Pool, Repos, labels::PoolScheduling,
+    },
 };
 use secrecy::SecretString;
 
@@ -47,6 +49,7 @@ async fn watch_reports_closed_ssh_connection() {
         protected: true,
         automation: AutomationSettings::default(),
         backups: None,
+        scheduling: PoolScheduling::default(),
         usage_label: None,
         generation: 1,
         members: std::collections::BTreeMap::new(),

@@ -16,12 +16,13 @@ use crate::{
         AutomationMode, AutomationSettings, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet,
         Observed, Pool, PoolName, PoolUpdate, Role, SizeChange,
         addon::{AddonName, Assignment, Capability, InstalledAddon},
+        labels::{LabelSelector, PoolScheduling},
         pool_update::{AutomationUpdate, BackupUpdate},
         release,
     },
     ops::{
         Create, DisableAddons, EnableAddons, Request, Resize, ResizeControlPlanes, SetEndpoint,
-        Upgrade,
+        SetScheduling, Upgrade,
     },
     plan::{addons::AddonSelection, endpoint::EndpointRequest, workers::near_match_floor},
 };
@@ -40,6 +41,8 @@ pub struct Change {
 #[serde(rename_all = "kebab-case")]
 pub enum ChangeKind {
     Create,
+    Selectors,
+    Scheduling,
     Endpoint,
     AddControlPlanes,
     RemoveControlPlanes,
@@ -122,10 +125,13 @@ impl PoolSpec {
             None => comparison.create(),
             Some(pool) => {
                 comparison.immutable(pool);
+                comparison.selectors(pool);
+                comparison.schedule_on_control_planes(pool, true);
                 comparison.endpoint(pool);
                 comparison.control_planes(pool);
                 comparison.version(pool);
                 comparison.size(pool);
+                comparison.schedule_on_control_planes(pool, false);
                 comparison.addons(pool);
             }
         }
@@ -147,6 +153,7 @@ impl PoolSpec {
     fn size_or(&self, other: Capacity) -> Capacity {
         let memory = self.memory.map_or(other.memory, |it| it.0);
         Capacity::new(self.cores.unwrap_or(other.cores), memory)
+            .with_gpus(self.gpus.unwrap_or(other.gpus))
     }
 
     fn automation_over(&self, old: AutomationSettings) -> AutomationSettings {
@@ -205,7 +212,12 @@ impl Comparison<'_> {
         } else {
             spec.size_or(limits.min)
         };
-        if desired == Capacity::default() {
+        let scheduling = PoolScheduling {
+            selector: spec.selector.clone().unwrap_or_default(),
+            control_plane_selector: spec.control_plane_selector.clone().unwrap_or_default(),
+            schedule_on_control_planes: spec.schedule_on_control_planes == Some(true),
+        };
+        if desired == Capacity::default() && !scheduling.schedule_on_control_planes {
             let message = format!("pool \"{}\" does not exist and has no size", self.diff.pool);
             let error = Diagnostic::invalid_input(message, "set `cores` or `memory` to create it");
             return self.reject("", error);
@@ -218,6 +230,7 @@ impl Comparison<'_> {
         let create = Create {
             pool: self.diff.pool.clone(),
             desired,
+            scheduling,
             control_planes: spec.control_planes.unwrap_or(1),
             control_plane_servers: BTreeSet::new(),
             version: spec.version.clone(),
@@ -336,7 +349,7 @@ impl Comparison<'_> {
     /// to remove a worker. The size is not compared while autoscaling is on.
     fn size(&mut self, pool: &Pool) {
         let spec = self.spec;
-        if spec.cores.is_none() && spec.memory.is_none() {
+        if spec.cores.is_none() && spec.memory.is_none() && spec.gpus.is_none() {
             return;
         }
         // This includes `propose` mode, or the next apply would revert each accepted proposal.
@@ -344,7 +357,11 @@ impl Comparison<'_> {
             let note = "autoscaling manages the size, so `cores` and `memory` are not compared";
             return self.diff.notes.push(note.to_owned());
         }
-        let (actual, stored) = (pool.capacity(), pool.desired);
+        let mut scheduled = pool.clone();
+        // This is turned on before the resize, and off after it.
+        scheduled.scheduling.schedule_on_control_planes |=
+            spec.schedule_on_control_planes == Some(true);
+        let (actual, stored) = (scheduled.capacity(), pool.desired);
         let requested = spec.size_or(Capacity::default());
         let accept_less = spec.accept_less == Some(true);
         let is_short = !actual.covers(if accept_less {
@@ -354,10 +371,7 @@ impl Comparison<'_> {
         });
         // Whole servers overshoot, so a surplus counts only below the size that was last requested.
         // `Resize` has the same rule, and keeps the stored value of an omitted dimension.
-        let reached = Capacity::new(
-            stored.cores.min(actual.cores),
-            stored.memory.min(actual.memory),
-        );
+        let reached = stored.min(actual);
         let target = spec.size_or(reached);
         let is_lowered = !target.covers(reached);
         let can_remove = |size: Capacity| {
@@ -385,14 +399,21 @@ impl Comparison<'_> {
         let cores = cores.map(|it| Difference::minimum("cores", actual.cores, it));
         let memory = spec.memory.filter(|it| it.0 != actual.memory);
         let memory = memory.map(|it| Difference::minimum("memory", actual.memory, it.0));
+        let gpus = spec.gpus.filter(|it| *it != actual.gpus);
+        let gpus = gpus.map(|it| Difference::minimum("gpus", actual.gpus, it));
         let request = Resize {
+            gpus: spec.gpus.map(SizeChange::To),
             cores: spec.cores.map(SizeChange::To),
             memory: spec.memory.map(|it| SizeChange::To(it.0)),
             shrink: is_lowered,
             accept_less,
             ..Resize::unchanged(pool.name.clone())
         };
-        self.run(kind, cores.into_iter().chain(memory).collect(), request);
+        self.run(
+            kind,
+            cores.into_iter().chain(memory).chain(gpus).collect(),
+            request,
+        );
     }
 
     /// Adds the runs that enable the listed add-ons and disable the others, except for the CNI.
@@ -478,6 +499,48 @@ impl Comparison<'_> {
             }
         }
         differences
+    }
+
+    fn selectors(&mut self, pool: &Pool) {
+        let (spec, current) = (self.spec, &pool.scheduling);
+        let mut differences = Vec::new();
+        let mut changed = |key, desired: &Option<LabelSelector>, current: &LabelSelector| {
+            let desired = desired.clone().filter(|it| it != current)?;
+            differences.push(Difference::changed(
+                key,
+                current.to_string(),
+                desired.to_string(),
+            ));
+            Some(desired)
+        };
+        let update = PoolUpdate {
+            selector: changed("selector", &spec.selector, &current.selector),
+            control_plane_selector: changed(
+                "control_plane_selector",
+                &spec.control_plane_selector,
+                &current.control_plane_selector,
+            ),
+            ..PoolUpdate::new(pool.name.clone())
+        };
+        self.push(
+            ChangeKind::Selectors,
+            differences,
+            Effect::Update(Box::new(update)),
+        );
+    }
+
+    /// Adds the run that changes the setting, if the file changes it to `on`.
+    fn schedule_on_control_planes(&mut self, pool: &Pool, on: bool) {
+        if self.spec.schedule_on_control_planes == Some(on)
+            && pool.scheduling.schedule_on_control_planes != on
+        {
+            let differences = vec![Difference::changed("schedule_on_control_planes", !on, on)];
+            let request = SetScheduling {
+                pool: pool.name.clone(),
+                schedule_on_control_planes: Some(on),
+            };
+            self.run(ChangeKind::Scheduling, differences, request);
+        }
     }
 
     fn protection(&mut self, pool: Option<&Pool>) {

@@ -75,6 +75,11 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
     let mut spec = PoolSpec {
         cores: Some(size.cores).filter(|it| *it > 0),
         memory: Some(size.memory).filter(|it| *it > Bytes(0)).map(Memory),
+        gpus: Some(desired.gpus.min(actual.gpus)).filter(|it| *it > 0),
+        selector: Some(pool.scheduling.selector.clone()).filter(|it| !it.is_empty()),
+        control_plane_selector: Some(pool.scheduling.control_plane_selector.clone())
+            .filter(|it| !it.is_empty()),
+        schedule_on_control_planes: pool.scheduling.schedule_on_control_planes.then_some(true),
         version: newest.map(|it| it.to_string()),
         control_planes: control_planes.filter(|it| CONTROL_PLANES.contains(it)),
         cni: Some(pool.cni),
@@ -82,7 +87,11 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
         service_cidr: Some(pool.service_cidr.trunc()),
         protected: Some(pool.protected),
         addons: Some(addons.collect()),
-        automation: Some(AutomationUpdate::between(None, pool.automation)),
+        automation: Some(AutomationUpdate {
+            min_gpus: Some(pool.automation.min.gpus).filter(|it| *it > 0),
+            max_gpus: Some(pool.automation.max.gpus).filter(|it| *it > 0),
+            ..AutomationUpdate::between(None, pool.automation)
+        }),
         backups: Some(pool.backups.as_ref().into()),
         ..PoolSpec::default()
     };

@@ -105,6 +105,10 @@ impl Reader {
         let spec = PoolSpec {
             cores: self.field(fields, "cores", number),
             memory: self.field(fields, "memory", str::parse),
+            gpus: self.field(fields, "gpus", number),
+            selector: self.field(fields, "selector", str::parse),
+            control_plane_selector: self.field(fields, "control_plane_selector", str::parse),
+            schedule_on_control_planes: self.field(fields, "schedule_on_control_planes", boolean),
             accept_less: self.field(fields, "accept_less", boolean),
             version: self.field(fields, "version", |text| {
                 release::parse_version(text).map(|_| text.to_owned())
@@ -184,6 +188,8 @@ impl Reader {
             max_cores: self.field(fields, "max_cores", number),
             min_memory: self.field(fields, "min_memory", str::parse),
             max_memory: self.field(fields, "max_memory", str::parse),
+            min_gpus: self.field(fields, "min_gpus", number),
+            max_gpus: self.field(fields, "max_gpus", number),
             headroom: self.field(fields, "headroom", percent),
             scale_down_utilization: self.field(fields, "scale_down_utilization", percent),
             scale_down_unneeded_time: self.field(fields, "scale_down_unneeded_time", str::parse),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use crate::{
-    model::{Fleet, NodeStatus, Observed, Role, control_plane::Inspection, scheduling::Taint},
+    model::{Fleet, NodeStatus, Observed, control_plane::Inspection, scheduling::Taint},
     ops::{Plan, Request, plan},
     plan::{PlanError, Site},
 };
@@ -50,8 +50,8 @@ impl Projection {
         }
         let members = pool.members.iter();
         for (name, member) in members.filter(|it| plan.policy.joining.contains(it.0)) {
-            let is_control_plane = member.role == Role::ControlPlane;
-            let taint = is_control_plane.then(|| Taint::no_schedule(Taint::CONTROL_PLANE));
+            let taint = (!pool.runs_workloads(member.role))
+                .then(|| Taint::no_schedule(Taint::CONTROL_PLANE));
             let node = NodeStatus {
                 ready: true,
                 version: pool.version.clone(),

@@ -10,6 +10,7 @@ use crate::model::{
     BackupLocation, BackupSettings, BackupTarget, Cni, Diagnostic, FileLocation, HostPort,
     PoolName, Recipient,
     addon::AddonName,
+    labels::LabelSelector,
     pool_update::AutomationUpdate,
     units::{Interval, Memory},
 };
@@ -41,6 +42,16 @@ pub struct PoolSpec {
     /// Minimum total memory of the workers; 0 is no minimum. Only the initial size while
     /// autoscaling is on.
     pub(super) memory: Option<Memory>,
+    /// Minimum total GPUs of the workers. Only the initial size while autoscaling is on.
+    pub(super) gpus: Option<u32>,
+    /// Label selector that new workers must match. An empty string matches every server.
+    #[schemars(with = "Option<String>")]
+    pub(super) selector: Option<LabelSelector>,
+    /// Label selector that new control planes must match.
+    #[schemars(with = "Option<String>")]
+    pub(super) control_plane_selector: Option<LabelSelector>,
+    /// Run workloads on the control planes too, so that the pool needs no workers.
+    pub(super) schedule_on_control_planes: Option<bool>,
     /// Accept up to 5% less than `cores` and `memory`.
     pub(super) accept_less: Option<bool>,
     /// Kubernetes version, such as 1.37.3. A minor version such as 1.37 accepts any patch release.

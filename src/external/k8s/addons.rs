@@ -263,14 +263,16 @@ fn unclassified<K: Resource>(objects: &[K]) -> Vec<(Option<String>, String)> {
     objects.iter().map(|it| (None, name(it))).collect()
 }
 
-/// Returns the CSI driver and the claim of a bound volume.
+/// Returns the CSI driver, or else the provisioner, and the claim of a bound volume.
 fn bound_claim(volume: &PersistentVolume) -> Option<(Option<String>, String)> {
     let (spec, status) = (volume.spec.as_ref()?, volume.status.as_ref()?);
     let claim = spec.claim_ref.as_ref();
     let claim = claim.filter(|_| status.phase.as_deref() == Some("Bound"))?;
     let name = format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?);
-    let driver = spec.csi.as_ref().map(|it| it.driver.clone());
-    Some((Some(driver.unwrap_or_default()), name))
+    let annotations = volume.metadata.annotations.as_ref();
+    let provisioner = annotations.and_then(|it| it.get("pv.kubernetes.io/provisioned-by"));
+    let driver = spec.csi.as_ref().map(|it| &it.driver).or(provisioner);
+    Some((Some(driver.cloned().unwrap_or_default()), name))
 }
 
 fn group(mut objects: Vec<(Option<String>, String)>) -> Vec<Consumers> {

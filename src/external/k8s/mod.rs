@@ -13,6 +13,7 @@ pub mod snapshot;
 mod system_pods;
 mod templates;
 mod usage;
+mod volume_usage;
 mod volumes;
 mod warnings;
 pub mod watch;

@@ -23,6 +23,7 @@ use super::{
 use crate::model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster_health::{Pressure, PressureKind},
+    labels::MANAGED_ANNOTATION,
     scheduling::{self, PodTemplate},
 };
 
@@ -58,12 +59,9 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
         labels: node.metadata.labels.clone().unwrap_or_default(),
         taints: taints()
             .filter(|it| it.effect != "PreferNoSchedule")
-            .map(|it| scheduling::Taint {
-                key: it.key.clone(),
-                value: it.value.clone().unwrap_or_default(),
-                effect: it.effect.clone(),
-            })
+            .map(convert_taint)
             .collect(),
+        managed: managed(node),
         scale_down_disabled: constraints::autoscaler_annotation(
             &node.metadata,
             "scale-down-disabled",
@@ -97,6 +95,35 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
         }),
         pod_cidr: spec.and_then(|spec| spec.pod_cidr.as_ref()?.parse().ok()),
         ..NodeStatus::default()
+    }
+}
+
+/// Returns the value of [`NodeStatus::managed`].
+fn managed(node: &Node) -> String {
+    let annotations = node.metadata.annotations.as_ref();
+    let owned = annotations.and_then(|it| it.get(MANAGED_ANNOTATION));
+    let current = |id: &str| match id.split_once(':') {
+        None => Some(format!("{id}={}", node.metadata.labels.as_ref()?.get(id)?)),
+        Some((key, effect)) => {
+            let mut taints = node.spec.as_ref()?.taints.iter().flatten();
+            taints
+                .find(|it| it.key == key && it.effect == effect)
+                .map(|it| convert_taint(it).to_string())
+        }
+    };
+    let owned: BTreeSet<_> = owned.into_iter().flat_map(|it| it.split(' ')).collect();
+    owned
+        .into_iter()
+        .filter_map(current)
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+fn convert_taint(taint: &Taint) -> scheduling::Taint {
+    scheduling::Taint {
+        key: taint.key.clone(),
+        value: taint.value.clone().unwrap_or_default(),
+        effect: taint.effect.clone(),
     }
 }
 

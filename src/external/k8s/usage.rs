@@ -17,9 +17,11 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::{
     pods::{CachedPod, is_static, label_pairs},
     requests,
+    volume_usage::VolumeUsage,
 };
 use crate::model::{
     Bytes, Diagnostic, ErrorKind, NodeStatus, Pool, PoolName,
+    devices::count_gpus,
     pods::Resources,
     pool_usage::{ClaimRecord, PodRecord, SAMPLE_INTERVAL, UsageSample, metrics_not_installed},
     quantity::parse_milli,
@@ -28,7 +30,7 @@ use crate::model::{
 pub(super) const POD_METRICS: &str = "/apis/metrics.k8s.io/v1beta1/pods";
 /// Kubernetes' limit for a label value.
 const MAX_LABEL_BYTES: usize = 63;
-/// Three requests must fit into one sample interval.
+/// The longest chain in a poll has three requests, which must fit into one sample interval.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The fields of a pod that only usage reports need.
@@ -103,6 +105,7 @@ impl UsagePoll {
                 name,
                 label: own_label.map(|(_, value)| value).or(inherited),
                 requests: pod.template.requests,
+                gpus: count_gpus(&pod.template.extended),
                 is_running: pod.details.is_running,
                 used: self
                     .metrics
@@ -134,6 +137,7 @@ pub(super) fn poll(client: &Client, pool: &Pool) -> BoxStream<'static, UsagePoll
         pool: pool.name.clone(),
         label: pool.usage_label().to_owned(),
         namespace_labels: BTreeMap::new(),
+        volumes: VolumeUsage::default(),
     };
     let polls = stream::unfold((poller, timer), |(mut poller, mut timer)| async move {
         timer.tick().await;
@@ -148,14 +152,24 @@ struct Poller {
     label: String,
     /// From the last list that succeeded.
     namespace_labels: BTreeMap<String, String>,
+    volumes: VolumeUsage,
 }
 
 impl Poller {
     async fn poll(&mut self) -> UsagePoll {
         // The API server answers these lists from its cache instead of from etcd.
         let cached = ListParams::default().match_any();
-        let namespaces = Api::<Namespace>::all(self.client.clone());
-        if let Ok(list) = request(namespaces.list_metadata(&cached)).await {
+        let (client, mut volumes) = (&self.client, std::mem::take(&mut self.volumes));
+        let claims = async {
+            let claims = list_claims(client, &cached).await?;
+            volumes.refresh(client, &claims).await;
+            Ok(claims)
+        };
+        let namespaces = Api::<Namespace>::all(client.clone());
+        let namespaces = request(namespaces.list_metadata(&cached));
+        let (claims, namespaces, metrics) = tokio::join!(claims, namespaces, self.metrics());
+        self.volumes = volumes;
+        if let Ok(list) = namespaces {
             let labelled = |it: &_| {
                 let value = ResourceExt::labels(it).get(&self.label)?;
                 (value.len() <= MAX_LABEL_BYTES).then(|| (ResourceExt::name_any(it), value.clone()))
@@ -165,30 +179,20 @@ impl Poller {
         UsagePoll {
             label: self.label.clone(),
             namespace_labels: self.namespace_labels.clone(),
-            claims: self.claims(&cached).await,
-            metrics: self.metrics().await,
+            claims: claims.map(|all| all.iter().filter_map(|it| self.record(it)).collect()),
+            metrics,
         }
     }
 
-    async fn claims(&self, params: &ListParams) -> Result<Vec<ClaimRecord>, Diagnostic> {
-        let api = Api::<PersistentVolumeClaim>::all(self.client.clone());
-        let list = request(api.list(params)).await.map_err(|failure| {
-            Diagnostic::new(ErrorKind::Unavailable, "failed to list volume claims")
-                .with_cause(failure.cause)
-                .with_hint("check `kubectl get pvc --all-namespaces`")
-        })?;
-        let record = |claim: &PersistentVolumeClaim| {
-            let namespace = claim.namespace()?;
-            let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
-            let bytes = parse_milli(&requests.get("storage")?.0)?.div_ceil(1000);
-            let label = claim.labels().get(&self.label);
-            Some(ClaimRecord {
-                label: label.or(self.namespace_labels.get(&namespace)).cloned(),
-                namespace,
-                requested: Bytes(bytes.try_into().unwrap_or(u64::MAX)),
-            })
-        };
-        Ok(list.items.iter().filter_map(record).collect())
+    fn record(&self, claim: &PersistentVolumeClaim) -> Option<ClaimRecord> {
+        let namespace = claim.namespace()?;
+        let label = claim.labels().get(&self.label);
+        Some(ClaimRecord {
+            label: label.or(self.namespace_labels.get(&namespace)).cloned(),
+            namespace,
+            requested: storage(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?)?,
+            used: self.volumes.of(claim),
+        })
     }
 
     async fn metrics(&self) -> Result<BTreeMap<String, Resources>, Diagnostic> {
@@ -212,13 +216,34 @@ impl Poller {
     }
 }
 
-struct RequestFailure {
+async fn list_claims(
+    client: &Client,
+    params: &ListParams,
+) -> Result<Vec<PersistentVolumeClaim>, Diagnostic> {
+    let list = request(Api::all(client.clone()).list(params)).await;
+    list.map(|it| it.items).map_err(|failure| {
+        Diagnostic::new(ErrorKind::Unavailable, "failed to list volume claims")
+            .with_cause(failure.cause)
+            .with_hint("check `kubectl get pvc --all-namespaces`")
+    })
+}
+
+/// Returns the `storage` entry of a claim's requests or capacity.
+pub(super) fn storage(resources: &BTreeMap<String, Quantity>) -> Option<Bytes> {
+    let bytes = parse_milli(&resources.get("storage")?.0)?.div_ceil(1000);
+    Some(Bytes(bytes.try_into().unwrap_or(u64::MAX)))
+}
+
+pub(super) struct RequestFailure {
     /// The HTTP status, if there was a response.
     status: Option<u16>,
     cause: String,
 }
 
-async fn request<T>(response: impl Future<Output = kube::Result<T>>) -> Result<T, RequestFailure> {
+/// Awaits a response for at most [`REQUEST_TIMEOUT`].
+pub(super) async fn request<T>(
+    response: impl Future<Output = kube::Result<T>>,
+) -> Result<T, RequestFailure> {
     let (status, cause) = match timeout(REQUEST_TIMEOUT, response).await {
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(kube::Error::Api(it))) => (Some(it.code), it.message.trim().to_owned()),

@@ -20,6 +20,8 @@ pub(super) fn server(name: &str) -> Server {
         enabled: true,
         zone: None,
         labels: std::collections::BTreeMap::new(),
+        taints: Vec::new(),
+        ignores_gpus: false,
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,

@@ -4,6 +4,7 @@
 
 mod connection;
 mod connection_pool;
+mod devices;
 mod error;
 #[cfg(test)]
 mod fixture;

@@ -54,6 +54,8 @@ impl From<ProbeError> for Diagnostic {
 pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
     let values = parse_values(text)?;
     let memory = Bytes(values.number("memory"));
+    let devices = super::devices::parse(&values);
+    let gpus = u32::try_from(devices.gpus.len()).unwrap_or(0);
     let facts = Facts {
         hostname: values.text("hostname"),
         machine: values
@@ -62,7 +64,8 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
             .map(MachineId),
         boot: values.optional("boot_id").map(BootId),
         hardware: HardwareId::new(values.first("product_uuid"), values.first("product_serial")),
-        capacity: Capacity::new(values.number("cores"), memory),
+        capacity: Capacity::new(values.number("cores"), memory).with_gpus(gpus),
+        devices,
         sockets: values.number("sockets"),
         disk_total: Bytes(values.number("disk_total")),
         disk_free: Bytes(values.number("disk_free")),
@@ -134,7 +137,7 @@ pub fn parse_sample(text: &str) -> Sample {
 }
 
 /// Key-value pairs in output order. There are few enough for linear search.
-struct ProbeValues<'a>(Vec<(&'a str, Cow<'a, str>)>);
+pub(super) struct ProbeValues<'a>(Vec<(&'a str, Cow<'a, str>)>);
 
 fn parse_values(text: &str) -> Result<ProbeValues<'_>, ProbeError> {
     let mut lines = text.lines().map(|line| line.trim_end_matches('\r'));
@@ -174,12 +177,12 @@ fn sanitize(value: &str) -> Cow<'_, str> {
 }
 
 impl ProbeValues<'_> {
-    fn all(&self, key: &str) -> impl Iterator<Item = &str> {
+    pub(super) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
         let all = self.0.iter().filter(move |(name, _)| *name == key);
         all.map(|(_, value)| &**value).take(MAX_VALUES_PER_KEY)
     }
 
-    fn first(&self, key: &str) -> &str {
+    pub(super) fn first(&self, key: &str) -> &str {
         self.all(key).next().unwrap_or_default()
     }
 
@@ -187,7 +190,7 @@ impl ProbeValues<'_> {
         self.first(key).to_owned()
     }
 
-    fn optional(&self, key: &str) -> Option<String> {
+    pub(super) fn optional(&self, key: &str) -> Option<String> {
         Some(self.text(key)).filter(|value| !value.is_empty())
     }
 

@@ -13,9 +13,11 @@ static BUILT_IN: LazyLock<Vec<AddonDefinition>> = LazyLock::new(|| {
         include_str!("../../../assets/addons/traefik.yaml"),
         include_str!("../../../assets/addons/haproxy-ingress.yaml"),
         include_str!("../../../assets/addons/nfs.yaml"),
+        include_str!("../../../assets/addons/local-path.yaml"),
         include_str!("../../../assets/addons/metrics-server.yaml"),
         include_str!("../../../assets/addons/prometheus.yaml"),
         include_str!("../../../assets/addons/network-policy.yaml"),
+        include_str!("../../../assets/addons/nvidia-device-plugin.yaml"),
         include_str!("../../../assets/addons/calico.yaml"),
         include_str!("../../../assets/addons/cilium.yaml"),
     ];

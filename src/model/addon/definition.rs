@@ -23,7 +23,7 @@ pub struct AddonDefinition {
     /// Templates of the names of add-ons or capabilities. Those that render as empty are dropped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub requires: Vec<String>,
-    /// The `IngressClass` or CSI driver that the add-on serves, which identifies its users.
+    /// The `IngressClass`, CSI driver or provisioner that the add-on serves, which identifies its users.
     #[serde(default, skip_serializing_if = "is_default")]
     pub class: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -54,13 +54,15 @@ pub enum Capability {
     Storage,
     /// The metrics.k8s.io API.
     Metrics,
+    /// A device plugin that advertises GPUs.
+    Gpu,
 }
 
 impl Capability {
     /// Returns whether two add-ons that provide this would conflict. Ingress controllers and storage
-    /// drivers are told apart by their class.
+    /// drivers are told apart by their class, and device plugins by their resource.
     pub const fn is_exclusive(self) -> bool {
-        !matches!(self, Self::Ingress | Self::Storage)
+        !matches!(self, Self::Ingress | Self::Storage | Self::Gpu)
     }
 }
 

@@ -68,6 +68,10 @@ pub enum FaultKind {
     PodNetwork,
     /// The node still has the startup taint, as after its Node was deleted and registered again.
     Untested,
+    /// A disk, memory module, CPU or GPU has failed or is about to.
+    Hardware,
+    /// The node has GPUs, but its device plugin advertises none.
+    Gpu,
 }
 
 impl FaultKind {
@@ -96,6 +100,8 @@ impl FaultKind {
             Self::ControlPlanePod => "pod down",
             Self::PodNetwork => "no network",
             Self::Untested => "untested",
+            Self::Hardware => "hardware",
+            Self::Gpu => "no GPUs",
         }
     }
 
@@ -119,6 +125,7 @@ impl FaultKind {
                 | Self::Webhook
                 | Self::ControlPlanePod
                 | Self::PodNetwork
+                | Self::Gpu
         )
     }
 
@@ -132,6 +139,7 @@ impl FaultKind {
             Self::VipConflict => 25,
             Self::CniMissing | Self::CoreDns | Self::ControlPlanePod | Self::KubeProxyMissing => 30,
             Self::HealthUnknown => 45,
+            Self::Gpu => 120,
             Self::EtcdAlarm
             | Self::EtcdExtraMember
             | Self::EtcdSize
@@ -140,6 +148,7 @@ impl FaultKind {
             | Self::NodeAddress
             | Self::NodeMissing
             | Self::NotReady
+            | Self::Hardware
             | Self::Untested => 0,
         })
     }

@@ -27,7 +27,9 @@ impl PoolHealth<'_> {
             .or_else(|| check.control_plane())
             .or_else(|| check.startup_taint())
             .or_else(|| check.pod_network())
-            .or_else(|| check.overlay())?;
+            .or_else(|| check.overlay())
+            .or_else(|| check.hardware())
+            .or_else(|| check.gpus())?;
         Some(self.fault(kind, Some(name), cause, remedy))
     }
 }
@@ -46,6 +48,36 @@ struct NodeCheck<'a> {
 impl NodeCheck<'_> {
     fn is_control_plane(&self) -> bool {
         self.health.pool.is_control_plane(self.name)
+    }
+
+    fn hardware(&self) -> Option<Diagnosis> {
+        let fault = self.facts?.devices.serious_fault()?;
+        let hint = format!(
+            "{}, or run `pooldeck server replace {}`",
+            fault.remedy, self.name
+        );
+        Some((
+            FaultKind::Hardware,
+            fault.message.clone(),
+            Remedy::Manual(hint),
+        ))
+    }
+
+    fn gpus(&self) -> Option<Diagnosis> {
+        let PoolHealth { pool, observed, .. } = *self.health;
+        let member = pool
+            .members
+            .get(self.name)
+            .filter(|it| pool.runs_workloads(it.role))?;
+        let gpus = member.capacity.format_gpus()?;
+        (self.node?.allocatable_gpus() == 0 && observed.has_device_plugin(pool)).then(|| {
+            let hint = "check the GPU driver, and the log of the device plugin's pod on the node";
+            (
+                FaultKind::Gpu,
+                format!("has {gpus}, but its Node advertises none"),
+                Remedy::Manual(hint.to_owned()),
+            )
+        })
     }
 
     fn not_joined(&self) -> Option<Diagnosis> {
@@ -308,9 +340,15 @@ impl NodeCheck<'_> {
             (false, false) => format!("pod traffic between it and {} is lost", observer.first()?.0),
             _ => return None,
         };
+        let pool = self.health.pool;
+        let direct = if pool.repos.flannel_direct_routing {
+            " and packets with pod addresses"
+        } else {
+            ""
+        };
         let hint = format!(
-            "allow UDP port 8472 between the nodes; `pooldeck pool set-sources {}` restores the rules of ufw and firewalld",
-            self.health.pool.name
+            "allow UDP port 8472{direct} between the nodes; `pooldeck pool set-sources {}` restores the rules of ufw and firewalld",
+            pool.name
         );
         Some((FaultKind::PodNetwork, cause, Remedy::Manual(hint)))
     }

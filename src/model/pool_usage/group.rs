@@ -11,7 +11,8 @@ pub const OTHER: &str = "(other)";
 /// The group of pods and claims without the label.
 pub const UNLABELLED: &str = "(none)";
 
-/// A quantity that is recorded for each group. CPU is in millicores, and the others are in bytes.
+/// A quantity that is recorded for each group. CPU is in millicores, GPUs are in thousandths,
+/// and the others are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metric {
     CpuUsed,
@@ -21,21 +22,26 @@ pub enum Metric {
     MemoryRequested,
     /// The storage requests of PersistentVolumeClaims.
     StorageRequested,
+    GpuRequested,
+    /// The bytes used in the claims' volumes.
+    StorageUsed,
 }
 
 impl Metric {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::CpuUsed,
         Self::CpuRequested,
         Self::MemoryUsed,
         Self::MemoryRequested,
         Self::StorageRequested,
+        Self::GpuRequested,
+        Self::StorageUsed,
     ];
 
-    /// Returns the size of the displayed unit, which is a core or a GiB.
+    /// Returns the size of the displayed unit, which is a core, a GPU or a GiB.
     pub const fn unit(self) -> u64 {
         match self {
-            Self::CpuUsed | Self::CpuRequested => 1000,
+            Self::CpuUsed | Self::CpuRequested | Self::GpuRequested => 1000,
             _ => 1 << 30,
         }
     }
@@ -43,7 +49,7 @@ impl Metric {
 
 /// One value for each of [`Metric::ALL`]. `None` is unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Amounts(pub [Option<u64>; 5]);
+pub struct Amounts(pub [Option<u64>; Metric::ALL.len()]);
 
 impl Amounts {
     pub const fn get(&self, metric: Metric) -> Option<u64> {
@@ -78,6 +84,8 @@ pub struct GroupUsage {
     pub pods: u32,
     /// Running pods without metrics. If there are any, the used amounts are lower bounds.
     pub unmeasured_pods: u32,
+    /// Claims whose volume has not been measured. If there are any, used storage is a lower bound.
+    pub unmeasured_claims: u32,
     pub amounts: Amounts,
 }
 
@@ -86,6 +94,7 @@ impl Sum for GroupUsage {
         parts.fold(Self::default(), |total, part| Self {
             pods: total.pods + part.pods,
             unmeasured_pods: total.unmeasured_pods + part.unmeasured_pods,
+            unmeasured_claims: total.unmeasured_claims + part.unmeasured_claims,
             amounts: [total.amounts, part.amounts].into_iter().sum(),
         })
     }

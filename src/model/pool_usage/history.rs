@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Amounts, Grouping, Groups, MAX_GROUPS, OTHER, UsageSample, group};
+use super::{Amounts, Grouping, Groups, MAX_GROUPS, Metric, OTHER, UsageSample, group};
 use crate::model::usage::HistoryRange;
 
 /// The number of points in every range.
@@ -88,7 +88,7 @@ impl GroupSums {
 /// The number of samples that had the group, and for each metric the sum and number of its known
 /// values. A tuple keeps the JSON short.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Sums(u64, [(u64, u64); 5]);
+struct Sums(u64, [(u64, u64); Metric::ALL.len()]);
 
 impl Sums {
     fn add(&mut self, amounts: Amounts) {

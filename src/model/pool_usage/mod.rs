@@ -17,7 +17,7 @@ pub use self::{
     sample::{ClaimRecord, ImageUse, NodePods, PodRecord, UsageSample, metrics_not_installed},
     startup::{PodStartup, StartupBucket, StartupTimes},
 };
-use super::{Diagnostic, PoolName, name::is_label, usage::HistoryRange};
+use super::{Diagnostic, PoolName, labels::is_label_key, usage::HistoryRange};
 
 /// The label that groups usage unless a pool names another.
 pub const DEFAULT_LABEL: &str = "team";
@@ -48,12 +48,7 @@ pub struct PoolUsage {
 /// Validates a label key, `[PREFIX/]NAME`. See "Labels and Selectors" in the Kubernetes
 /// documentation.
 pub fn parse_label_key(key: &str) -> Result<String, Diagnostic> {
-    let (prefix, name) = key
-        .split_once('/')
-        .map_or((None, key), |(prefix, name)| (Some(prefix), name));
-    let is_valid = prefix.is_none_or(|it| it.len() <= 253 && it.split('.').all(is_label))
-        && is_label(&name.to_ascii_lowercase().replace(['_', '.'], "-"));
-    is_valid.then(|| key.to_owned()).ok_or_else(|| {
+    is_label_key(key).then(|| key.to_owned()).ok_or_else(|| {
         Diagnostic::invalid_input(
             format!("invalid label key `{key}`"),
             "use a key such as team or example.com/owner",

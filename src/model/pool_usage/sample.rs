@@ -24,6 +24,7 @@ pub struct PodRecord<'a> {
     /// The value of the usage label on the pod, or else on its namespace.
     pub label: Option<&'a str>,
     pub requests: Resources,
+    pub gpus: u64,
     pub is_running: bool,
     /// `None` if the metrics API does not list the pod.
     pub used: Option<Resources>,
@@ -39,6 +40,8 @@ pub struct ClaimRecord {
     /// The value of the usage label on the claim, or else on its namespace.
     pub label: Option<String>,
     pub requested: Bytes,
+    /// `None` if its volume has not been measured.
+    pub used: Option<Bytes>,
 }
 
 /// A container image and how many pods use it.
@@ -70,7 +73,7 @@ pub struct UsageSample {
     pub labels: Groups,
     /// Why used CPU and memory are unknown.
     pub metrics_error: Option<Diagnostic>,
-    /// Why requested storage is unknown.
+    /// Why requested and used storage are unknown.
     pub claims_error: Option<Diagnostic>,
     /// The 200 images with the most pods, in that order.
     pub images: Vec<ImageUse>,
@@ -180,6 +183,7 @@ fn sum(
         let amounts = &mut group.amounts;
         amounts.add(Metric::CpuRequested, pod.requests.millicores);
         amounts.add(Metric::MemoryRequested, pod.requests.memory.0);
+        amounts.add(Metric::GpuRequested, pod.gpus.saturating_mul(1000));
         if let Some(used) = pod.used {
             amounts.add(Metric::CpuUsed, used.millicores);
             amounts.add(Metric::MemoryUsed, used.memory.0);
@@ -191,16 +195,22 @@ fn sum(
             &claim.namespace,
             claim.label.as_deref(),
         ));
-        let amounts = &mut group.or_default().amounts;
+        let group = group.or_default();
+        group.unmeasured_claims += u32::from(claim.used.is_none());
+        let amounts = &mut group.amounts;
         amounts.add(Metric::StorageRequested, claim.requested.0);
+        if let Some(used) = claim.used {
+            amounts.add(Metric::StorageUsed, used.0);
+        }
     }
     // A group that contributed nothing to a metric has zero, provided that its source is complete.
     for group in groups.values_mut() {
         for metric in Metric::ALL {
             let is_known = match metric {
-                Metric::CpuRequested | Metric::MemoryRequested => true,
+                Metric::CpuRequested | Metric::MemoryRequested | Metric::GpuRequested => true,
                 Metric::CpuUsed | Metric::MemoryUsed => has_metrics && group.unmeasured_pods == 0,
                 Metric::StorageRequested => claims.is_some(),
+                Metric::StorageUsed => claims.is_some() && group.unmeasured_claims == 0,
             };
             if is_known {
                 group.amounts.add(metric, 0);

@@ -11,7 +11,7 @@ pub use self::{
     cpu::CpuTimes,
     history::{HistoryRange, UsageHistory},
 };
-use super::{Fleet, Observed, Pool, PoolName, Role, ServerName, ServerStatus};
+use super::{Fleet, Observed, Pool, PoolName, ServerName, ServerStatus};
 
 /// Older measurements count as unknown.
 pub const MAX_AGE: SignedDuration = SignedDuration::from_mins(15);
@@ -148,13 +148,9 @@ impl Utilization {
             .sum()
     }
 
-    /// Sums the usage of the pool's workers.
+    /// Sums the usage of the members that run workloads.
     pub fn of_pool(pool: &Pool, observed: &Observed, now: Timestamp) -> Self {
-        Self::of_servers(
-            pool.with_role(Role::Worker).map(|(name, _)| name),
-            observed,
-            now,
-        )
+        Self::of_servers(pool.workload_nodes().map(|(name, _)| name), observed, now)
     }
 
     /// Sums the usage of the enabled servers. A machine with two names counts once.

@@ -171,6 +171,11 @@ fn warn_about_consumers(
             Capability::Storage => "access to the data, which is kept, of the claims",
             Capability::Metrics => "the metrics of the HorizontalPodAutoscalers",
             Capability::NetworkPolicy => "the enforcement of the NetworkPolicies",
+            Capability::Gpu => {
+                let message = format!("new pods cannot use GPUs without {name}");
+                summary.warn(WarningKind::Disruption, name, message);
+                continue;
+            }
             Capability::Cni => continue,
         };
         let subject = format!("{name}/{capability}");

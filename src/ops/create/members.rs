@@ -6,14 +6,14 @@ use semver::Version;
 
 use super::Create;
 use crate::{
-    model::{Capacity, Repos, release},
+    model::{Capacity, Repos, Role, release},
     plan::{
         NearMatch, PlanContext, PlanError,
         candidates::{Candidate, Exclusion, Survey},
         endpoint, format,
         placement::{
-            can_be_control_plane, contains, control_plane_hint, named_control_planes, shortage,
-            spread_over_zones, worker_option,
+            self, can_be_control_plane, contains, control_plane_hint, named_control_planes,
+            selector_mismatch, shortage, spread_over_zones, worker_option,
         },
         repos::{self, ResolvedRepos},
         select::{CapacityWeights, SelectionRank, WorkerOption},
@@ -77,6 +77,56 @@ pub(super) fn describe_mismatch(first: &Candidate<'_>, other: &Candidate<'_>) ->
     }
 }
 
+/// Excludes the candidates that suit neither role. Fails if a selector matches no server, or a named
+/// server does not match the selector of its role.
+pub(super) fn retain_selected(
+    context: &PlanContext<'_>,
+    request: &Create,
+    survey: &mut Survey<'_>,
+) -> Result<(), PlanError> {
+    for (role, named) in [
+        (Role::Worker, &request.servers),
+        (Role::ControlPlane, &request.control_plane_servers),
+    ] {
+        request
+            .scheduling
+            .selector_for(role)
+            .require_match(context.fleet, context.observed)?;
+        for candidate in survey
+            .candidates
+            .iter()
+            .filter(|it| named.contains(it.name()))
+        {
+            if let Some(reason) = selector_mismatch(&request.scheduling, role, candidate) {
+                let hint = "choose another server, or change the selector";
+                return Err(PlanError::cannot(
+                    "add",
+                    candidate.name(),
+                    format!("it {reason}"),
+                    hint,
+                ));
+            }
+        }
+    }
+    survey.exclude(|it| {
+        worker_objection(request, it)
+            .filter(|_| !request.names(it.name()) && !suits_control_plane(request, it))
+    });
+    Ok(())
+}
+
+fn worker_objection(request: &Create, candidate: &Candidate<'_>) -> Option<String> {
+    let may_have_gpus = request.desired.gpus > 0 || request.names(candidate.name());
+    placement::worker_objection(&request.scheduling, candidate, may_have_gpus)
+}
+
+/// Returns whether the request allows selecting the candidate as a control plane.
+fn suits_control_plane(request: &Create, candidate: &Candidate<'_>) -> bool {
+    let uses_gpus = request.scheduling.schedule_on_control_planes && request.desired.gpus > 0;
+    selector_mismatch(&request.scheduling, Role::ControlPlane, candidate).is_none()
+        && (candidate.capacity.gpus == 0 || uses_gpus)
+}
+
 /// The initial members and settings of a new pool.
 pub(super) struct Placement<'a> {
     /// Sorted by name. The first runs `kubeadm init`.
@@ -92,7 +142,7 @@ pub(super) struct Placement<'a> {
 }
 
 /// Completes the named control planes with the smallest servers of a group that leave enough
-/// capacity for the workers.
+/// capacity for the workers. Control planes that run workloads are larger if that saves a server.
 pub(super) fn place<'a>(
     context: &PlanContext<'_>,
     request: &Create,
@@ -110,10 +160,12 @@ pub(super) fn place<'a>(
     let named = named_control_planes(&request.control_plane_servers, &compatible, vip)?;
     let mut eligible: Vec<&Candidate<'a>> = compatible
         .iter()
-        .filter(|candidate| !picked(candidate) && can_be_control_plane(candidate, vip))
+        .filter(|it| {
+            !picked(it) && can_be_control_plane(it, vip) && suits_control_plane(request, it)
+        })
         .collect();
     let weights = CapacityWeights::of(Capacity::default());
-    eligible.sort_by_key(|candidate| (weights.score(candidate.capacity), candidate.name()));
+    eligible.sort_by_key(|it| (it.capacity.gpus, weights.score(it.capacity), it.name()));
     let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
     let count = usize::from(request.control_planes);
     if let Some(vip) = vip
@@ -133,69 +185,109 @@ pub(super) fn place<'a>(
             compatible.len(),
         ));
     };
-    let mut short = None;
-    let mut failed: Vec<Capacity> = Vec::new();
+    let runs_workloads = request.scheduling.schedule_on_control_planes;
+    let (mut short, mut best) = (None, None::<Placement<'a>>);
+    let mut tried: Vec<Capacity> = Vec::new();
     let choices = if named.len() == count {
         1
     } else {
         eligible.len()
     };
+    let workers_besides = |chosen: &[&Candidate<'a>]| -> Vec<&Candidate<'a>> {
+        let rest = compatible.iter().filter(|it| !contains(chosen, it));
+        rest.filter(|it| worker_objection(request, it).is_none())
+            .collect()
+    };
     for from in 0..choices {
         let Some(chosen) = spread_over_zones(&named, &eligible[from..], count, &[], size) else {
             break;
         };
-        // Control planes at least as large as those of a failed attempt leave too little as well.
+        // Without workloads, control planes at least as large as those of a failed attempt leave too
+        // little as well.
         let reserved: Capacity = chosen.iter().map(|it| it.capacity).sum();
-        if failed.iter().any(|it| reserved.covers(*it)) {
+        if tried.iter().any(|it| {
+            if runs_workloads {
+                it.covers(reserved)
+            } else {
+                reserved.covers(*it)
+            }
+        }) {
             continue;
         }
-        failed.push(reserved);
-        let rest: Vec<WorkerOption<'a>> = compatible
-            .iter()
-            .filter(|candidate| !contains(&chosen, candidate))
-            .map(worker_option)
-            .collect();
-        match select_workers(request, rest) {
-            Ok(selection) => {
-                let is_worker = |candidate: &&Candidate<'a>| {
+        tried.push(reserved);
+        let rest = workers_besides(&chosen);
+        let control_planes = chosen.iter().filter(|_| runs_workloads);
+        match select_workers(request, control_planes.copied(), &rest) {
+            Ok(selection)
+                if best
+                    .as_ref()
+                    .is_none_or(|it| selection.rank.moved < it.rank.moved) =>
+            {
+                let is_worker = |it: &&Candidate<'a>| {
                     selection
                         .workers
                         .iter()
-                        .any(|worker| worker.name == candidate.name())
+                        .any(|worker| worker.name == it.name())
                 };
-                return Ok(Placement {
+                best = Some(Placement {
                     smallest: from == 0,
-                    workers: compatible.iter().filter(is_worker).cloned().collect(),
+                    workers: rest.into_iter().filter(is_worker).cloned().collect(),
                     control_planes: chosen.into_iter().cloned().collect(),
                     rank: selection.rank,
                     near_match: selection.near_match,
-                    version,
-                    repos,
+                    version: version.clone(),
+                    repos: repos.clone(),
                     sources: sources.clone(),
                 });
             }
+            Ok(_) => (),
             Err(near_match) => short = short.or(near_match),
         }
+        if best
+            .as_ref()
+            .is_some_and(|it| !runs_workloads || it.rank.moved == 0)
+        {
+            break;
+        }
     }
-    let rest = compatible.iter().filter(|candidate| {
-        !contains(&smallest, candidate) && (request.servers.is_empty() || picked(candidate))
-    });
-    Err(shortage(request.desired, rest, excluded, short))
+    best.ok_or_else(|| {
+        let mut rest = workers_besides(&smallest);
+        rest.retain(|it| request.servers.is_empty() || picked(it));
+        let objections = compatible.iter().filter_map(|it| {
+            Some(Exclusion::ineligible(
+                it.name(),
+                worker_objection(request, it)?,
+            ))
+        });
+        let excluded: Vec<_> = excluded.iter().cloned().chain(objections).collect();
+        let mut error = shortage(request.desired, rest, &excluded, short);
+        if let (PlanError::Shortage(shortage), true) = (&mut error, runs_workloads) {
+            let usable = smallest
+                .iter()
+                .map(|it| Role::ControlPlane.usable(it.capacity));
+            shortage.available = shortage.available + usable.sum();
+        }
+        error
+    })
 }
 
-/// Uses the named workers, or selects them from `rest`.
-fn select_workers<'a>(
+/// Uses the named workers, or selects them from `rest`. `control_planes` are those that run workloads.
+fn select_workers<'s, 'a: 's>(
     request: &Create,
-    rest: Vec<WorkerOption<'a>>,
+    control_planes: impl Iterator<Item = &'s Candidate<'a>>,
+    rest: &[&Candidate<'a>],
 ) -> Result<workers::WorkerSelection<'a>, Option<NearMatch>> {
-    let (fixed, free) = if request.servers.is_empty() {
-        (Vec::new(), rest)
-    } else {
-        let picked = rest
-            .into_iter()
-            .filter(|candidate| request.servers.contains(candidate.name));
-        (picked.collect(), Vec::new())
-    };
+    let (mut fixed, mut free): (Vec<_>, Vec<_>) = rest
+        .iter()
+        .map(|it| worker_option(it))
+        .partition(|it| request.servers.contains(it.name));
+    if !request.servers.is_empty() {
+        free.clear();
+    }
+    fixed.extend(control_planes.map(|it| WorkerOption {
+        capacity: Role::ControlPlane.usable(it.capacity),
+        ..worker_option(it)
+    }));
     workers::choose(&WorkerQuery {
         desired: request.desired,
         shrinks: false,

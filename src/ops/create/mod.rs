@@ -12,20 +12,24 @@ use self::members::Placement;
 use super::{Draft, Operation, Request};
 use crate::{
     model::{
-        AutomationSettings, Bytes, Capacity, Cni, Endpoint, FlannelRelease, Pool, PoolName, Repos,
-        Role, ServerName, error::ErrorKind,
+        AutomationSettings, Bytes, CONTROL_PLANE_RESERVE, Capacity, Cni, Endpoint, FlannelRelease,
+        Pool, PoolName, Repos, Role, ServerName,
+        addon::Capability,
+        devices::GpuVendor,
+        error::ErrorKind,
+        labels::{LabelSelector, PoolScheduling},
     },
     plan::{
-        PlanError, ServerGroup,
-        addons::{AddonSelection, Installation},
+        OnFailure, PlanError, ServerGroup, StepScope,
+        addons::{AddonSelection, Installation, qualify},
         builder::{self, StepBuilder},
         candidates::{Exclusion, Survey},
         cidr,
-        command::CommandLine,
+        command::{CommandLine, quoted},
         context::PlanContext,
         control_planes,
         endpoint::{self, EndpointRequest},
-        format,
+        format, gpus,
         placement::{self, worker_option},
         workers,
     },
@@ -51,6 +55,8 @@ pub struct Create {
     /// Defaults to a free /16.
     pub service_cidr: Option<Ipv4Net>,
     pub cni: Cni,
+    #[serde(default)]
+    pub scheduling: PoolScheduling,
     #[serde(default)]
     pub endpoint: EndpointRequest,
     #[serde(default)]
@@ -80,17 +86,43 @@ impl Create {
 
 impl Operation for Create {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        create(context, self)
+        let mut result = create(context, self);
+        if let Err(PlanError::Shortage(shortage)) = &mut result
+            && !self.scheduling.schedule_on_control_planes
+        {
+            let mut other = self.clone();
+            other.scheduling.schedule_on_control_planes = true;
+            shortage.fits_on_control_planes = create(context, &other).is_ok();
+        }
+        result
     }
 
     fn command(&self) -> CommandLine {
-        let (Capacity { cores, memory }, control_planes) = (self.desired, self.control_planes);
+        let (
+            Capacity {
+                cores,
+                memory,
+                gpus,
+            },
+            control_planes,
+        ) = (self.desired, self.control_planes);
+        let selector = |it: &LabelSelector| (!it.is_empty()).then(|| quoted(&it.to_string()));
         let command = CommandLine::new("pool create", &self.pool)
             .option("cores", (cores > 0).then_some(cores))
             .option("memory", (memory.0 > 0).then(|| memory.exact()))
             .option(
                 "control-planes",
                 (control_planes != 1).then_some(control_planes),
+            )
+            .option("gpus", (gpus > 0).then_some(gpus))
+            .option("selector", selector(&self.scheduling.selector))
+            .option(
+                "control-plane-selector",
+                selector(&self.scheduling.control_plane_selector),
+            )
+            .flag(
+                "schedule-on-control-planes",
+                self.scheduling.schedule_on_control_planes,
             )
             .option("control-plane-server", &self.control_plane_servers)
             .option("version", &self.version)
@@ -137,10 +169,13 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
             "pass it to either `--control-plane-server` or `--server`",
         ));
     }
-    if request.desired == Capacity::default() && request.servers.is_empty() {
+    if request.desired == Capacity::default()
+        && request.servers.is_empty()
+        && !request.scheduling.schedule_on_control_planes
+    {
         return Err(PlanError::invalid(
             "a pool needs at least one worker",
-            "pass `--cores`, `--memory` or `--server`",
+            "pass `--cores`, `--memory` or `--server`, or `--schedule-on-control-planes`",
         ));
     }
     let mut survey = context.survey();
@@ -148,6 +183,7 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
     for name in named.union(&request.servers) {
         context.require_spare(&survey, name)?;
     }
+    members::retain_selected(context, request, &mut survey)?;
     let placement = best_placement(context, request, &mut survey)?;
     // All members share the placement group of the first control plane.
     let first = placement.control_planes.first();
@@ -203,14 +239,13 @@ fn finish(
     placement: Placement<'_>,
     survey: &Survey<'_>,
 ) -> Result<Draft, PlanError> {
-    let hardware: Capacity = placement.workers.iter().map(|it| it.capacity).sum();
-    let (mut pool, incoming) = new_pool(context, request, &placement, hardware)?;
-    let addons = request.addons.resolve(context, &mut pool)?;
+    let (mut pool, incoming) = new_pool(context, request, &placement)?;
+    let addons = with_device_plugin(context, request, &pool)?.resolve(context, &mut pool)?;
     let desired = pool.desired;
     let awaits_cni = pool.cni == Cni::None;
     let steps = builder::change(&builder::MembershipChange {
         pool: &pool,
-        fleet: context.fleet,
+        context,
         repos: &placement.repos,
         incoming: &incoming,
         outgoing: &[],
@@ -231,11 +266,26 @@ fn finish(
             installed,
         );
     }
+    let everything: Vec<_> = builder
+        .steps
+        .iter()
+        .filter(|it| it.policy.scope == StepScope::Pool)
+        .map(|it| it.id)
+        .collect();
+    for name in &incoming {
+        if let Some(step) = gpus::await_advertised(&mut builder, context, &pool, name, &everything)
+        {
+            builder.policy(step).on_failure = OnFailure::Pause;
+        }
+    }
     let steps = builder.steps;
     let workers: Vec<_> = placement.workers.iter().map(worker_option).collect();
     let all = request.control_planes;
     let reason = |name: &ServerName, role: Role| match role {
         _ if request.names(name) => "requested by name".to_owned(),
+        Role::ControlPlane if !placement.smallest && pool.runs_workloads(role) => {
+            "large enough for the workloads".to_owned()
+        }
         Role::ControlPlane => {
             let which = if all == 1 {
                 "smallest eligible server"
@@ -250,7 +300,10 @@ fn finish(
     let with_role = |role| pool.with_role(role).map(|(name, _)| name);
     let groups = vec![
         ServerGroup::all(with_role(Role::ControlPlane)),
-        ServerGroup::at_least(1, with_role(Role::Worker)),
+        ServerGroup::at_least(
+            (!pool.runs_workloads(Role::ControlPlane)).into(),
+            with_role(Role::Worker),
+        ),
     ];
     let mut draft = Draft::for_pool(Request::Create(request.clone()), pool.clone(), steps);
     draft.policy.groups = groups;
@@ -261,7 +314,13 @@ fn finish(
     let planes = format::count(all.into(), "control plane");
     summary.title = format!("create {}: {planes} and {count}", request.pool);
     summary.desired = desired;
-    summary.after = hardware;
+    summary.after = pool.capacity();
+    if pool.runs_workloads(Role::ControlPlane) {
+        let reserve = format::size(CONTROL_PLANE_RESERVE);
+        summary.notes.push(format!(
+            "control planes run workloads; {reserve} of each do not count as capacity"
+        ));
+    }
     (summary.quorum.lowest, summary.quorum.after) = ((0, all), (all, all));
     summary.near_match = placement.near_match;
     draft.note_pool(context, &placement.repos);
@@ -279,12 +338,38 @@ fn finish(
     Ok(draft)
 }
 
+/// Returns the requested add-ons, and NVIDIA's device plugin if the pool needs it.
+fn with_device_plugin(
+    context: &PlanContext<'_>,
+    request: &Create,
+    pool: &Pool,
+) -> Result<AddonSelection, PlanError> {
+    let mut selection = request.addons.clone();
+    let facts = pool
+        .workload_nodes()
+        .filter_map(|(name, _)| context.facts(name));
+    let has_nvidia = facts
+        .flat_map(|it| &it.devices.gpus)
+        .any(|it| it.vendor == GpuVendor::Nvidia);
+    let mut chosen = selection
+        .addons
+        .iter()
+        .filter_map(|it| context.fleet.addons.get(it));
+    if has_nvidia
+        && pool.cni != Cni::None
+        && !chosen.any(|it| it.provides.contains(&Capability::Gpu))
+    {
+        selection.set = qualify(&selection.set, &selection.addons)?;
+        selection.addons.push(gpus::NVIDIA_ADDON.parse()?);
+    }
+    Ok(selection)
+}
+
 /// Builds the pool record and lists its servers, control planes first.
 fn new_pool(
     context: &PlanContext<'_>,
     request: &Create,
     placement: &Placement<'_>,
-    hardware: Capacity,
 ) -> Result<(Pool, Vec<ServerName>), PlanError> {
     let (pods, services) = (request.pod_cidr, request.service_cidr);
     let (pod_cidr, service_cidr) = cidr::choose(
@@ -294,14 +379,10 @@ fn new_pool(
         pods,
         services,
     )?;
-    let mut desired = request.desired;
-    // If only servers were named, their total becomes the desired capacity.
-    if !request.servers.is_empty() && desired == Capacity::default() {
-        desired = hardware;
-    }
     let mut pool = Pool {
         name: request.pool.clone(),
-        desired,
+        desired: request.desired,
+        scheduling: request.scheduling.clone(),
         control_planes: request.control_planes,
         endpoint: request
             .endpoint
@@ -330,6 +411,10 @@ fn new_pool(
     for (it, role) in all {
         pool.members.insert(it.name().clone(), it.to_member(role));
         names.push(it.name().clone());
+    }
+    // If only servers were named, their total becomes the desired capacity.
+    if !request.servers.is_empty() && pool.desired == Capacity::default() {
+        pool.desired = pool.capacity();
     }
     cidr::check_capacity(&pool)?;
     Ok((pool, names))

@@ -236,6 +236,11 @@ impl Restore {
         });
         draft.outgoing(&outgoing, |name, _| old.describe(name).to_owned());
         draft.baseline(context, &old.pool);
+        // Control planes count if they run workloads. A reinstalled one joins again.
+        let remaining = old.pool.workload_nodes();
+        let remaining = remaining.filter(|(name, _)| !incoming.contains(name));
+        draft.summary.before = remaining.map(|(_, capacity)| capacity).sum();
+        draft.summary.after = after.capacity();
         describe(&mut draft, &restoration, old);
         draft.describe_joining(context, &survey, &repos);
         confirm(&mut draft, old);
@@ -342,7 +347,7 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
     if !context.fleet.pools.contains_key(name) {
         summary.cautions.push("this store has no record of the pool, so it is rebuilt from the backup and the servers' claims; schedule its backups again afterwards".to_owned());
     }
-    if pool.with_role(Role::Worker).next().is_none() {
+    if pool.workload_nodes().next().is_none() {
         summary.cautions.push(format!(
             "no worker was found; add some with `pooldeck pool resize {name}`"
         ));

@@ -161,6 +161,9 @@ impl Restoration<'_> {
             .map(|(_, it)| it.address)
             .collect();
         variables.extend(env::etcd_members(&addresses));
+        if self.pool.scheduling.schedule_on_control_planes {
+            variables.insert(env::SCHEDULABLE.to_owned(), "1".to_owned());
+        }
         builder.add(Action::RestoreControlPlane, name, &needs, variables)
     }
 
@@ -256,8 +259,7 @@ impl Restoration<'_> {
         let mut workers = Vec::new();
         for name in self.workers().chain(&control_planes) {
             let member = &pool.members[name];
-            let mut variables =
-                env::await_ready(pool, name, member, context.fleet.servers.get(name));
+            let mut variables = env::await_ready(context, pool, name, member);
             let kubelet = context.facts(name).and_then(|it| it.kubelet.clone());
             if let Some(version) = kubelet.filter(|_| !incoming.contains(name)) {
                 // An upgrade may have reached only some of the nodes.
@@ -289,7 +291,7 @@ impl Restoration<'_> {
                     Action::SmokeTest,
                     name,
                     &[&[last], peers].concat(),
-                    env::smoke_test(pool, name),
+                    env::smoke_test(self.context, pool, name),
                 );
             }
             if member.role == Role::Worker {

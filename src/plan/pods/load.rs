@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ClusterStatus, NodeStatus, Pool, Role, ServerName, pods::Resources};
+use crate::model::{ClusterStatus, NodeStatus, Pool, ServerName, pods::Resources};
 
 /// Requested and allocatable resources, summed over schedulable workers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ impl PoolLoad {
         pool: &'a Pool,
     ) -> Option<Vec<(&'a ServerName, &'a NodeStatus)>> {
         let nodes = pool
-            .with_role(Role::Worker)
+            .workload_nodes()
             .filter_map(|(name, _)| Some((name, status.nodes.get(name.as_str())?)));
         let nodes: Vec<_> = nodes.filter(|(_, node)| node.is_schedulable()).collect();
         nodes

@@ -22,7 +22,7 @@ pub use self::{
 };
 pub(crate) use self::{
     new_node::allocatable,
-    scaling::{has_local_volumes, node_utilization, scale_down_blocker, scale_up},
+    scaling::{awaits_gpus, has_local_volumes, node_utilization, scale_down_blocker, scale_up},
 };
 use super::{
     PlanContext,

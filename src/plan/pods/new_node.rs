@@ -1,11 +1,7 @@
 //! Predicts the Node that a spare server becomes when it joins a pool.
 
 use crate::{
-    model::{
-        Capacity, NodeStatus, Pool, ServerName,
-        pods::Resources,
-        scheduling::{HOSTNAME_LABEL, Labels},
-    },
+    model::{Capacity, NodeStatus, Pool, ServerName, labels::kubelet_labels, pods::Resources},
     plan::{PlanContext, reservation::Reservation},
 };
 
@@ -33,28 +29,17 @@ pub(super) fn new_node(
         .and_then(|it| it.facts.as_ref());
     // A VM that does not exist yet can only join with the pool's architecture.
     let of_pool = || pool.members.keys().find_map(|it| context.facts(it));
-    let arch = facts.or_else(of_pool).map(|it| match it.arch.as_str() {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    });
-    let built_in = [
-        (HOSTNAME_LABEL, Some(name.as_str())),
-        ("kubernetes.io/os", Some("linux")),
-        ("beta.kubernetes.io/os", Some("linux")),
-        ("kubernetes.io/arch", arch),
-        ("beta.kubernetes.io/arch", arch),
-        (
-            "topology.kubernetes.io/zone",
-            server.and_then(|it| it.zone.as_deref()),
-        ),
-    ];
-    let mut labels: Labels = server.map(|it| it.labels.clone()).unwrap_or_default();
-    labels.extend(
-        built_in
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))),
-    );
+    let mut labels = server.map(|it| it.node_labels(facts)).unwrap_or_default();
+    labels.extend(kubelet_labels(name.as_str(), facts.or_else(of_pool)));
+    let taints = server.into_iter().flat_map(|it| &it.taints);
+    let taints: Vec<_> = taints
+        .filter(|it| it.effect != "PreferNoSchedule")
+        .cloned()
+        .collect();
+    let gpu = facts
+        .and_then(|it| it.devices.gpus.first())
+        .filter(|_| context.observed.has_device_plugin(pool));
+    let gpus = gpu.map(|it| (it.vendor.resource().to_owned(), capacity.gpus.into()));
     let max_pods = pool.repos.kubelet_configuration.0["maxPods"].as_u64();
     // kubelet's default eviction threshold keeps a tenth of the file system free.
     let storage = facts.map(|it| ("ephemeral-storage".to_owned(), it.disk_total.0 / 10 * 9));
@@ -66,7 +51,9 @@ pub(super) fn new_node(
         max_pods: max_pods
             .and_then(|it| it.try_into().ok())
             .unwrap_or(DEFAULT_MAX_PODS),
-        extended: storage.into_iter().collect(),
+        extended: storage.into_iter().chain(gpus).collect(),
+        tainted: !taints.is_empty(),
+        taints,
         labels,
         ..NodeStatus::default()
     };

@@ -8,6 +8,7 @@ use super::new_node::new_node;
 use crate::{
     model::{
         Capacity, ClusterStatus, NodeStatus, Pool, ServerName,
+        devices::count_gpus,
         scheduling::{HOSTNAME_LABEL, PodTemplate, TemplateId, Unmodelled},
     },
     plan::{
@@ -86,8 +87,14 @@ pub(crate) fn scale_up(
                 place(status, &mut Cluster::new(status, &nodes), &waiting),
             )
         });
-        let best = trials
-            .min_by_key(|(index, rest)| (total(rest), weights.score(spares[*index].capacity)));
+        // A GPU server joins only for pods that request GPUs.
+        let is_justified = |(index, rest): &(usize, Vec<_>)| {
+            spares[*index].capacity.gpus == 0 || gpu_pods(status, rest) < gpu_pods(status, &left)
+        };
+        let best = trials.filter(is_justified).min_by_key(|(index, rest)| {
+            let capacity = spares[*index].capacity;
+            (total(rest), capacity.gpus, weights.score(capacity))
+        });
         let Some((index, rest)) = best.filter(|(_, rest)| total(rest) < total(&left)) else {
             break;
         };
@@ -113,6 +120,19 @@ pub(crate) fn scale_up(
         )
     });
     result
+}
+
+/// Counts the pods that request GPUs.
+fn gpu_pods(status: &ClusterStatus, pods: &[(TemplateId, u32)]) -> u32 {
+    let pods = pods
+        .iter()
+        .filter(|(id, _)| count_gpus(&status.templates[*id].extended) > 0);
+    pods.map(|(_, count)| count).sum()
+}
+
+/// Returns whether a pod that justifies a scale-up requests GPUs.
+pub(crate) fn awaits_gpus(status: &ClusterStatus) -> bool {
+    !status.pending_pods.is_empty() && gpu_pods(status, &unschedulable_pods(status)) > 0
 }
 
 fn with_node(nodes: &[(String, NodeStatus)], spare: &Spare<'_>) -> Vec<(String, NodeStatus)> {
@@ -174,6 +194,7 @@ fn distinct(
         } = &spares[*index];
         let selects = |pod: &&PodTemplate| {
             pod.selects_node(name, &node.labels)
+                && node.taints.iter().all(|it| pod.tolerates(it))
                 && pod
                     .volume_affinity
                     .iter()
@@ -183,6 +204,7 @@ fn distinct(
             (
                 capacity.cores,
                 capacity.memory,
+                capacity.gpus,
                 needs_extended.then_some(&node.extended),
             ),
             templates.iter().map(selects).collect::<Vec<_>>(),
@@ -271,6 +293,9 @@ pub(crate) fn scale_down_blocker(
             return Some(format!("PodDisruptionBudget {budget} blocks {}", pod.name));
         }
     }
+    if has_local_volumes(context, status, server) == Some(true) {
+        return Some("it has local-path volumes".to_owned());
+    }
     for (pod, _) in status.pods_on(node).filter(|(it, _)| it.is_evictable()) {
         if let Some(objection) = eviction_objection(pod) {
             return Some(format!("{} {objection}", pod.workload));
@@ -327,17 +352,29 @@ fn eviction_objection(pod: &PodTemplate) -> Option<&'static str> {
     }
 }
 
-/// Returns the larger of a node's CPU and memory requests in percent of allocatable, rounded down.
+/// Returns the largest of a node's CPU, memory and GPU requests in percent of allocatable, rounded down.
 pub(crate) fn node_utilization(cluster: &ClusterStatus, node: &str) -> Option<u64> {
     let node = cluster.nodes.get(node)?;
     let percent = |part: u64, total| part.saturating_mul(100).checked_div(total);
     let cpu = percent(node.requested_millicores, node.allocatable_millicores)?;
-    Some(cpu.max(percent(node.requested_memory.0, node.allocatable_memory.0)?))
+    let gpus = percent(cluster.requested_gpus(node), node.allocatable_gpus()).unwrap_or(0);
+    Some(
+        cpu.max(gpus)
+            .max(percent(node.requested_memory.0, node.allocatable_memory.0)?),
+    )
 }
 
-/// Returns whether a bound PersistentVolume exists only on `node`, or `None` if that is unknown.
-pub(crate) fn has_local_volumes(cluster: &ClusterStatus, node: &str) -> Option<bool> {
-    let pods = cluster.nodes.get(node)?.evictable.as_ref()?;
+/// Returns whether `node` has `local-path` volumes or a bound PersistentVolume that exists only
+/// there, or `None` if that is unknown.
+pub(crate) fn has_local_volumes(
+    context: &PlanContext<'_>,
+    cluster: &ClusterStatus,
+    node: &ServerName,
+) -> Option<bool> {
+    if (context.facts(node)).is_some_and(|it| it.devices.local_volumes.is_some()) {
+        return Some(true);
+    }
+    let pods = cluster.nodes.get(node.as_str())?.evictable.as_ref()?;
     cluster
         .volumes_known
         .then(|| pods.named.iter().any(|it| it.local_volume))

@@ -37,7 +37,7 @@ pub(super) fn move_count(
     let sample = movable.iter().copied().filter(|it| {
         it.member || {
             let sum = totals
-                .entry((it.capacity.cores, it.capacity.memory))
+                .entry((it.capacity.cores, it.capacity.memory, it.capacity.gpus))
                 .or_default();
             !std::mem::replace(sum, *sum + it.capacity).covers(goal.floor)
         }
@@ -65,10 +65,8 @@ fn add_until_covered(
             return;
         }
         let useful = |it: &WorkerOption<'_>| {
-            weights.score(Capacity::new(
-                it.capacity.cores.min(missing.cores),
-                it.capacity.memory.min(missing.memory),
-            ))
+            let part = it.capacity.min(missing);
+            (part.gpus, weights.score(part))
         };
         let zone_count = |it: &WorkerOption<'_>| it.zone.and_then(|zone| zones.get(zone)).copied();
         let Some((next, it)) = movable

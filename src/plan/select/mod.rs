@@ -129,7 +129,7 @@ fn narrow(goal: &SelectionGoal<'_, '_>, movable: &[WorkerOption<'_>], limit: usi
             return true;
         }
         let (empty_zones, taken) = sizes
-            .entry((it.capacity.cores, it.capacity.memory))
+            .entry((it.capacity.cores, it.capacity.memory, it.capacity.gpus))
             .or_insert((0, BTreeMap::new()));
         if *empty_zones >= limit && it.zone.is_some() {
             return false;

@@ -203,10 +203,13 @@ struct CapacityBounds {
     /// Prefix sums in descending order of size, starting with 0.
     cores: Vec<u32>,
     memory: Vec<u64>,
+    /// The GPUs of all the servers, which is a looser bound.
+    gpus: u32,
 }
 
 impl CapacityBounds {
     fn of<'c>(all: impl Iterator<Item = &'c WorkerOption<'c>> + Clone) -> Self {
+        let gpus = total(all.clone()).gpus;
         let mut cores: Vec<u32> = all.clone().map(|it| it.capacity.cores).collect();
         let mut memory: Vec<u64> = all.map(|it| it.capacity.memory.0).collect();
         cores.sort_unstable_by(|a, b| b.cmp(a));
@@ -217,7 +220,11 @@ impl CapacityBounds {
             cores[at] = cores[at].saturating_add(cores[at - 1]);
             memory[at] = memory[at].saturating_add(memory[at - 1]);
         }
-        Self { cores, memory }
+        Self {
+            cores,
+            memory,
+            gpus,
+        }
     }
 
     fn count(&self) -> usize {
@@ -226,7 +233,7 @@ impl CapacityBounds {
 
     fn upper_bound(&self, servers: usize) -> Capacity {
         let at = servers.min(self.count());
-        Capacity::new(self.cores[at], Bytes(self.memory[at]))
+        Capacity::new(self.cores[at], Bytes(self.memory[at])).with_gpus(self.gpus)
     }
 }
 

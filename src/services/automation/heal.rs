@@ -63,6 +63,7 @@ pub(super) fn decide<'a>(
         .flatten();
     let of_pool = incomplete.or(pool_repair.map(|(verdict, _)| verdict));
     let mut others = repair::nodes(scan, timers, pool, cluster);
+    others.extend(failing_hardware(scan, pool, cluster));
     others.extend(of_pool.map(|verdict| (None, verdict)));
     if failed.is_empty() {
         if others.is_empty() {
@@ -110,6 +111,65 @@ pub(super) fn decide<'a>(
             (Some(name.clone()), verdict)
         })
         .chain(others)
+        .collect()
+}
+
+/// Proposes to drain and replace each Ready member with a serious hardware fault. It is never
+/// automatic, because the node still works and may hold local data.
+fn failing_hardware(
+    scan: &Scan<'_>,
+    pool: &Pool,
+    cluster: &ClusterStatus,
+) -> Vec<(Option<ServerName>, Verdict)> {
+    let (fleet, health) = (&scan.snapshot.fleet, scan.context.health(pool));
+    let propose = |name: &ServerName| {
+        scan.context.facts(name)?.devices.serious_fault()?;
+        let fault = health
+            .node_fault(name)
+            .filter(|it| it.kind == FaultKind::Hardware)?;
+        let is_handled = fleet.busy.contains_key(name)
+            || fleet.quarantined.contains_key(name)
+            || fleet.maintenance_windows.contains_key(name);
+        cluster
+            .nodes
+            .get(name.as_str())
+            .filter(|it| it.ready && !is_handled)?;
+        let spares = scan.spares(pool, Automation::AutoHeal);
+        let with = if pool.is_control_plane(name) {
+            let mut staying = builder::control_planes(pool);
+            staying.retain(|it| it != name);
+            let selected =
+                control_planes::select(&scan.context, pool, &staying, &spares, &BTreeSet::new(), 1);
+            selected
+                .ok()
+                .map(|all| all.iter().map(|it| it.name().clone()).collect())
+        } else {
+            replace::select(&scan.context, pool, name, &spares)
+        };
+        Some(match with {
+            Some(with) => {
+                let reason = format!(
+                    "{fault}: drain it and replace it with {}",
+                    format::list(&with, 3)
+                );
+                Verdict::run(
+                    false,
+                    reason,
+                    Replace {
+                        with,
+                        ..Replace::new(pool.name.clone(), name.clone())
+                    },
+                )
+            }
+            None => Verdict::blocked(
+                format!("{fault}, and no available spare can replace it"),
+                "enable another server",
+            ),
+        })
+    };
+    pool.members
+        .keys()
+        .filter_map(|name| Some((Some(name.clone()), propose(name)?)))
         .collect()
 }
 
@@ -311,7 +371,7 @@ impl<'a> Failure<'_, 'a> {
             "{symptom}, and no available spare provides its {}",
             format::size(missing)
         );
-        let Some(vm) = NewVm::allowed(scan) else {
+        let Some(vm) = NewVm::allowed(scan, pool).filter(|_| missing.gpus == 0) else {
             return Verdict::blocked(
                 shortage,
                 format!(
@@ -419,7 +479,7 @@ impl<'a> Failure<'_, 'a> {
                     fencing(&snapshot.fleet, &snapshot.observed, name, self.scan.now),
                     Fencing::Off
                 );
-                pods::has_local_volumes(self.cluster, name.as_str()) != Some(false)
+                pods::has_local_volumes(&self.scan.context, self.cluster, name) != Some(false)
                     || !is_off
                         && workloads.any(|it| !it.is_node_bound() && it.namespace != "kube-system")
             })
@@ -462,7 +522,7 @@ impl<'a> Failure<'_, 'a> {
     fn fence_and_release(&self) -> Verdict {
         let name = self.name;
         let obstacle = match (
-            pods::has_local_volumes(self.cluster, name.as_str()),
+            pods::has_local_volumes(&self.scan.context, self.cluster, name),
             self.power(),
         ) {
             (Some(true), _) => "it has local PersistentVolumes".to_owned(),

@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{
     model::{
-        Automation, AutomationMode, Bytes, Capacity, ClusterStatus, NodeStatus, Pool, Role,
-        ServerName, pods::Resources, token::Token,
+        Automation, AutomationMode, Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName,
+        pods::Resources, token::Token,
     },
     ops::Resize,
-    plan::{format, pods},
+    plan::{format, gpus::NVIDIA_ADDON, placement, pods},
     run::Outcome,
     store::decision::{DecisionState, Verdict},
 };
@@ -34,8 +34,6 @@ const RECHECK_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 /// Bounds the time for which a scan of a large pool blocks the event loop.
 const MAX_SIMULATIONS: usize = 3;
 
-const UNLIMITED: Capacity = Capacity::new(u32::MAX, Bytes(u64::MAX));
-
 /// Why each underused worker could not be removed, and when to simulate its removal again.
 pub(super) type Blockers = BTreeMap<ServerName, (String, Timestamp)>;
 
@@ -52,7 +50,7 @@ pub(super) fn decide<'a>(
         Err(verdict) => return verdict,
     };
     let workers = pool
-        .with_role(Role::Worker)
+        .workload_nodes()
         .filter_map(|(name, _)| Some((name, cluster.nodes.get(name.as_str())?)))
         .filter(|(_, node)| node.is_schedulable() && !node.startup_taint)
         .collect();
@@ -71,7 +69,7 @@ struct Scaler<'s, 'a> {
     scan: &'s mut Scan<'a>,
     pool: &'a Pool,
     cluster: &'a ClusterStatus,
-    /// The schedulable workers.
+    /// The schedulable members that run workloads.
     workers: BTreeMap<&'a ServerName, &'a NodeStatus>,
 }
 
@@ -147,9 +145,9 @@ impl<'a> Scaler<'_, 'a> {
     fn capacity(&self) -> Capacity {
         let quarantined = &self.scan.snapshot.fleet.quarantined;
         self.pool
-            .with_role(Role::Worker)
+            .workload_nodes()
             .filter(|(name, _)| self.workers.contains_key(name) || !quarantined.contains_key(*name))
-            .map(|(_, member)| member.capacity)
+            .map(|(_, capacity)| capacity)
             .sum()
     }
 
@@ -170,19 +168,21 @@ impl<'a> Scaler<'_, 'a> {
     /// Returns `None` if the pool needs no more capacity.
     fn grow(&mut self, timers: &mut Timers) -> Result<Option<Verdict>, Verdict> {
         let (pool, now) = (self.pool, self.scan.now);
-        if self.demand(&[], 0, UNLIMITED).is_none() {
+        if self.demand(&[], 0, Capacity::UNLIMITED).is_none() {
             return Ok(None);
         }
-        let spares = self.scan.spares(pool, Automation::Autoscale);
+        let mut spares = self.scan.spares(pool, Automation::Autoscale);
+        let needs_gpus = self.needs_gpus();
+        spares.retain(|it| placement::worker_objection(&pool.scheduling, it, needs_gpus).is_none());
         let spares: Vec<Spare<'_>> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
         let reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
         let below_maximum = pool
             .automation
             .upper_limit()
             .saturating_sub(self.capacity());
-        let room = self.quotas().fold(below_maximum, |room, (_, left)| {
-            Capacity::new(room.cores.min(left.cores), room.memory.min(left.memory))
-        });
+        let room = self
+            .quotas()
+            .fold(below_maximum, |room, (_, left)| room.min(left));
         let Some(Demand {
             reason, servers, ..
         }) = self.demand(&spares, spares.len().saturating_sub(reserve), room)
@@ -208,6 +208,18 @@ impl<'a> Scaler<'_, 'a> {
         )))
     }
 
+    /// Returns whether the pool should get more GPUs.
+    ///
+    /// It should not while a node advertises none of its own, as after a reboot. Its pods would
+    /// otherwise cause a new server to join.
+    fn needs_gpus(&self) -> bool {
+        let is_starting = |(name, node): (&&ServerName, &&NodeStatus)| {
+            self.pool.members[*name].capacity.gpus > 0 && node.allocatable_gpus() == 0
+        };
+        self.capacity().gpus < self.pool.automation.min.gpus
+            || pods::awaits_gpus(self.cluster) && !self.workers.iter().any(is_starting)
+    }
+
     /// Returns each API token whose quota covers the pool, with the room that it leaves. Expired
     /// tokens count, because expiry must not lift a limit.
     fn quotas(&self) -> impl Iterator<Item = (&Token, Capacity)> {
@@ -220,7 +232,7 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Returns `None` unless VMs are allowed and one that fits into `room` would help.
     fn create_vm(&self, spares: &[Spare<'_>], room: Capacity) -> Option<Verdict> {
-        let vm = NewVm::allowed(self.scan).filter(|vm| room.covers(vm.nominal))?;
+        let vm = NewVm::allowed(self.scan, self.pool).filter(|vm| room.covers(vm.nominal))?;
         let demand = self.demand(&[(&vm.name, vm.capacity)], 1, room);
         let demand = demand.filter(|it| !it.servers.is_empty())?;
         // The reserve for auto-heal is filled first.
@@ -238,8 +250,24 @@ impl<'a> Scaler<'_, 'a> {
 
     fn explain_no_growth(&self, reason: &str, spares: &[Spare<'_>], room: Capacity) -> Verdict {
         let helps = |demand: &Demand| !demand.servers.is_empty();
-        let unlimited = self.demand(spares, 1, UNLIMITED);
-        let (obstacle, hint) = if spares.is_empty() {
+        let unlimited = self.demand(spares, 1, Capacity::UNLIMITED);
+        let awaits_gpus = pods::awaits_gpus(self.cluster);
+        let (obstacle, hint) = if awaits_gpus
+            && !self.scan.snapshot.observed.has_device_plugin(self.pool)
+        {
+            (
+                "the pool has no GPU device plugin".to_owned(),
+                format!(
+                    "run `pooldeck addon enable {} {NVIDIA_ADDON}`",
+                    self.pool.name
+                ),
+            )
+        } else if awaits_gpus && spares.iter().all(|(_, it)| it.gpus == 0) {
+            (
+                "no GPU server is available".to_owned(),
+                "free a GPU server, or check that the pool's nodes advertise their GPUs".to_owned(),
+            )
+        } else if spares.is_empty() {
             (
                 "no spare is available".to_owned(),
                 "enable more servers, or raise the pool's priority".to_owned(),
@@ -268,7 +296,7 @@ impl<'a> Scaler<'_, 'a> {
                     "another server would exceed the maximum of {}",
                     format::amount(self.pool.automation.max)
                 ),
-                "raise the pool's `--max-cores` or `--max-memory`".to_owned(),
+                "raise the pool's `--max-cores`, `--max-memory` or `--max-gpus`".to_owned(),
             )
         } else {
             let misfit = unlimited
@@ -302,8 +330,10 @@ impl<'a> Scaler<'_, 'a> {
                 });
             }
         }
-        let mut require = |reason, is_enough: &dyn Fn(&[Capacity]) -> bool| {
+        let mut require = |reason, with_gpus: bool, is_enough: &dyn Fn(&[Capacity]) -> bool| {
             if !is_enough(&[]) {
+                let spares = spares.iter().filter(|(_, it)| (it.gpus > 0) == with_gpus);
+                let spares = &spares.copied().collect::<Vec<_>>();
                 demands.push(Demand {
                     reason,
                     servers: select(spares, limit, room, is_enough),
@@ -312,12 +342,20 @@ impl<'a> Scaler<'_, 'a> {
             }
         };
         let capacity = self.capacity();
+        // GPU servers come first, because they also provide cores and memory.
+        let lacks_gpus = capacity.gpus < settings.min.gpus;
+        let min = if lacks_gpus {
+            Capacity::default().with_gpus(settings.min.gpus)
+        } else {
+            settings.min
+        };
         require(
             format!(
                 "the pool is below its minimum of {}",
                 format::amount(settings.min)
             ),
-            &|added| (capacity + added.iter().copied().sum()).covers(settings.min),
+            lacks_gpus,
+            &|added| (capacity + added.iter().copied().sum()).covers(min),
         );
         let (requested, total) = self.load();
         require(
@@ -325,6 +363,7 @@ impl<'a> Scaler<'_, 'a> {
                 "less than {}% of CPU or memory is unrequested",
                 settings.headroom
             ),
+            false,
             &|added| {
                 let total = added
                     .iter()
@@ -343,6 +382,7 @@ impl<'a> Scaler<'_, 'a> {
         let mut underused: Vec<_> = self
             .workers
             .keys()
+            .filter(|name| !self.pool.is_control_plane(name))
             .filter_map(|name| {
                 let percent = pods::node_utilization(self.cluster, name.as_str())
                     .filter(|it| *it < settings.scale_down_utilization.into())?;
@@ -374,7 +414,8 @@ impl<'a> Scaler<'_, 'a> {
             self.load(),
             self.workers
                 .keys()
-                .map(|name| pool.members[*name].capacity)
+                .map(|name| &pool.members[*name])
+                .map(|it| it.role.usable(it.capacity))
                 .sum(),
         );
         let (mut first_obstacle, mut simulations) = (None, 0);

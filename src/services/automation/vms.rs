@@ -29,12 +29,12 @@ pub(super) struct NewVm {
 }
 
 impl NewVm {
-    /// Returns the VM that automation would create, or `None` if Proxmox is not configured or
-    /// `max_automatic_vms` is 0.
-    pub fn allowed(scan: &Scan<'_>) -> Option<Self> {
+    /// Returns the VM that automation would create, or `None` if Proxmox is not configured,
+    /// `max_automatic_vms` is 0, or the pool has a selector, which a new VM might not match.
+    pub fn allowed(scan: &Scan<'_>, pool: &Pool) -> Option<Self> {
         let settings = scan.snapshot.proxmox().ok()?;
         let nominal = settings.size.capacity();
-        (settings.max_automatic_vms > 0).then(|| Self {
+        (settings.max_automatic_vms > 0 && pool.scheduling.selector.is_empty()).then(|| Self {
             name: scan.snapshot.next_vm_name(),
             nominal,
             capacity: Capacity::new(nominal.cores, Bytes(nominal.memory.0 / 100 * 95)),

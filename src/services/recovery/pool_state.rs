@@ -9,6 +9,7 @@ use super::evidence::PoolSettings;
 use crate::{
     model::{
         Capacity, FleetId, Maintenance, Member, Pool, PoolName, Quarantine, RunId, ServerName,
+        labels::PoolScheduling,
     },
     store::{record::EmergencyStop, snapshot::Snapshot},
 };
@@ -47,6 +48,8 @@ pub struct PoolState {
 pub struct BackupPool {
     pub desired: Capacity,
     pub control_planes: u8,
+    #[serde(default)]
+    pub scheduling: PoolScheduling,
     pub env: Option<String>,
     pub settings: PoolSettings,
     pub members: BTreeMap<ServerName, Member>,
@@ -113,6 +116,7 @@ impl BackupPool {
         Self {
             desired: pool.desired,
             control_planes: pool.control_planes,
+            scheduling: pool.scheduling.clone(),
             env: pool.env.clone(),
             settings: PoolSettings {
                 version: pool.version.clone(),

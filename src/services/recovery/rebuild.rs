@@ -325,6 +325,10 @@ impl<'a> PoolEvidence<'a> {
             name: self.name.clone(),
             desired: Capacity::default(),
             control_planes: self.desired_control_planes(&members),
+            scheduling: self
+                .backup
+                .map(|it| it.scheduling.clone())
+                .unwrap_or_default(),
             endpoint: settings.endpoint.clone(),
             adopted,
             external_etcd: settings.external_etcd,

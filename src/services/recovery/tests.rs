@@ -14,6 +14,7 @@ use super::{
 use crate::model::{
     Bytes, Capacity, Claim, Cni, Endpoint, ExpectedHardware, Facts, FileLocation, FlannelRelease,
     FleetId, MachineId, Member, PoolName, Repos, Role, Server, ServerName, SshAccess,
+    labels::PoolScheduling,
 };
 
 const FLEET: &str = "91c2aabbccddeeff";
@@ -82,6 +83,8 @@ fn server(n: usize) -> Server {
         enabled: true,
         zone: None,
         labels: BTreeMap::new(),
+        taints: Vec::new(),
+        ignores_gpus: false,
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,
@@ -210,6 +213,7 @@ fn forged_backup(members: &[ForgedMember]) -> BTreeMap<PoolName, FetchedBackup> 
         let pool = pools
             .entry(pool_name(pool).parse().unwrap())
             .or_insert_with(|| BackupPool {
+                scheduling: PoolScheduling::default(),
                 desired: Capacity::default(),
                 env: None,
                 control_planes: 1,

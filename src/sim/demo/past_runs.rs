@@ -61,6 +61,7 @@ fn remove_and_add(
             pool: name.clone(),
             cores: None,
             memory: None,
+            gpus: None,
             add,
             remove,
             shrink: true,

@@ -5,6 +5,7 @@ use jiff::SignedDuration;
 use super::DemoOptions;
 use crate::{
     model::{Bytes, Diagnostic, Pool, PreflightFinding, Role, addon::Capability},
+    plan::gpus::NVIDIA_ADDON,
     sim::{
         Clock,
         cluster::{PodController, SimCluster},
@@ -21,6 +22,8 @@ use crate::{
 
 /// Enough for two pools and a spare.
 const MIN_SERVERS: usize = 6;
+/// Smaller demos need all their spares for healing and autoscaling.
+const MIN_SERVERS_FOR_GPUS: usize = 24;
 /// Leaves room to grow within the 256 node CIDRs of a pool.
 const MAX_WORKERS: usize = 200;
 /// How long before the demo a worker of `lab` lost power.
@@ -114,6 +117,9 @@ pub fn build(
         workers: (servers * percent / 100).clamp(min, MAX_WORKERS),
         addons: match name {
             "web" => &WEB_ADDONS,
+            "batch" if servers >= MIN_SERVERS_FOR_GPUS => {
+                &[("metrics-server", None), (NVIDIA_ADDON, None)]
+            }
             "batch" => &[("metrics-server", None)],
             _ => &[],
         },
@@ -124,6 +130,16 @@ pub fn build(
         kinds: [0, 1, 3].into_iter().take(servers / 8).collect(),
         disabled: servers / 20,
     };
+    if servers >= MIN_SERVERS_FOR_GPUS {
+        // The pools take the large servers in order, so these are two workers of `batch` and a spare.
+        let batch = templates[0].workers;
+        for name in [batch, batch + 1, fleet.large.len() - 1]
+            .iter()
+            .filter_map(|it| fleet.large.get(*it))
+        {
+            fleet.sim.machine(name, |it| it.hardware.capacity.gpus = 4);
+        }
+    }
     let stored = Snapshot::read(store)?;
     fleet.sim.with(|world| {
         for (name, vm) in &stored.vms {
@@ -219,6 +235,16 @@ fn deploy(cluster: &mut SimCluster, pool: &Pool) {
             let memory = Bytes(request(pool_memory.0, memory, 256 << 20));
             cluster.add_pod(workload, PodController::Deployment, millicores, memory);
         }
+    }
+    for _ in 0..capacity.gpus * 3 / 8 {
+        cluster
+            .add_pod(
+                "analytics/train",
+                PodController::Deployment,
+                100,
+                Bytes::gib(1),
+            )
+            .gpus = 2;
     }
     if name == "web" {
         cluster.budgets.insert("shop/api".to_owned(), workers);

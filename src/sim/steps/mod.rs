@@ -337,6 +337,8 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
             Err(ScriptExit::unsatisfied("the cluster no longer exists"))
         }
         Action::AwaitReady => node::is_ready(world, call),
+        Action::AwaitGpus => node::has_gpus(world, call),
+        Action::LabelNode => node::is_labelled(world, call),
         Action::Cordon => node::is_cordoned(world, call),
         Action::Uncordon => node::is_uncordoned(world, call),
         Action::Drain => drain::is_drained(world, call),
@@ -393,6 +395,8 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::RenewCerts, Apply) => certificates::renew(shell).await,
         (Action::VerifyCerts, Apply) => certificates::verify(shell).await,
         (Action::RenewKubeletCert, Apply) => certificates::renew_kubelet(shell).await,
+        (Action::AwaitGpus, Apply) => node::await_gpus(shell).await,
+        (Action::LabelNode, Apply) => node::label(shell).await,
         (Action::Preflight, Apply) => preflight::apply(shell).await,
         (Action::Prepare, Apply) => host::prepare(shell).await,
         (Action::Prewarm, Apply) => host::prewarm(shell).await,

@@ -18,7 +18,7 @@ pub fn is_installed(world: &mut SimState, call: &ScriptCall) -> Result<(), Scrip
     let installed = cluster(world, call)?.cni == Some(desired(call));
     ScriptExit::require(
         installed,
-        "Flannel is not installed with the configured images",
+        "Flannel is not installed with the configured images and routing",
     )
 }
 

@@ -88,6 +88,7 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
     ScriptExit::require(
         found == expected
             && node.annotations.contains_key("pooldeck/joined")
+            && has_labels(node, call)
             && (node.ready || awaits_cni(call)),
         &text,
     )?;
@@ -95,6 +96,82 @@ pub fn is_ready(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExi
         etcd_complete,
         &format!("etcd has {voters} voters, expected {members}"),
     )
+}
+
+fn wanted_marks(call: &ScriptCall) -> String {
+    [call.env("POOLDECK_LABELS"), call.env("POOLDECK_TAINTS")]
+        .join(" ")
+        .trim()
+        .to_owned()
+}
+
+fn has_labels(node: &SimNode, call: &ScriptCall) -> bool {
+    node.managed == wanted_marks(call)
+        && ["", if node.runs_workloads { "1" } else { "0" }]
+            .contains(&call.env("POOLDECK_SCHEDULABLE"))
+}
+
+fn set_labels(node: &mut SimNode, call: &ScriptCall) {
+    let pairs = |text: &str| -> Vec<(String, String)> {
+        let labels = text
+            .split(' ')
+            .filter(|it| !it.contains(':'))
+            .filter_map(|it| it.split_once('='));
+        labels
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect()
+    };
+    for (key, _) in pairs(&std::mem::replace(&mut node.managed, wanted_marks(call))) {
+        node.labels.remove(&key);
+    }
+    node.labels.extend(pairs(&node.managed));
+    node.taints = node
+        .managed
+        .split(' ')
+        .filter_map(|it| it.parse().ok())
+        .collect();
+    node.runs_workloads = match call.env("POOLDECK_SCHEDULABLE") {
+        "" => node.runs_workloads,
+        value => value == "1",
+    };
+}
+
+pub fn is_labelled(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let node = node(cluster(world, call)?, call);
+    ScriptExit::require(
+        node.is_some_and(|it| has_labels(it, call)),
+        "the labels or taints differ",
+    )
+}
+
+pub async fn label(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sleep(100).await;
+    shell.world(|world| {
+        let cluster = cluster(world, &shell.call).map_err(retryable)?;
+        require_same_node(cluster, &shell.call)?;
+        if let Some(node) = node(cluster, &shell.call) {
+            set_labels(node, &shell.call);
+        }
+        Ok(())
+    })
+}
+
+pub fn has_gpus(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let cluster = cluster(world, call)?;
+    let node = cluster.nodes.get(call.env("POOLDECK_NODE"));
+    let advertised = node.map_or(0, |it| cluster.advertised_gpus(it));
+    ScriptExit::require(
+        call.env("POOLDECK_GPUS")
+            .parse()
+            .is_ok_and(|it: u32| it <= advertised),
+        "the node does not advertise its GPUs",
+    )
+}
+
+pub async fn await_gpus(shell: &Shell) -> Result<(), ScriptExit> {
+    shell.sim.clock.sleep(STALLED_AFTER).await;
+    let result = shell.world(|world| has_gpus(world, &shell.call));
+    result.map_err(|it| ScriptExit::time_out(&it.text, "", "check the GPU driver"))
 }
 
 pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
@@ -121,12 +198,7 @@ pub async fn await_ready(shell: &Shell) -> Result<(), ScriptExit> {
             }
             node.annotations
                 .insert("pooldeck/joined", "true".to_owned());
-            let labels = call
-                .env("POOLDECK_LABELS")
-                .split(',')
-                .filter_map(|pair| pair.split_once('='));
-            node.labels
-                .extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+            set_labels(node, call);
             Ok((node.ready || awaits_cni(call)) && now >= node.last_heartbeat)
         })?;
         if ready {

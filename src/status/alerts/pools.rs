@@ -168,14 +168,11 @@ fn memory_overuse(
 ) -> Option<Alert> {
     // Only schedulable nodes count as allocatable.
     let nodes = &snapshot.observed.pools.get(&pool.name)?.nodes;
-    let schedulable = pool
-        .with_role(Role::Worker)
-        .map(|(name, _)| name)
-        .filter(|name| {
-            nodes
-                .get(name.as_str())
-                .is_some_and(NodeStatus::is_schedulable)
-        });
+    let schedulable = pool.workload_nodes().map(|(name, _)| name).filter(|name| {
+        nodes
+            .get(name.as_str())
+            .is_some_and(NodeStatus::is_schedulable)
+    });
     let usage = Utilization::of_servers(schedulable, &snapshot.observed, now);
     let (used, requested) = (usage.memory?.used, row.memory.requested?.value);
     let nearly_full = row.memory.allocatable?.value * 85 < used * 100;
@@ -192,10 +189,14 @@ fn below_desired(pool: &Pool) -> Option<Alert> {
     let (actual, desired) = (pool.capacity(), pool.desired);
     let short = |actual: u64, desired: u64| actual.saturating_mul(100) < desired.saturating_mul(95);
     let is_short = short(actual.cores.into(), desired.cores.into())
-        || short(actual.memory.0, desired.memory.0);
+        || short(actual.memory.0, desired.memory.0)
+        || actual.gpus < desired.gpus;
     is_short.then(|| {
         let (cpus, memory, desired) = (actual.cpus(), actual.memory, desired.format_desired());
-        let message = format!("has {cpus}, {memory}, below the desired {desired}");
+        let message = format!(
+            "has {cpus}, {memory}{}, below the desired {desired}",
+            actual.gpu_suffix()
+        );
         let hint = "add a server, or lower the desired size";
         alert(pool, AlertKind::BelowDesired, message, hint)
     })

@@ -7,7 +7,7 @@ use crate::{
     model::{
         ConnectErrorKind, ErrorKind, PoolName, Role, ServerName, ServerState,
         hardware_id::Ownership,
-        health::Fault,
+        health::{Fault, FaultKind},
         power::{BmcStatus, PowerAction},
     },
     status::{Health, ServerCondition, ServerRow, automation, format, runbook},
@@ -22,6 +22,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
         unhealthy(snapshot, row, now),
         quarantined(snapshot, row),
         unusable_bmc(snapshot, row),
+        failing_hardware(snapshot, row),
     ];
     alerts.into_iter().flatten().collect()
 }
@@ -145,7 +146,7 @@ fn describe_failure(row: &ServerRow, now: Timestamp) -> String {
 /// Returns the server's pool if the server is a worker and not the only one.
 fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a PoolName> {
     let pool = snapshot.fleet.pool_of(&row.name)?;
-    let removable = row.role == Some(Role::Worker) && pool.with_role(Role::Worker).count() > 1;
+    let removable = row.role == Some(Role::Worker) && pool.workload_nodes().count() > 1;
     removable.then_some(&pool.name)
 }
 
@@ -206,12 +207,37 @@ fn unusable_bmc(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
         .then(|| alert(row, AlertKind::Bmc, &error.summary(), hint))
 }
 
+/// Reports the worst hardware fault, unless it is already the server's condition.
+fn failing_hardware(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
+    let is_reported = row.condition == ServerCondition::Fault(FaultKind::Hardware);
+    let facts = snapshot
+        .observed
+        .current_facts(&row.name)
+        .filter(|_| !is_reported && row.state != ServerState::Disabled)?;
+    let fault = facts.devices.faults.first()?;
+    Some(
+        alert(
+            row,
+            AlertKind::Fault(FaultKind::Hardware),
+            &fault.message,
+            &fault.remedy,
+        )
+        .with_health(Health::Degraded),
+    )
+}
+
 /// Compares the probed hardware with the inventory, which reveals faults such as a dead DIMM.
 fn hardware_mismatch(snapshot: &Snapshot, row: &ServerRow) -> Option<String> {
     let expected = snapshot.fleet.servers.get(&row.name)?.expected;
     let actual = row.capacity?;
     if let Some(cores) = expected.cores.filter(|cores| *cores != actual.cores) {
         return Some(format!("{} found, {cores} expected", actual.cpus()));
+    }
+    if let Some(gpus) = expected.gpus.filter(|gpus| *gpus != actual.gpus) {
+        return Some(format!(
+            "{} found, {gpus} expected",
+            format::count(actual.gpus as usize, "GPU")
+        ));
     }
     let memory = expected.memory?;
     // The kernel reserves a few percent of the installed memory.

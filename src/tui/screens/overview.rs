@@ -233,6 +233,10 @@ impl Overview {
             Column::number("NODES", if status.enabled < 100 { 5 } else { 7 }),
             Column::text(" CPU cores", 10).grow(44),
             Column::text(" MEMORY GiB", 10).grow(44),
+            Column::text("GPU REQ", 10)
+                .grow(14)
+                .from(76)
+                .only_if(status.pools.iter().any(|it| it.gpus.is_some())),
             Column::text("CPU TREND", 16).from(WIDE),
             Column::number("CPU REQ", 7).from(140),
             Column::number("MEM REQ", 7).from(140),
@@ -270,7 +274,10 @@ impl Overview {
                 line.extend([
                     gauge::usage(theme, Resource::Cpu, usage.cpu, widths[3]),
                     gauge::usage(theme, Resource::Memory, usage.memory, widths[4]),
-                    sparkline(&ctx.series(&scope, Resource::Cpu), widths[5], theme.cpu),
+                    row.and_then(|it| it.gpus)
+                        .map(|it| gauge::gpus(theme, it.requested_ratio(), widths[5]))
+                        .unwrap_or_default(),
+                    sparkline(&ctx.series(&scope, Resource::Cpu), widths[6], theme.cpu),
                 ]);
                 if let Some(row) = row {
                     line.extend(pool::totals(row).map(|it| {

@@ -21,6 +21,7 @@ use super::{
 use crate::{
     model::{
         Bytes, Capacity, Cni, Diagnostic, Pool, PoolName, Role, ServerName, SizeChange,
+        labels::PoolScheduling,
         usage::{Resource, UsageScope},
     },
     ops::{Create, Plan, Request, Resize},
@@ -60,10 +61,13 @@ enum Focus {
     Name,
     Cores,
     Memory,
+    Gpus,
     ControlPlanes,
     Endpoint,
     Cni,
     Addons,
+    Selector,
+    RunsWorkloads,
     Servers,
 }
 
@@ -75,12 +79,16 @@ pub struct Picker {
     cores: TextInput,
     /// In GiB.
     memory: TextInput,
+    gpus: TextInput,
     control_plane_count: u8,
     /// A virtual IP, or `HOST:PORT` of a load balancer.
     endpoint: TextInput,
     cni: Cni,
     /// Names and settings, separated by spaces.
     addons: TextInput,
+    /// The label selector for workers.
+    selector: TextInput,
+    schedule_on_control_planes: bool,
     /// Control planes that the operator picked. The planner selects the rest.
     control_planes: BTreeSet<ServerName>,
     /// The pool's current workers.
@@ -117,7 +125,7 @@ impl Screen for Picker {
                     (Command::Down, "pick servers"),
                 ];
             }
-            Focus::Endpoint | Focus::Addons => {
+            Focus::Endpoint | Focus::Addons | Focus::Selector => {
                 hints.extend([
                     (Command::Next, "next field"),
                     (Command::Down, "pick servers"),
@@ -137,6 +145,7 @@ impl Screen for Picker {
         let step = match self.focus {
             Focus::ControlPlanes => "1, 3 or 5",
             Focus::Cni => "next CNI",
+            Focus::RunsWorkloads => "yes or no",
             _ => "one server",
         };
         hints.extend([(Command::Add, ""), (Command::Remove, step)]);
@@ -200,6 +209,8 @@ impl Screen for Picker {
             (Focus::Name, _) => self.name.edit(event),
             (Focus::Endpoint, _) => self.endpoint.edit(event),
             (Focus::Addons, _) => self.addons.edit(event),
+            (Focus::Selector, _) => self.selector.edit(event),
+            (Focus::Gpus, _) => self.gpus.edit_with(event, |it| it.is_ascii_digit()),
             (Focus::Cores, _) => self.cores.edit_with(event, |it| it.is_ascii_digit()),
             (Focus::Memory, _) => self
                 .memory
@@ -227,8 +238,10 @@ impl Screen for Picker {
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match (command, self.focus) {
-            (Command::Next, _) | (Command::Open, Focus::Name) => self.cycle_focus(true),
-            (Command::Previous, _) => self.cycle_focus(false),
+            (Command::Next, _) | (Command::Open, Focus::Name) => {
+                self.cycle_focus(&ctx.status, true);
+            }
+            (Command::Previous, _) => self.cycle_focus(&ctx.status, false),
             (Command::Open, _) => self.review(ctx),
             (Command::Add, Focus::ControlPlanes) => {
                 self.control_plane_count = (self.control_plane_count + 2).min(5);
@@ -245,6 +258,9 @@ impl Screen for Picker {
                 };
                 let index = all.iter().position(|it| *it == self.cni).unwrap_or(0);
                 self.cni = all[(index + step) % all.len()];
+            }
+            (Command::Add | Command::Remove | Command::Mark, Focus::RunsWorkloads) => {
+                self.schedule_on_control_planes ^= true;
             }
             (Command::Add | Command::Remove, _) => self.step(ctx, command == Command::Add),
             (Command::BestFit, _) => self.best_fit(&ctx.status),
@@ -294,7 +310,7 @@ impl Screen for Picker {
         let is_tall = area.height >= 36;
         self.render_target(
             ctx,
-            take_top(&mut area, if self.pool.is_some() { 3 } else { 5 }),
+            take_top(&mut area, if self.pool.is_some() { 3 } else { 6 }),
             buf,
         );
         if let Some(row) = self
@@ -342,7 +358,9 @@ impl Picker {
     }
 
     fn has_target(&self) -> bool {
-        !self.cores.value().is_empty() || !self.memory.value().is_empty()
+        [&self.cores, &self.memory, &self.gpus]
+            .iter()
+            .any(|it| !it.value().is_empty())
     }
 
     fn added(&self) -> impl DoubleEndedIterator<Item = &ServerName> {
@@ -375,20 +393,26 @@ impl Picker {
         let removed = self
             .removed()
             .filter_map(|name| Some(pool?.members.get(name)?.capacity));
+        let control_planes = self
+            .planned_control_planes()
+            .filter(|_| self.schedule_on_control_planes);
+        let shared =
+            control_planes.map(|it| Role::ControlPlane.usable(status.capacity([&it.server])));
         [
             before,
-            (before + status.capacity(self.added())).saturating_sub(removed.sum()),
+            (before + status.capacity(self.added()) + shared.sum()).saturating_sub(removed.sum()),
         ]
     }
 
     /// Returns `None` while the input asks for no change.
     fn request(&self, status: &FleetStatus) -> Result<Option<Request>, Diagnostic> {
-        let too_large = |_| Diagnostic::invalid_input("too many cores", "type a smaller number");
-        let cores = Some(self.cores.value())
-            .filter(|it| !it.is_empty())
-            .map(str::parse::<u32>)
-            .transpose()
-            .map_err(too_large)?;
+        let number = |input: &TextInput, unit: &str| {
+            let text = Some(input.value()).filter(|it| !it.is_empty());
+            text.map(str::parse::<u32>).transpose().map_err(|_| {
+                Diagnostic::invalid_input(format!("too many {unit}"), "type a smaller number")
+            })
+        };
+        let (cores, gpus) = (number(&self.cores, "cores")?, number(&self.gpus, "GPUs")?);
         let memory = Some(self.memory.value()).filter(|it| !it.is_empty());
         let memory = memory
             .map(|it| format!("{}GiB", it.trim_end_matches('.')).parse::<Bytes>())
@@ -405,6 +429,8 @@ impl Picker {
             };
             if let Some(pool) = self.record(status) {
                 set_size(&mut resize, pool, cores, memory);
+                resize.gpus = gpus.map(SizeChange::To);
+                resize.shrink |= gpus.is_some_and(|it| it < pool.capacity().gpus);
             }
             resize.into()
         } else {
@@ -413,7 +439,8 @@ impl Picker {
                     .filter(|it| !it.is_empty())
                     .unwrap_or(PLACEHOLDER_NAME)
                     .parse()?,
-                desired: Capacity::new(cores.unwrap_or(0), memory.unwrap_or_default()),
+                desired: Capacity::new(cores.unwrap_or(0), memory.unwrap_or_default())
+                    .with_gpus(gpus.unwrap_or(0)),
                 control_planes: self.control_plane_count,
                 control_plane_servers: self.control_planes.clone(),
                 servers: picked(&mut self.added()),
@@ -424,11 +451,18 @@ impl Picker {
                 cni: self.cni,
                 endpoint: EndpointRequest::from_field(self.endpoint.value())?,
                 addons: AddonSelection::from_field(self.addons.value())?,
+                scheduling: PoolScheduling {
+                    selector: self.selector.value().parse()?,
+                    schedule_on_control_planes: self.schedule_on_control_planes,
+                    ..PoolScheduling::default()
+                },
                 sources: None,
             }
             .into()
         };
-        Ok((self.has_target() || !self.changes.is_empty()).then_some(request))
+        let is_change =
+            self.has_target() || !self.changes.is_empty() || self.schedule_on_control_planes;
+        Ok(is_change.then_some(request))
     }
 
     fn plan(&mut self, ctx: &mut Context) {
@@ -452,20 +486,24 @@ impl Picker {
         }
     }
 
-    fn cycle_focus(&mut self, forward: bool) {
-        let order: &[Focus] = match self.pool {
-            Some(_) => &[Focus::Cores, Focus::Memory, Focus::Servers],
-            None => &[
+    fn cycle_focus(&mut self, status: &FleetStatus, forward: bool) {
+        let mut order = match self.pool {
+            Some(_) => vec![Focus::Cores, Focus::Memory, Focus::Gpus, Focus::Servers],
+            None => vec![
                 Focus::Name,
                 Focus::Cores,
                 Focus::Memory,
+                Focus::Gpus,
                 Focus::ControlPlanes,
                 Focus::Endpoint,
                 Focus::Cni,
                 Focus::Addons,
+                Focus::Selector,
+                Focus::RunsWorkloads,
                 Focus::Servers,
             ],
         };
+        order.retain(|it| *it != Focus::Gpus || status.has_gpus());
         let index = order.iter().position(|it| *it == self.focus).unwrap_or(0);
         self.focus = order[(index + if forward { 1 } else { order.len() - 1 }) % order.len()];
     }
@@ -500,7 +538,7 @@ impl Picker {
     }
 
     fn toggle_worker(&mut self, name: ServerName) {
-        (self.cores, self.memory, self.accept_less) = Default::default();
+        (self.cores, self.memory, self.gpus, self.accept_less) = Default::default();
         self.focus = Focus::Servers;
         self.table.select(&name);
         match self.changes.iter().position(|it| *it == name) {
@@ -540,7 +578,7 @@ impl Picker {
         );
         let best = status
             .spares()
-            .filter(|row| !taken.contains(&row.name))
+            .filter(|row| !taken.contains(&row.name) && row.gpus().is_none())
             .min_by_key(|row| {
                 let cores = row.capacity.unwrap_or_default().cores as usize;
                 (
@@ -593,6 +631,9 @@ impl Picker {
             let [_, after] = self.capacity(status);
             self.cores = TextInput::new(after.cores.to_string());
             self.memory = TextInput::new((after.memory.0 / GIB).to_string());
+            if after.gpus > 0 {
+                self.gpus = TextInput::new(after.gpus.to_string());
+            }
         }
     }
 
@@ -613,11 +654,20 @@ impl Picker {
             cores => (cores.to_string(), format::amount(after.memory.0, GIB)),
         };
         let label = if is_narrow { "GiB" } else { "Memory GiB" };
-        let size = [
+        let mut size = [
             field(Focus::Cores, "Cores", &self.cores, 5, &cores),
             field(Focus::Memory, label, &self.memory, 5, &memory),
         ]
         .concat();
+        if ctx.status.has_gpus() {
+            size.extend(field(
+                Focus::Gpus,
+                "GPUs",
+                &self.gpus,
+                3,
+                &after.gpus.to_string(),
+            ));
+        }
         let lines = if self.pool.is_some() {
             let now = theme.muted(format!("now {}", servers::size(before)));
             vec![[size, vec![now]].concat()]
@@ -648,10 +698,37 @@ impl Picker {
                 ),
             };
             let width = usize::from(area.width).saturating_sub(17).min(100);
+            let answer = if self.schedule_on_control_planes {
+                "yes"
+            } else {
+                "no"
+            };
+            let label = if is_narrow {
+                "Pods on CPs"
+            } else {
+                "Pods on control planes"
+            };
+            let scheduling = [
+                field(
+                    Focus::Selector,
+                    "Selector",
+                    &self.selector,
+                    width.saturating_sub(label.len() + 11),
+                    "KEY=VALUE,...",
+                ),
+                field(
+                    Focus::RunsWorkloads,
+                    label,
+                    &TextInput::new(answer.to_owned()),
+                    4,
+                    "",
+                ),
+            ];
             vec![
                 [field(Focus::Name, "Name", &self.name, 16, ""), size].concat(),
                 cluster.concat(),
                 field(Focus::Addons, "Add-ons", &self.addons, width, &placeholder),
+                scheduling.concat(),
             ]
         };
         let mut title = Line::from("Target");
@@ -666,6 +743,7 @@ impl Picker {
             Column::text("    NAME", status.name_width + 4),
             Column::number("CPU", 3),
             Column::number("GiB", 4).from(1),
+            Column::number("GPU", 3).only_if(status.has_gpus()),
             Column::text("ZONE", 4).grow(6).from(40),
             Column::text("", if area.width < 44 { 8 } else { 13 }).grow(15),
             Column::text(" CPU USED", 12).grow(20).from(64),
@@ -711,15 +789,16 @@ impl Picker {
                     (false, false) if row.is_spare() => ("[ ]", theme.muted("spare")),
                     (false, false) => ("   ", theme.muted(row.condition.label())),
                 };
-                let [cores, memory] = servers::size_cells(row);
+                let [cores, memory, gpus] = servers::size_cells(row);
                 let line = [
                     format!("{mark} {name}").into(),
                     cores,
                     memory,
+                    gpus,
                     or_dash(row.zone.as_ref()).into(),
                     label.into(),
-                    servers::usage(ctx, row, Resource::Cpu, widths[5]),
-                    servers::usage(ctx, row, Resource::Memory, widths[6]),
+                    servers::usage(ctx, row, Resource::Cpu, widths[6]),
+                    servers::usage(ctx, row, Resource::Memory, widths[7]),
                 ];
                 let style = if row.pool.is_some() || row.is_spare() {
                     Style::new()
@@ -736,11 +815,18 @@ impl Picker {
         let mut text = Paragraphs::new(theme, area.width);
         let [before, after] = self.capacity(&ctx.status);
         let workers = self.workers.len() + self.added().count() - self.removed().count();
-        for mut change in [
-            Change::count("Cores", before.cores as usize, after.cores as usize),
-            Change::memory(before.memory, after.memory),
-            Change::count("Workers", self.workers.len(), workers),
-        ] {
+        let gpus = Change::count("GPUs", before.gpus as usize, after.gpus as usize);
+        let changes = [
+            Some(Change::count(
+                "Cores",
+                before.cores as usize,
+                after.cores as usize,
+            )),
+            Some(Change::memory(before.memory, after.memory)),
+            (before.gpus + after.gpus > 0).then_some(gpus),
+            Some(Change::count("Workers", self.workers.len(), workers)),
+        ];
+        for mut change in changes.into_iter().flatten() {
             if area.width < 30 {
                 change.delta.clear();
             }

@@ -22,7 +22,7 @@ use crate::{
     },
     status::{
         AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, addons::AddonState,
-        automation, certificate_expiries, format,
+        automation, certificate_expiries, format, hardware,
     },
     tui::{
         Subscription,
@@ -410,6 +410,13 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
         &format!("{} ({})", pool.api(), pool.endpoint.label()),
     );
     text.field("Desired", &pool.desired.format_desired());
+    for (label, value) in status
+        .pool(name)
+        .into_iter()
+        .flat_map(|row| hardware::pool_fields(pool, row))
+    {
+        text.field(label, &value);
+    }
     text.field(
         "Networks",
         &format!(

@@ -237,16 +237,21 @@ fn render_charts(
         (
             "CPU cores",
             Metric::CpuUsed,
-            Some(Metric::CpuRequested),
+            Metric::CpuRequested,
             theme.cpu,
         ),
         (
             "Memory GiB",
             Metric::MemoryUsed,
-            Some(Metric::MemoryRequested),
+            Metric::MemoryRequested,
             theme.memory,
         ),
-        ("Claims GiB", Metric::StorageRequested, None, theme.disk),
+        (
+            "Volumes GiB",
+            Metric::StorageUsed,
+            Metric::StorageRequested,
+            theme.disk,
+        ),
     ];
     let requested = if area.width >= WIDE {
         "requested"
@@ -254,12 +259,13 @@ fn render_charts(
         "req"
     };
     for (area, (title, filled, line, style)) in columns::<3>(area).into_iter().zip(charts) {
-        let mut legend = vec![Span::styled("■ ", style), row.current_text(filled).into()];
-        if let Some(line) = line {
-            legend.push(theme.muted(" used "));
-            legend.push(format!("─ {}", row.current_text(line)).into());
-        }
-        legend.push(theme.muted(format!(" {requested}")));
+        let legend = vec![
+            Span::styled("■ ", style),
+            row.current_text(filled).into(),
+            theme.muted(" used "),
+            format!("─ {}", row.current_text(line)).into(),
+            theme.muted(format!(" {requested}")),
+        ];
         let block = panel(theme, title)
             .title(caption(theme.muted(report.range.label())).right_aligned())
             .title_bottom(caption(legend));
@@ -267,7 +273,7 @@ fn render_charts(
             theme,
             metric: filled,
             area: &row.series(filled),
-            line: &line.map(|it| row.series(it)).unwrap_or_default(),
+            line: &row.series(line),
             style,
         };
         chart.render(render_panel(block, area, buf), buf);
@@ -294,7 +300,9 @@ fn render_groups(
         Column::number(&average, 7).from(100),
         Column::number("GiB REQ", 8),
         Column::text("SHARE", 10).grow(24).from(WIDE),
-        Column::number("PVC GiB", 8),
+        Column::number("PVC USED", 8).from(100),
+        Column::number("PVC REQ", 8),
+        Column::number("GPUs", 4).only_if(report.total.has_gpus()),
     ];
     let title = format!("Charts: {}", or_dash(table.selected()));
     table.render(
@@ -322,7 +330,9 @@ fn render_groups(
                 average(Metric::MemoryUsed),
                 row.current_text(Metric::MemoryRequested).into(),
                 share(Metric::MemoryRequested, widths[9], theme.memory),
+                row.current_text(Metric::StorageUsed).into(),
                 row.current_text(Metric::StorageRequested).into(),
+                row.current_text(Metric::GpuRequested).into(),
             ])
         },
     );

@@ -10,7 +10,7 @@ use crate::{
         usage::{Resource, UsageScope},
     },
     status::{
-        AlertTarget, Health, ResourceTotals, ServerRow, Total, format, last_failure_on,
+        AlertTarget, Health, ResourceTotals, ServerRow, Total, format, hardware, last_failure_on,
         power::describe_bmc, runbook,
     },
     tui::{
@@ -273,6 +273,9 @@ fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
     }
     if let Some(facts) = observed.and_then(|it| it.facts.as_ref()) {
         probe_results(ctx, facts, text);
+        for (label, value) in hardware::server_fields(Some(server), facts) {
+            text.field(label, &value);
+        }
     }
     text.field("Defined in", &server.location.to_string());
 }

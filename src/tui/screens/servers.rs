@@ -201,6 +201,7 @@ impl Screen for ServerList {
             Column::text("ZONE", 6).from(76),
             Column::number("CORES", 5).from(70),
             Column::number("GiB", 4).from(70),
+            Column::number("GPU", 3).from(70).only_if(status.has_gpus()),
             Column::text(" CPU", 9).grow(18),
             Column::text(" MEMORY", 9).grow(18),
             Column::text(" DISK", 12).from(110),
@@ -215,7 +216,7 @@ impl Screen for ServerList {
                     false if self.marks.is_empty() => name.to_string().into(),
                     false => format!("  {name}").into(),
                 };
-                let [cores, memory] = size_cells(row);
+                let [cores, memory, gpus] = size_cells(row);
                 Some(vec![
                     name.into(),
                     badge(ctx, row).into(),
@@ -228,9 +229,10 @@ impl Screen for ServerList {
                     or_dash(row.zone.as_ref()).into(),
                     cores,
                     memory,
-                    usage(ctx, row, Resource::Cpu, widths[7]),
-                    usage(ctx, row, Resource::Memory, widths[8]),
-                    usage(ctx, row, Resource::Disk, widths[9]),
+                    gpus,
+                    usage(ctx, row, Resource::Cpu, widths[8]),
+                    usage(ctx, row, Resource::Memory, widths[9]),
+                    usage(ctx, row, Resource::Disk, widths[10]),
                     or_dash(status.node(row, ctx.now).map(|node| node.pods)).into(),
                     theme.muted(note(ctx, row)).into(),
                 ])
@@ -323,14 +325,15 @@ pub fn note(ctx: &Context, row: &ServerRow) -> String {
 /// Formats a capacity: `16 cores, 63 GiB`.
 pub fn size(capacity: Capacity) -> String {
     format!(
-        "{}, {} GiB",
+        "{}, {} GiB{}",
         format::count(capacity.cores as usize, "core"),
-        format::amount(capacity.memory.0, 1 << 30)
+        format::amount(capacity.memory.0, 1 << 30),
+        capacity.gpu_suffix()
     )
 }
 
-/// Returns the cells for the CORES and GiB columns.
-pub fn size_cells(row: &ServerRow) -> [Line<'static>; 2] {
+/// Returns the cells for the CORES, GiB and GPU columns.
+pub fn size_cells(row: &ServerRow) -> [Line<'static>; 3] {
     let memory = row
         .capacity
         .filter(|it| it.memory.0 > 0)
@@ -338,6 +341,10 @@ pub fn size_cells(row: &ServerRow) -> [Line<'static>; 2] {
     [
         or_dash(row.capacity.map(|it| it.cores).filter(|it| *it > 0)).into(),
         or_dash(memory).into(),
+        row.gpus()
+            .map(|it| it.to_string())
+            .unwrap_or_default()
+            .into(),
     ]
 }
 

@@ -5,6 +5,7 @@ use ratatui::{
     text::{Line, Span},
 };
 
+use super::cells;
 use crate::{
     model::usage::{Ratio, Resource},
     status::format,
@@ -58,6 +59,19 @@ pub fn usage(theme: &Theme, resource: Resource, ratio: Option<Ratio>, width: u16
         );
         line.extend((text.len() <= figures.into()).then(|| theme.muted(text)));
     }
+    line
+}
+
+/// Returns `■■■· 3/4` for the requested and installed GPUs, or `-` if the requests are unknown.
+pub fn gpus(theme: &Theme, ratio: Option<Ratio>, width: u16) -> Line<'static> {
+    let Some(ratio) = ratio else {
+        return theme.muted("-").into();
+    };
+    let mark = if ratio.partial { "*" } else { "" };
+    let figures = format!(" {}/{}{mark}", ratio.used, ratio.total);
+    let width = width.saturating_sub(cells(figures.len()).max(6));
+    let mut line = bar(theme, ratio.percent().into(), width, theme.accent);
+    line.push_span(figures);
     line
 }
 

@@ -51,6 +51,11 @@ impl<'a> Column<'a> {
     pub const fn from(self, from_width: u16) -> Self {
         Self { from_width, ..self }
     }
+
+    /// Hides the column unless `is_shown`.
+    pub const fn only_if(self, is_shown: bool) -> Self {
+        if is_shown { self } else { self.from(u16::MAX) }
+    }
 }
 
 /// Returns the width of each column in a panel, with 0 for a hidden one.

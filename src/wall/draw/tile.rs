@@ -9,7 +9,7 @@ use ratatui::{
 
 use super::{fade, font::Font, health_panel, render_large};
 use crate::{
-    model::usage::Resource,
+    model::usage::{Ratio, Resource},
     status::{Health, format},
     tui::widgets::{
         caption, cells, chart::Chart, columns, gauge, render_lines, render_panel, take_top,
@@ -33,6 +33,7 @@ pub struct Tile<'a> {
     stale: bool,
     /// CPU and memory, unless they are too old to show.
     usage: Option<[&'a WallUsage; 2]>,
+    gpus: Option<Ratio>,
 }
 
 impl<'a> Tile<'a> {
@@ -55,6 +56,7 @@ impl<'a> Tile<'a> {
             },
             stale: age.is_some(),
             usage: (!model.is_expired(pool)).then_some([&pool.cpu, &pool.memory]),
+            gpus: pool.gpus.filter(|_| age.is_none()),
         }
     }
 
@@ -69,6 +71,7 @@ impl<'a> Tile<'a> {
             note: String::new(),
             stale: false,
             usage: Some([&view.cpu, &view.memory]),
+            gpus: None,
         }
     }
 
@@ -77,12 +80,18 @@ impl<'a> Tile<'a> {
         let title = self
             .env
             .map_or(self.name.to_owned(), |env| format!("{} {env}", self.name));
-        let block = health_panel(
+        let mut block = health_panel(
             self.model,
             self.health,
             format::short(&title, usize::from(area.width - 4)),
         )
         .title_bottom(caption(self.note.clone()).right_aligned());
+        let free = area.width.saturating_sub(cells(self.note.len()) + 12);
+        if self.gpus.is_some() && free >= 6 {
+            let mut gpus = Line::from(theme.bold("GPU "));
+            gpus.extend(gauge::gpus(theme, self.gpus, free.min(24)));
+            block = block.title_bottom(caption(gpus));
+        }
         let mut inner = render_panel(block, area, buf);
         self.render_heading(&mut inner, buf);
         let unknown = WallUsage::default();

@@ -37,6 +37,7 @@ fn sample(seconds: i64, pods: &[Pod]) -> UsageSample {
         name,
         label: name.split('/').nth(1),
         requests: (requested, Bytes(1 << 30)).into(),
+        gpus: 0,
         is_running: true,
         used: used.map(|it| (it, Bytes(1 << 29)).into()),
         images: &images,
@@ -171,7 +172,7 @@ fn csv_leaves_unknown_values_empty_and_defuses_formulas() {
     };
     assert_eq!(
         records(UsageSection::Resources),
-        "2024-10-04T00:00:00Z,a,,100,,1073741824,0\n"
+        "2024-10-04T00:00:00Z,a,,100,,1073741824,0,0,0\n"
     );
     assert_eq!(records(UsageSection::Images), "\"'=evil(),1\",1,1\n");
 }

@@ -24,6 +24,13 @@ const METRICS: &str = r#"{"kind": "PodMetricsList", "items": [
     {"metadata": {"namespace": "shop", "name": "done"}, "containers": [
         {"name": "a", "usage": {"cpu": "9", "memory": "1Gi"}}]}]}"#;
 
+/// `export` is a directory of a file system that is larger than its claim.
+const SUMMARY: &str = r#"{"pods": [{"volume": [
+    {"name": "token", "capacityBytes": 4096, "usedBytes": 12},
+    {"pvcRef": {"namespace": "block", "name": "data"}, "capacityBytes": 1020702720, "usedBytes": 5000},
+    {"pvcRef": {"namespace": "export", "name": "data"}, "capacityBytes": 9000000000, "usedBytes": 7000}]}, {}]}"#;
+const DU_LOG: &str = "4\t/volumes/pvc-local_local_data\n9\t/volumes/pvc-gone_a_b\n8\t/volumes/pvc-local_local_data\n";
+
 fn pod(namespace: &str, name: &str, phase: &str, restarts: u32) -> Value {
     let container = |name| {
         let requests = json!({"cpu": "250m", "memory": "1Mi"});
@@ -42,6 +49,11 @@ fn items(resource: &str) -> Value {
         let spec = json!({"resources": {"requests": {"storage": size}}});
         json!({"metadata": {"namespace": "shop", "name": size, "labels": labels}, "spec": spec})
     };
+    let bound = |name: &str| {
+        let size = json!({"storage": "1Gi"});
+        let spec = json!({"resources": {"requests": size}, "volumeName": format!("pvc-{name}")});
+        json!({"metadata": {"namespace": name, "name": "data"}, "spec": spec, "status": {"capacity": size}})
+    };
     let mut labelled = pod("shop", "search", "Running", 1);
     labelled["metadata"]["labels"] = json!({"owner": "ann"});
     let mut unscheduled = pod("shop", "huge", "Pending", 0);
@@ -54,6 +66,8 @@ fn items(resource: &str) -> Value {
         "persistentvolumeclaims" => {
             json!([claim(json!({}), "2k"), claim(json!({"owner": "cy"}), "1Ki")])
         }
+        "bound" => json!(["block", "export", "local"].map(bound)),
+        "du" => json!([pod("local-path-storage", "du", "Running", 0)]),
         "pods" => json!([
             pod("shop", "api", "Running", 0),
             pod("shop", "done", "Succeeded", 0),
@@ -65,14 +79,23 @@ fn items(resource: &str) -> Value {
     }
 }
 
-fn serve(mut stream: &TcpStream, metrics: (u16, &str)) -> io::Result<()> {
+fn serve(mut stream: &TcpStream, metrics: (u16, &str), has_volumes: bool) -> io::Result<()> {
     let lines = BufReader::new(stream).lines().map_while(Result::ok);
     let request: String = lines.take_while(|it| !it.is_empty()).collect();
     let path = request.split([' ', '?']).nth(1).unwrap_or_default();
     let resource = path.rsplit('/').next().unwrap_or_default();
+    let resource = match resource {
+        "persistentvolumeclaims" if has_volumes => "bound",
+        "pods" if path.contains("local-path-storage") => "du",
+        other => other,
+    };
     let list = json!({"metadata": {"resourceVersion": "1"}, "items": items(resource)}).to_string();
-    let is_metrics = path == "/apis/metrics.k8s.io/v1beta1/pods";
-    let (code, body) = if is_metrics { metrics } else { (200, &*list) };
+    let (code, body) = match path {
+        "/apis/metrics.k8s.io/v1beta1/pods" => metrics,
+        "/api/v1/nodes/s01/proxy/stats/summary" => (200, SUMMARY),
+        "/api/v1/namespaces/local-path-storage/pods/du/log" => (200, DU_LOG),
+        _ => (200, &*list),
+    };
     write!(stream, "HTTP/1.1 {code} X\r\nConnection: close\r\n\r\n")?;
     if request.contains("watch=true") {
         return io::copy(&mut stream, &mut io::sink()).map(drop);
@@ -92,11 +115,15 @@ fn pool() -> Pool {
 
 /// Returns the first sample, given the status code and body of the metrics API.
 async fn first_sample(metrics: (u16, &'static str)) -> UsageSample {
+    sample_of(metrics, false).await
+}
+
+async fn sample_of(metrics: (u16, &'static str), has_volumes: bool) -> UsageSample {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
         for stream in listener.incoming() {
-            thread::spawn(move || serve(&stream?, metrics));
+            thread::spawn(move || serve(&stream?, metrics, has_volumes));
         }
     });
     let client = kube::Config::new(url.parse().unwrap()).try_into().unwrap();
@@ -168,4 +195,14 @@ async fn metrics_failures_leave_only_used_amounts_unknown() {
         assert_eq!(column(&sample.labels, Metric::CpuRequested)["bob"], 500);
     });
     futures::future::join_all(checks).await;
+}
+
+#[tokio::test]
+async fn volume_on_a_shared_file_system_is_unknown_unless_du_measures_it() {
+    let sample = sample_of((200, METRICS), true).await;
+    assert_eq!(
+        column(&sample.namespaces, Metric::StorageUsed),
+        json!({"block": 5000, "export": null, "local": 8192, "misc": 0, "shop": 0})
+    );
+    assert_eq!(sample.namespaces["export"].unmeasured_claims, 1);
 }

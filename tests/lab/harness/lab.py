@@ -16,6 +16,9 @@ import time
 import unittest
 from contextlib import suppress
 
+
+import yaml
+
 from .observe import processes
 
 LAB_SOURCE = pathlib.Path(__file__).resolve().parent.parent
@@ -127,6 +130,17 @@ class Lab:
     def sh(self, server: str, script: str, code=0) -> str:
         return self.ctl("exec", server, "sh", "-c", script, code=code).strip()
 
+    def configure(self, settings: dict):
+        """Adds to the `pooldeck_kubernetes` settings of the inventory."""
+        hosts = self.inventory / "hosts.yaml"
+        inventory = yaml.safe_load(hosts.read_text())
+        inventory["all"]["children"]["rack"]["vars"]["pooldeck_kubernetes"] |= settings
+        hosts.write_text(yaml.safe_dump(inventory))
+
+    def serve_addon(self, name: str) -> dict:
+        """Serves the images of an add-on, and returns the settings for `configure`."""
+        return yaml.safe_load(run(LAB_SOURCE / "serve-addon", name, env=self.env, timeout=1800)[0])
+
     def offer_packages(self, server: str, *packages: str):
         """Adds an apt source with these Debian packages to a server, without installing them."""
         codename = self.sh(server, ". /etc/os-release; echo $VERSION_CODENAME")
@@ -185,6 +199,7 @@ class Lab:
             "kubelet's data": "ls -A /var/lib/kubelet/pki /var/lib/kubelet/config.yaml",
             "pod network configuration": "ls -A /etc/cni/net.d; ip -br link show cni0; ip route | grep -v -e default -e 'scope link'",
             "firewall rules": "iptables-save | sed 's/\"[^\"]*\"//g' | grep -E 'KUBE-|CNI-|POOLDECK|--mark'",
+            "local volumes": "ls -A /var/lib/pooldeck-volumes",
             "an audit log": "ls /var/log/kube-apiserver",
             "route_localnet enabled": "sysctl -n net.ipv4.conf.all.route_localnet | grep -vx 0",
             "mounts": "grep -E '/var/lib/kubelet|/run/containerd/io' /proc/mounts",

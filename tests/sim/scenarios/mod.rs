@@ -15,6 +15,7 @@ mod controller;
 mod doctor;
 mod drill;
 mod fencing;
+mod hardware;
 mod health;
 mod interference;
 mod lifecycle;

@@ -8,7 +8,7 @@ use pooldeck::{
         BackupLocation, Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName,
         power::{Fencing, PowerAction, fencing},
     },
-    ops::{Backup, Request, Restore},
+    ops::{Backup, Request, Restore, SetScheduling},
     plan::{Action, Confirmation},
     run::{Outcome, StepState},
     sim::ScriptFault,
@@ -375,4 +375,23 @@ async fn reinstalled_control_plane_can_be_forgotten_and_reused() {
     site.expect_success(site.start(request.into()).await).await;
     assert_eq!(site.control_planes(POOL), it.old);
     it.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn control_planes_that_run_workloads_are_restored_onto_fewer() {
+    let it = Fixture::new(3, 1).await;
+    let site = &it.site;
+    let schedule = SetScheduling {
+        pool: POOL.parse().unwrap(),
+        schedule_on_control_planes: Some(true),
+    };
+    site.expect_success(site.start(schedule.into()).await).await;
+    site.lose(&it.old, &[]).await;
+    let request = Restore {
+        control_planes: Some(1),
+        ..it.dir.restore(POOL)
+    };
+    let request = site.inspect(request).await.unwrap().into();
+    site.expect_success(site.start(request).await).await;
+    assert_eq!(site.pool(POOL).unwrap().workload_nodes().count(), 2);
 }

@@ -219,8 +219,12 @@ async fn restricted_spare_that_reports_less_hardware_is_not_used() {
         (it.observed.servers[&server].facts.as_ref()?.capacity.cores == 4).then_some(())
     })
     .await;
-    let error = refusal(&site, change("shop", &[&server], &[])).await;
-    assert!(error.contains("reports less hardware"), "{error}");
+    refusal(&site, change("shop", &[&server], &[])).await;
+    // A new machine ID would hide the loss from the probes, but not from the tenancy.
+    let tenancy = &site.snapshot().fleet.tenancies[&server];
+    let reported = Capacity::new(4, tenancy.capacity.memory);
+    let objection = tenancy.objection(&server, reported, &"shop".parse().unwrap());
+    assert!(objection.unwrap().contains("reports less hardware"));
 }
 
 #[tokio::test(start_paused = true)]

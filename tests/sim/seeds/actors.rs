@@ -9,7 +9,7 @@ use std::{
 use pooldeck::{
     model::{
         Actor, Bytes, Capacity, Cni, FleetSettingsUpdate, PoolName, Role, RunId, ServerName,
-        SizeChange,
+        SizeChange, labels::PoolScheduling,
     },
     ops::{
         Clean, Create, Destroy, Maintain, Move, Plan, Prewarm, Replace, Request, Resize, Return,
@@ -377,6 +377,7 @@ fn random_create(prng: &mut Prng) -> Request {
         cni: Cni::Flannel,
         addons: pooldeck::plan::addons::AddonSelection::default(),
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
+        scheduling: PoolScheduling::default(),
         sources: None,
         accept_less: false,
     })
@@ -387,6 +388,7 @@ fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
         pool,
         cores: None,
         memory: None,
+        gpus: None,
         add: BTreeSet::new(),
         remove: BTreeSet::new(),
         shrink: true,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck::{
-    model::{Bytes, Capacity, Cni, SizeChange},
+    model::{Bytes, Capacity, Cni, SizeChange, labels::PoolScheduling},
     ops::{Create, Destroy, Reboot, Request, Resize},
     plan::IfBlocked,
 };
@@ -21,6 +21,7 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
         cni: Cni::Flannel,
         addons: pooldeck::plan::addons::AddonSelection::default(),
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
+        scheduling: PoolScheduling::default(),
         sources: None,
         accept_less: false,
     })
@@ -33,6 +34,7 @@ pub fn resize(pool: &str, cores: &str) -> Request {
         pool: pool.parse().unwrap(),
         cores: Some(cores),
         memory: None,
+        gpus: None,
         add: BTreeSet::new(),
         remove: BTreeSet::new(),
         shrink: true,

@@ -114,6 +114,8 @@ impl TestSshd {
             enabled: true,
             zone: None,
             labels: std::collections::BTreeMap::new(),
+            taints: Vec::new(),
+            ignores_gpus: false,
             allowed_services: Vec::new(),
             expected: ExpectedHardware::default(),
             node_address: None,

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 76] = [
+const COMMANDS: [(&str, Requires); 77] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -78,6 +78,10 @@ const COMMANDS: [(&str, Requires); 76] = [
     ),
     ("pool reboot web", Requires::Name),
     ("pool restart web", Requires::Yes),
+    (
+        "pool set-scheduling web --schedule-on-control-planes",
+        Requires::Yes,
+    ),
     ("pool drill web", Requires::Name),
     ("pool renew-certs web", Requires::Name),
     ("pool adopt legacy --from s04", Requires::TestedElsewhere),

@@ -64,7 +64,10 @@ fn usage_follows_the_label_setting_and_metrics_server() {
     let table = fleet.run("pool usage web");
     let row = table.stdout.lines().find(|it| it.starts_with("shop "));
     let cells = row.unwrap().split_whitespace().collect::<Vec<_>>();
-    assert_eq!(cells, ["shop", "2", "-", "-", "1", "-", "-", "2", "30"]);
+    assert_eq!(
+        cells,
+        ["shop", "2", "-", "-", "1", "-", "-", "2", "22", "30"]
+    );
     assert!(table.stderr.contains("addon enable web metrics-server"));
     let csv = fleet.run("pool usage web --by label -o csv").stdout;
     assert!(csv.starts_with("time,owner,") && csv.contains("Z,ann,,"));

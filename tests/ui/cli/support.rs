@@ -222,6 +222,8 @@ fn server(name: &ServerName, enabled: bool) -> Server {
         enabled,
         zone: None,
         labels: BTreeMap::new(),
+        taints: Vec::new(),
+        ignores_gpus: false,
         allowed_services: Vec::new(),
         expected: ExpectedHardware::default(),
         node_address: None,

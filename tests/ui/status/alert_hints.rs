@@ -109,6 +109,7 @@ const FAULTS: [(&str, Fault); 25] = [
     ("s22/hardware-mismatch", |it| {
         it.fleet.servers.get_mut("s22").unwrap().expected = ExpectedHardware {
             cores: Some(64),
+            gpus: None,
             memory: None,
         };
     }),
@@ -151,6 +152,7 @@ const FAULTS: [(&str, Fault); 25] = [
         it.fleet.servers.get_mut("s26").unwrap().expected = ExpectedHardware {
             cores: None,
             memory: Some(Bytes::gib(900)),
+            gpus: None,
         };
     }),
 ];

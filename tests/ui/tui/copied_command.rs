@@ -5,7 +5,7 @@ use std::{cell::Cell, process::Command};
 use jiff::Timestamp;
 use pooldeck::{
     cli::{self, Cli, CliContext, CliExit},
-    model::{Bytes, Capacity, Cni, SizeChange},
+    model::{Bytes, Capacity, Cni, SizeChange, labels::PoolScheduling},
     ops::{Clean, Create, Destroy, Maintain, Plan, Request, Resize, Return, plan},
     plan::{IfBlocked, Site},
     store::heartbeat::ControllerStatus,
@@ -92,6 +92,7 @@ fn resizes() -> impl Strategy<Value = Request> {
                 pool,
                 cores,
                 memory,
+                gpus: None,
                 add,
                 remove,
                 shrink,
@@ -121,6 +122,7 @@ fn requests() -> impl Strategy<Value = Request> {
             service_cidr: None,
             cni: Cni::Flannel,
             addons: pooldeck::plan::addons::AddonSelection::default(),
+            scheduling: PoolScheduling::default(),
             sources: None,
             accept_less,
         })

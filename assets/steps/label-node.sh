@@ -1,0 +1,7 @@
+# shellcheck shell=sh
+# Updates the labels and taints of an existing node; see labels-lib.sh.
+check() { has_labels; }
+apply() {
+    require_same_node
+    set_labels
+}

@@ -1,0 +1,57 @@
+//! The lines about hardware and scheduling that the CLI and the dashboard share.
+
+use super::{PoolRow, Total};
+use crate::model::{Facts, Pool, Server};
+
+/// A label and its text.
+type Field = (&'static str, String);
+
+/// Describes a server's devices, labels and taints. Omits what it does not have.
+pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
+    let devices = &facts.devices;
+    let labels = server
+        .into_iter()
+        .flat_map(|it| it.node_labels(Some(facts)));
+    let labels: Vec<_> = labels
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    let taints: Vec<_> = server
+        .into_iter()
+        .flat_map(|it| &it.taints)
+        .map(ToString::to_string)
+        .collect();
+    let mut fields = vec![
+        ("CPU model", devices.cpu_model.clone().unwrap_or_default()),
+        ("GPUs", devices.describe_gpus()),
+        ("Disks", devices.describe_disks()),
+        ("Link", devices.describe_link().unwrap_or_default()),
+        ("Labels", labels.join(", ")),
+        ("Taints", taints.join(", ")),
+    ];
+    fields.retain(|(_, text)| !text.is_empty());
+    fields
+}
+
+/// Describes a pool's GPUs and selectors, and whether its control planes run workloads. Omits the
+/// defaults.
+pub fn pool_fields(pool: &Pool, row: &PoolRow) -> Vec<Field> {
+    let number = |it: Option<Total>| it.map_or_else(|| "-".to_owned(), |it| it.value.to_string());
+    let gpus = row.gpus.map(|it| {
+        let [requested, allocatable, capacity] =
+            [it.requested, it.allocatable, it.capacity].map(number);
+        format!("requested {requested}, allocatable {allocatable}, capacity {capacity}")
+    });
+    let scheduling = &pool.scheduling;
+    let mut fields = vec![
+        ("GPUs", gpus.unwrap_or_default()),
+        ("Selector", scheduling.selector.to_string()),
+        ("CP selector", scheduling.control_plane_selector.to_string()),
+    ];
+    fields.retain(|(_, text)| !text.is_empty());
+    fields.extend(
+        scheduling
+            .schedule_on_control_planes
+            .then(|| ("Workloads", "also run on the control planes".to_owned())),
+    );
+    fields
+}
