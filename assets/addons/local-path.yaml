@@ -62,7 +62,7 @@ template: |
                 while :; do
                   start=$(date +%s)
                   for volume in /volumes/pvc-*; do
-                    size=$(nice du -skx "$volume" 2>/dev/null) && echo "$size"
+                    size=$(du -skx "$volume" 2>/dev/null) && echo "$size"
                   done
                   sleep $((60 + 20 * ($(date +%s) - start)))
                 done

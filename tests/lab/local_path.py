@@ -68,7 +68,8 @@ class LocalPath(Scenario):
         self.kubectl(f"exec deployment/database -- dd if=/dev/urandom of=/data/file bs={FILE_BYTES} count=1 iflag=fullblock")
         type(self).node = self.kubectl("get pods -l app=database -o jsonpath={..nodeName}")
         used = lambda: self.lab.json("pool", "usage", "web")["total"]["storage_used_bytes"]["current"] or 0
-        eventually("the volume is measured", lambda: FILE_BYTES <= used() < FILE_BYTES + (1 << 20), 240, 5)
+        eventually("du reports it", lambda: "_default_data" in self.kubectl("-n local-path-storage logs -l app.kubernetes.io/name=volume-usage"), 120, 5)
+        eventually("the volume is measured", lambda: FILE_BYTES <= used() < FILE_BYTES + (1 << 20), 120, 5)
 
     def test_2_previews_name_the_volume(self):
         removal = self.lab.pooldeck("pool", "resize", "web", "--remove", self.node, "--plan-only")
@@ -90,7 +91,7 @@ class LocalPath(Scenario):
         for is_direct in (True, False, True):
             self.lab.configure({"flannel_direct_routing": is_direct})
             request = ("pool", "set-sources", "web")
-            eventually("the preview has the change", lambda: "restarts Flannel" in self.lab.pooldeck(*request, "--plan-only"))
+            eventually("the preview has the change", lambda: "Restarts Flannel" in self.lab.pooldeck(*request, "--plan-only"))
             self.change(*request)
             eventually("the routes change", lambda: self.tunnelled_routes() == [0 if is_direct else 2] * 3, 10)
             self.measure_throughput("direct" if is_direct else "VXLAN")
