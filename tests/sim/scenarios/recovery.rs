@@ -152,7 +152,9 @@ pub async fn recover_store(site: &TestSite) -> (Evidence, Recovery) {
 async fn finish_recovery(site: &TestSite, context: &str) {
     let cleaned = site.wait_until("cleanup finished", |snapshot| {
         let fleet = &snapshot.fleet;
-        (fleet.pending_cleanups.is_empty() && fleet.busy.is_empty()).then_some(())
+        // Only a probe shows which servers were left to the operator.
+        let is_probed = snapshot.observed.servers.len() >= fleet.servers.len().max(1);
+        (is_probed && fleet.pending_cleanups.is_empty() && fleet.busy.is_empty()).then_some(())
     });
     cleaned.await;
     let left: Vec<ServerName> = {
