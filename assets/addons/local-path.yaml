@@ -19,14 +19,25 @@ patches: |
   - target: {kind: Namespace}
     patch: |
       - {op: add, path: /metadata/labels, value: {pod-security.kubernetes.io/enforce: privileged, pod-security.kubernetes.io/warn: privileged}}
+  # Unlike the default `hostPath`, a `local` volume is not recreated empty if its directory is gone.
   - target: {kind: StorageClass}
     patch: |
-      - {op: add, path: /metadata/annotations, value: {storageclass.kubernetes.io/is-default-class: "{{ settings.default_class | tojson }}"}}
+      - op: add
+        path: /metadata/annotations
+        value: {defaultVolumeType: local, storageclass.kubernetes.io/is-default-class: "{{ settings.default_class | tojson }}"}
   - target: {kind: ConfigMap}
     patch: |
       - op: replace
         path: /data/config.json
         value: '{"nodePathMap": [{"node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": ["/var/lib/pooldeck-volumes"]}]}'
+      # Pods run as any user, so only the parent directory keeps the server's own users out.
+      - op: replace
+        path: /data/setup
+        value: |
+          #!/bin/sh
+          set -eu
+          chmod 0700 "$(dirname "$VOL_DIR")"
+          mkdir -m 0777 -p "$VOL_DIR"
       - op: replace
         path: /data/helperPod.yaml
         value: |
@@ -36,7 +47,7 @@ patches: |
           spec:
             priorityClassName: system-node-critical
             containers: [{name: helper-pod, image: "docker.io/library/busybox:1.37.0", imagePullPolicy: IfNotPresent}]
-# The kubelet does not measure hostPath volumes. `pool usage` reads this DaemonSet's log (src/external/k8s/volume_usage.rs).
+# The kubelet reports only the whole disk for these volumes. `pool usage` reads this DaemonSet's log (src/external/k8s/volume_usage.rs).
 template: |
   apiVersion: apps/v1
   kind: DaemonSet

@@ -123,9 +123,11 @@ restart_kubelet() {
 
 # kubeadm's anti-affinity is only a preference, so both CoreDNS replicas would start on the first Ready node. The default
 # probe period would delay every new replica by 10 s.
+# With a single node (POOLDECK_SINGLE_NODE), the rule would keep a replica Pending and block every rollout.
 write_coredns_patch() {
-    write_file "$PATCHES/corednsdeployment+strategic.json" 600 '{"spec":{"template":{"spec":{
-"affinity":{"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[
-    {"labelSelector":{"matchLabels":{"k8s-app":"kube-dns"}},"topologyKey":"kubernetes.io/hostname"}]}},
+    affinity='"affinity":{"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[
+    {"labelSelector":{"matchLabels":{"k8s-app":"kube-dns"}},"topologyKey":"kubernetes.io/hostname"}]}},'
+    [ -z "${POOLDECK_SINGLE_NODE:-}" ] || affinity=
+    write_file "$PATCHES/corednsdeployment+strategic.json" 600 '{"spec":{"template":{"spec":{'"$affinity"'
 "containers":[{"name":"coredns","readinessProbe":{"periodSeconds":1,"failureThreshold":15}}]}}}}'
 }

@@ -124,7 +124,9 @@ fn large_cluster() -> bool {
             .sum::<usize>()
             == api::PODS
     });
-    assert!(is_listed, "the captain did not list all pods");
+    let error = Snapshot::read(&*store).unwrap().observed.pools;
+    let error = error.values().find_map(|it| it.error.as_ref());
+    assert!(is_listed, "the captain did not list all pods: {error:?}");
 
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
     let mut passed = true;

@@ -37,7 +37,7 @@ impl CommandBody {
         for (id, value) in self.fields {
             let text = |value: &Value| match value {
                 Value::String(text) => Some(text.clone()),
-                Value::Number(number) => Some(number.to_string()),
+                Value::Number(number) if !number.is_f64() => Some(number.to_string()),
                 _ => None,
             };
             let kind = known.iter().find(|it| it.id == id).map(|it| it.kind);
@@ -70,6 +70,12 @@ impl CommandBody {
             if is_hidden {
                 return Err(ApiError::not_found(id, text));
             }
+        }
+        let exists = |name: &str| call.snapshot().fleet.servers.contains_key(name);
+        let mut checked =
+            (values.get("servers").into_iter().flatten()).filter(|_| spec.path == "server check");
+        if let Some(name) = checked.find(|it| !exists(it) || !visible.server(it)) {
+            return Err(ApiError::not_found("server", name));
         }
         let arguments = spec.parse(&values).map_err(|it| it.error)?;
         let state = State {

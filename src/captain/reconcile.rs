@@ -40,9 +40,17 @@ pub fn start_next_run(state: &mut ControllerState, now: Timestamp) -> Result<(),
     let cleanable = cleanable.filter(|(server, cleanup)| {
         !state.unfenced.contains_key(*server) && can_auto_clean(state, server, cleanup, now)
     });
-    let mut cleanups = cleanable.map(|(server, _)| {
-        Request::from(Clean {
-            server: server.clone(),
+    let mut cleanups = cleanable.filter_map(|(server, _)| {
+        let facts = observed.servers.get(server)?.facts.as_ref()?;
+        // Deleting volumes needs an operator, but a replaced control plane must not keep running.
+        let keep_volumes = facts.devices.local_volumes.is_some();
+        let server = server.clone();
+        (!keep_volumes || facts.runs_kubelet()).then(|| {
+            Clean {
+                server,
+                keep_volumes,
+            }
+            .into()
         })
     });
     // Skip requests that need the pool's API or a confirmation, so that they do not block the rest.
@@ -223,8 +231,12 @@ fn cleanup_attempts(
     cleanup: &PendingCleanup,
     now: Timestamp,
 ) -> usize {
-    let request = Request::from(Clean {
-        server: server.clone(),
+    let requests = [false, true].map(|keep_volumes| {
+        let server = server.clone();
+        Request::from(Clean {
+            server,
+            keep_volumes,
+        })
     });
     let is_later = |run: &Run| {
         if clock_went_back(cleanup, now) {
@@ -234,6 +246,6 @@ fn cleanup_attempts(
         }
     };
     let runs = state.snapshot.runs.values();
-    runs.filter(|run| run.plan().request == request && is_later(run))
+    runs.filter(|run| requests.contains(&run.plan().request) && is_later(run))
         .count()
 }

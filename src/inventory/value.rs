@@ -208,6 +208,12 @@ pub(super) fn labels(
     node: &YamlNode,
     errors: &mut Errors,
 ) -> Option<BTreeMap<String, String>> {
+    // Local volumes and DaemonSets find their nodes by these.
+    const KUBELET_LABELS: [&str; 3] = [
+        "kubernetes.io/hostname",
+        "kubernetes.io/os",
+        "kubernetes.io/arch",
+    ];
     let mut labels = BTreeMap::new();
     for (label, node) in entries(key, node, errors)? {
         let value = text(&label.text, node, errors).unwrap_or_default();
@@ -218,6 +224,9 @@ pub(super) fn labels(
                 message,
                 "use another prefix, or none",
             ));
+        } else if KUBELET_LABELS.contains(&label.text.trim_start_matches("beta.")) {
+            let message = format!("the kubelet sets the label `{}`", label.text);
+            errors.push(InventoryError::new(&label.at, message, "remove it"));
         } else if !is_label_key(&label.text) {
             errors.push(InventoryError::new(
                 &label.at,

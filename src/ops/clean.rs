@@ -27,6 +27,20 @@ pub struct Clean {
     /// Server name
     #[arg(value_name = "NAME")]
     pub server: ServerName,
+    /// Only stop and reset Kubernetes; the server keeps its local-path volumes and stays pending cleanup
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_volumes: bool,
+}
+
+impl Clean {
+    /// Returns the request for a complete cleanup.
+    pub const fn new(server: ServerName) -> Self {
+        Self {
+            server,
+            keep_volumes: false,
+        }
+    }
 }
 
 impl Operation for Clean {
@@ -35,7 +49,7 @@ impl Operation for Clean {
     }
 
     fn command(&self) -> CommandLine {
-        CommandLine::new("server clean", &self.server)
+        CommandLine::new("server clean", &self.server).flag("keep-volumes", self.keep_volumes)
     }
 
     fn pool(&self) -> Option<&PoolName> {
@@ -163,6 +177,12 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
         summary: summary(name, former_pool.as_ref()),
         control_planes: live_pool.map(builder::control_planes).unwrap_or_default(),
     };
+    if request.keep_volumes {
+        let rest = [Action::Clean, Action::VerifyClean, Action::Release];
+        draft.steps.retain(|it| !rest.contains(&it.action));
+        draft.summary.title = format!("reset {name} and keep its volumes");
+        draft.summary.notes = vec!["the server stays pending cleanup".to_owned()];
+    }
     if pending.is_none_or(|pending| pending.may_be_obsolete(facts)) {
         warn_unexplained_claim(&mut draft, name, facts);
     }

@@ -400,7 +400,8 @@ impl Resolution<'_> {
         let members = self
             .workers
             .iter()
-            .filter(|it| it.member && !self.pool.is_control_plane(it.name));
+            .filter(|it| it.member && !self.pool.is_control_plane(it.name))
+            .filter(|it| missing(it) != Capacity::default());
         let first = members.min_by_key(|it| (weights.score(missing(it)), it.name))?;
         let left = all.saturating_sub(first.capacity);
         let reasons = [

@@ -10,7 +10,7 @@ use crate::{
     model::{Pool, PoolName, Role, ServerName},
     plan::{
         Action, OnFailure, PlanContext, PlanError, StateChange, WarningKind, builder::StepBuilder,
-        command::CommandLine, env, format,
+        command::CommandLine, env, format, pods,
     },
 };
 
@@ -88,6 +88,22 @@ impl Operation for SetScheduling {
         draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
         draft.baseline(context, pool);
         describe(&mut draft, pool, &target, changes);
+        let stranded = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+        let stranded = stranded.filter(|name| {
+            is_switched
+                && !target.scheduling.schedule_on_control_planes
+                && pods::has_local_volumes(context, cluster, name) == Some(true)
+        });
+        let stranded = format::list(stranded.collect::<Vec<_>>(), 5);
+        if !stranded.is_empty() {
+            let message = format!(
+                "access to the local volumes on {stranded}; their pods stay Pending once they are recreated"
+            );
+            draft
+                .summary
+                .warn(WarningKind::ServiceLoss, &stranded, message);
+            draft.require_name(&pool.name, "pods lose their volumes".to_owned());
+        }
         if !skipped.is_empty() {
             let names = format::list(skipped, 8);
             draft.summary.cautions.push(format!(
@@ -169,7 +185,7 @@ fn describe(
         let ((change, mark, _), names) = (&group[0], format::list(group.iter().map(|it| it.2), 4));
         if *change == Change::Add && mark.ends_with(":NoExecute") {
             let message = format!(
-                "the taint {mark} deletes the pods on {names} that do not tolerate it, with their local data and regardless of PodDisruptionBudgets"
+                "the pods on {names} that do not tolerate the taint {mark}, with their local data and regardless of PodDisruptionBudgets"
             );
             draft.summary.warn(WarningKind::DataLoss, mark, message);
             draft.require_name(&pool.name, format!("the taint {mark} deletes pods"));

@@ -245,8 +245,12 @@ impl StateChange {
             Self::SetEndpoint(endpoint) => pool.endpoint = endpoint.clone(),
             Self::SetControlPlanes(count) => pool.control_planes = *count,
             Self::ScheduleOnControlPlanes(on) => {
+                // The desired size drops with the capacity, but an existing shortfall remains.
+                let shortfall = pool.desired.saturating_sub(pool.capacity());
                 pool.scheduling.schedule_on_control_planes = *on;
-                pool.desired = pool.desired.min(pool.capacity());
+                pool.desired = pool
+                    .desired
+                    .min([pool.capacity(), shortfall].into_iter().sum());
             }
             Self::SetAddon(name, Some(addon)) => {
                 pool.addons.insert(name.clone(), (**addon).clone());

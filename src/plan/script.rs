@@ -152,6 +152,10 @@ fn add_pool_env<R: PlanRequest>(
     if plan.policy.awaits_cni {
         script.insert("POOLDECK_AWAITS_CNI".to_owned(), "1".to_owned());
     }
+    if pool.members.len() == 1 && matches!(step.action, Action::Init | Action::UpgradeControlPlane)
+    {
+        script.insert("POOLDECK_SINGLE_NODE".to_owned(), "1".to_owned());
+    }
     let pool_env = match step.action {
         Action::ConfigureEndpoint => sources(pool, &step.target).unwrap_or_default(),
         Action::Preflight

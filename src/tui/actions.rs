@@ -506,9 +506,7 @@ fn repairs(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     if matches!(row.state, ServerState::NeedsCleanup(_)) {
         actions.push(Action::new(
             format!("Clean {name}"),
-            Review::new(Clean {
-                server: name.clone(),
-            }),
+            Review::new(Clean::new(name.clone())),
         ));
     }
     match status

@@ -67,6 +67,7 @@ class LocalPath(Scenario):
         self.deploy(workload("Deployment", "database", [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]))
         self.kubectl(f"exec deployment/database -- dd if=/dev/urandom of=/data/file bs={FILE_BYTES} count=1 iflag=fullblock")
         type(self).node = self.kubectl("get pods -l app=database -o jsonpath={..nodeName}")
+        self.lab.sh(self.node, "! runuser -u nobody ls /var/lib/pooldeck-volumes")
         used = lambda: self.lab.json("pool", "usage", "web")["total"]["storage_used_bytes"]["current"] or 0
         eventually("du reports it", lambda: "_default_data" in self.kubectl("-n local-path-storage logs -l app.kubernetes.io/name=volume-usage"), 120, 5)
         eventually("the volume is measured", lambda: FILE_BYTES <= used() < FILE_BYTES + (1 << 20), 120, 5)
@@ -105,7 +106,23 @@ class LocalPath(Scenario):
         eventually("the alert fires", lambda: alert in self.alerts(), 240, 3)
         self.lab.sh(WORKERS[1], f"iptables -D {rule}")
 
-    def test_6_destroy_removes_volumes_and_routes(self):
+    def test_6_volume_of_a_returning_server_is_kept(self):
+        self.kubectl("scale deployment database --replicas 0")
+        self.lab.ctl("off", self.node)
+        eventually("the node is NotReady", lambda: not self.lab.nodes(PLANE)[self.node], 180, 3)
+        self.change("pool", "resize", "web", "--remove", self.node)
+        self.lab.ctl("on", self.node)
+        runs = lambda: [it["outcome"] for it in self.lab.json("run", "list")["runs"] if "keep its volumes" in it["title"]]
+        eventually("the server is reset", lambda: runs() == ["succeeded"], 300, 3)
+        self.assertEqual(self.lab.sh(self.node, "pgrep -x kubelet; cat /var/lib/pooldeck-volumes/pvc-*/file | wc -c"), str(FILE_BYTES))
+        self.lab.pooldeck("server", "clean", self.node, "--yes", "--confirm", self.node, "--wait")
+        self.assertEqual(self.lab.leftovers(self.node), [])
+
+    def test_7_destroy_removes_volumes_and_routes(self):
+        self.kubectl("delete pvc data")
+        self.kubectl("apply -f -", stdin=json.dumps(CLAIM))
+        self.kubectl("scale deployment database --replicas 1")
+        self.kubectl("rollout status deployment database --timeout 180s")
         self.change("pool", "destroy", "web")
         self.assertEqual([found for it in (PLANE, *WORKERS) for found in self.lab.leftovers(it)], [])
 

@@ -41,6 +41,7 @@ class SmallPool(Scenario):
     def test_1_one_server_runs_a_pod(self):
         self.change("pool", "create", "web", "--control-plane-server", "s01", "--schedule-on-control-planes")
         self.deploy()
+        self.kubectl("-n kube-system rollout status deployment coredns --timeout 60s")
         self.change("pool", "destroy", "web")
         self.assertEqual(self.lab.leftovers("s01"), [])
 

@@ -223,7 +223,9 @@ pub(super) fn build_status(
     };
     system_pods::find_problems(&mut status, objects, warnings, observed_at);
     let mut table = TemplateTable::new(objects);
-    for pod in pods.values().filter(|pod| !pod.finished) {
+    // In a pool that has shrunk to one node, anti-affinity keeps the second CoreDNS replica Pending.
+    let has_one_node = status.nodes.len() == 1;
+    for (name, pod) in pods.iter().filter(|(_, pod)| !pod.finished) {
         // The API lists a pod as running for up to a minute after its node is deleted.
         match pod
             .node
@@ -240,6 +242,7 @@ pub(super) fn build_status(
                 node.place(table.intern(pod, pod.terminating));
             }
             None if pod.terminating || pod.node.is_some() && pod.eviction.is_none() => (),
+            None if has_one_node && system_pods::is_coredns(name, pod) => (),
             None => {
                 status.pending += 1;
                 status.pending_requests = status

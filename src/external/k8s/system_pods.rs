@@ -33,6 +33,10 @@ enum Component {
     Scheduler,
 }
 
+pub(super) fn is_coredns(name: &str, pod: &CachedPod) -> bool {
+    matches!(Component::of(name, pod), Some(Component::CoreDns))
+}
+
 impl Component {
     /// Recognizes a pod by the namespace and labels of its upstream manifest.
     fn of(name: &str, pod: &CachedPod) -> Option<Self> {

@@ -1,7 +1,7 @@
 //! Measures the bytes used in PersistentVolumes, a few nodes at a time.
 //!
-//! The kubelet's Summary API reports the file system of each mounted claim, except for `hostPath`
-//! volumes. The `local-path` add-on creates those, so it runs `du` on each node and logs the result.
+//! The kubelet's Summary API reports the file system of each mounted claim. The volumes of the
+//! `local-path` add-on share one, so that add-on runs `du` on each node and logs the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 

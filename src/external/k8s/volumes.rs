@@ -24,6 +24,8 @@ pub(super) struct CachedVolume {
     claim: Option<String>,
     /// A `hostPath` or `local` volume.
     on_host: bool,
+    /// Its node affinity names one host, which may have left the cluster.
+    is_pinned: bool,
     /// Values of the single-valued `In` expressions in its node affinity.
     affinity_values: Vec<String>,
     pub affinity: Option<NodeAffinity>,
@@ -36,17 +38,20 @@ pub(super) fn summarize_volume(volume: &PersistentVolume) -> CachedVolume {
     let claim = spec.and_then(|spec| spec.claim_ref.as_ref());
     let claim = claim.filter(|_| phase == Some("Bound"));
     let name = |it: &Option<String>| it.clone().unwrap_or_default();
+    let places = spec.map(single_values).unwrap_or_default();
     CachedVolume {
         claim: claim.map(|it| format!("{}/{}", name(&it.namespace), name(&it.name))),
         on_host: spec.is_some_and(|spec| spec.host_path.is_some() || spec.local.is_some()),
-        affinity_values: spec.map(affinity_values).unwrap_or_default(),
+        is_pinned: places.iter().any(|it| it.0 == "kubernetes.io/hostname"),
+        affinity_values: places.into_iter().map(|it| it.1.to_owned()).collect(),
         affinity: spec
             .and_then(|it| it.node_affinity.as_ref()?.required.as_ref())
             .map(constraints::node_affinity),
     }
 }
 
-fn affinity_values(spec: &PersistentVolumeSpec) -> Vec<String> {
+/// Returns the key and value of each single-valued `In` expression in the node affinity.
+fn single_values(spec: &PersistentVolumeSpec) -> Vec<(&str, &str)> {
     let affinity = spec.node_affinity.as_ref();
     let required = affinity.and_then(|it| it.required.as_ref());
     // Terms are alternatives, so several terms mean several locations.
@@ -63,7 +68,7 @@ fn affinity_values(spec: &PersistentVolumeSpec) -> Vec<String> {
     let all = match_expressions.iter().flatten();
     let all = all.filter(|it| it.operator == "In");
     let single = all.filter_map(|it| match it.values.as_deref() {
-        Some([single]) => Some(single.clone()),
+        Some([single]) => Some((it.key.as_str(), single.as_str())),
         _ => None,
     });
     single.collect()
@@ -131,7 +136,9 @@ pub(super) fn unused<'a>(
             .affinity_values()
             .find_map(|it| nodes.get_key_value(it));
         // A hostPath volume without affinity could be on any node.
-        let any = nodes.iter().filter(|_| named.is_none() && volume.on_host);
+        let any = nodes
+            .iter()
+            .filter(|_| named.is_none() && volume.on_host && !volume.is_pinned);
         let candidates = named.into_iter().chain(any);
         let entries = candidates.map(|(node, _)| (node.as_str(), NamedPod::unused_volume(claim)));
         entries.collect::<Vec<_>>()

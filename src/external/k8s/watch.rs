@@ -42,8 +42,8 @@ const LIST_TIMEOUT: Duration = Duration::from_mins(2);
 /// Objects in one page of a list. The full objects of a page are in memory together.
 const PAGE_SIZE: u32 = 100;
 
-/// Limits on a pool's objects: at least twice those of 300 nodes with 30,000 pods.
-const MAX_NODES: usize = 1000;
+/// Limits on a pool's objects: twice those of the `scale` benchmark, with 1,000 nodes and 30,000 pods.
+const MAX_NODES: usize = 2000;
 const MAX_PODS: usize = 60_000;
 const MAX_VOLUMES: usize = 60_000;
 const MAX_OTHER_OBJECTS: usize = 10_000;

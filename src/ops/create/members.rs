@@ -339,10 +339,19 @@ fn too_few_control_planes(request: &Create, eligible: usize, compatible: usize) 
     } else {
         ""
     };
+    let selector = &request.scheduling.control_plane_selector;
+    let matching = if selector.is_empty() {
+        String::new()
+    } else {
+        format!(" that match `{selector}` (GPU servers must be named)")
+    };
     PlanError::precondition(
         format!(
             "not enough servers for the control plane: {needed} needed, {eligible} eligible of {rest}{besides}"
         ),
-        format!("{}{alternative}", control_plane_hint(request.endpoint.vip)),
+        format!(
+            "{}{matching}{alternative}",
+            control_plane_hint(request.endpoint.vip)
+        ),
     )
 }

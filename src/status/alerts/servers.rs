@@ -184,6 +184,10 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> String {
             .unwrap_or_else(|| "restore SSH access so that it can be cleaned".to_owned())
     } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
         format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
+    } else if facts.is_some_and(|it| it.devices.local_volumes.is_some()) {
+        format!(
+            "copy what you need from its /var/lib/pooldeck-volumes; `pooldeck server clean {name}` then deletes those volumes"
+        )
     } else {
         format!("run `pooldeck server clean {name}`")
     }

@@ -201,7 +201,7 @@ fn cleaning_an_unrecorded_adopted_node_only_removes_its_claim() {
     claim
         .extra
         .insert("origin".to_owned(), "adopted".to_owned());
-    let plan = fixture.plan(&Clean { server: name("w2") }.into()).unwrap();
+    let plan = fixture.plan(&Clean::new(name("w2")).into()).unwrap();
     assert_eq!(lint(&plan), Vec::<String>::new());
     assert_eq!(
         plan.steps.iter().map(|it| it.action).collect::<Vec<_>>(),

@@ -164,7 +164,7 @@ fn clean_requires_own_record_or_claim() {
         server("s04"),
         server("s05").serving("tcp 80 nginx"),
     ]);
-    let clean = |text: &str| Request::Clean(pooldeck::ops::Clean { server: name(text) });
+    let clean = |text: &str| Request::Clean(pooldeck::ops::Clean::new(name(text)));
     let all: Vec<String> = ["s01", "s02", "s03", "s04", "s05", "s99"]
         .map(|it| text(&fixture.plan(&clean(it))))
         .into();
@@ -181,9 +181,7 @@ fn clean_rejects_disabled_server() {
     let status = fixture.observed.servers.get(&name("s01"));
     let state = pooldeck::model::server_state(&fixture.fleet, status, &name("s01"), now());
     assert_eq!(state.label(), "needs cleanup");
-    let clean = Request::Clean(pooldeck::ops::Clean {
-        server: name("s01"),
-    });
+    let clean = Request::Clean(pooldeck::ops::Clean::new(name("s01")));
     let error = fixture.plan(&clean).unwrap_err().to_string();
     assert!(error.contains("disabled"), "{error}");
 }
@@ -253,9 +251,7 @@ fn clean_skips_api_without_control_plane() {
         server("s03").pending_cleanup_for("web"),
     ];
     let mut fixture = fleet_of(servers).pool("web", "s01", &["s02"]);
-    let request = Request::Clean(pooldeck::ops::Clean {
-        server: name("s03"),
-    });
+    let request = Request::Clean(pooldeck::ops::Clean::new(name("s03")));
     let deletes_node = |fixture: &super::fixtures::TestFleet| {
         let plan = fixture.plan(&request).unwrap();
         let mut steps = plan.steps.iter();

@@ -132,7 +132,7 @@ fn clean_passes_former_pool_and_claims_if_needed() {
         server("s02").pending_cleanup_for("old"),
     ]);
     let clean = |text: &str| {
-        let request = pooldeck::ops::Clean { server: name(text) };
+        let request = pooldeck::ops::Clean::new(name(text));
         fixture.plan(&Request::Clean(request)).unwrap()
     };
     let no_pool = RunEnv {

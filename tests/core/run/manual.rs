@@ -59,9 +59,7 @@ fn every_kind() -> Vec<Plan> {
         .claimed_by("91c2aabbccddeeff")]);
     let mut three = create("web", 8, 32);
     three.control_planes = 3;
-    let clean = Request::Clean(Clean {
-        server: name("s01"),
-    });
+    let clean = Request::Clean(Clean::new(name("s01")));
     all.extend([
         web().plan(&Request::Maintain(maintain)).unwrap(),
         in_maintenance

@@ -167,14 +167,7 @@ async fn failed_rollback_never_leads_to_a_cleanup() {
         site.plan(&inspect(&site).await).await.is_ok(),
         "it can be repeated"
     );
-    succeed(
-        &site,
-        Clean {
-            server: worker.clone(),
-        }
-        .into(),
-    )
-    .await;
+    succeed(&site, Clean::new(worker.clone()).into()).await;
     assert_cluster_is_left_alone(&site, RunId(run.0 + 1), &[]).await;
     captain.abort();
 }

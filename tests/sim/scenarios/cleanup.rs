@@ -173,9 +173,7 @@ async fn cleanup_of_repurposed_server_requires_confirmation() {
     assert!(text.contains("k3s-server"), "{text}");
     let command = format!("`pooldeck server clean {server}`");
     assert!(hint.contains(&command), "{hint}");
-    let request = Request::Clean(Clean {
-        server: server.clone(),
-    });
+    let request = Request::Clean(Clean::new(server.clone()));
     let summary = site.plan(&request).await.unwrap().summary;
     assert!(summary.all_lost(0).join("\n").contains("k3s-server"));
     assert!(matches!(summary.confirm, Confirmation::TypeName { .. }));

@@ -170,7 +170,7 @@ async fn finish_recovery(site: &TestSite, context: &str) {
         left.cloned().collect()
     };
     for server in left {
-        run_to_success(site, Request::Clean(Clean { server }), context).await;
+        run_to_success(site, Request::Clean(Clean::new(server)), context).await;
     }
     site.store.unresolved.lock().unwrap().clear();
 }

@@ -395,3 +395,29 @@ async fn control_planes_that_run_workloads_are_restored_onto_fewer() {
     site.expect_success(site.start(request).await).await;
     assert_eq!(site.pool(POOL).unwrap().workload_nodes().count(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn returning_control_plane_with_a_volume_is_stopped_but_not_wiped() {
+    let it = Fixture::new(1, 1).await;
+    let (site, old) = (&it.site, &it.old[0]);
+    site.lose(&it.old, &[]).await;
+    site.expect_success(it.start().await).await;
+    site.sim.machine(old, |it| it.faults.orphaned_volume = true);
+    site.sim.power_on(old);
+    let reset = site.wait_until("the reset starts", |it| {
+        let mut runs = it.runs.values();
+        let reset = runs.find(|it| matches!(it.plan().request, Request::Clean(_)));
+        reset.map(pooldeck::run::Run::id)
+    });
+    site.expect_success(reset.await).await;
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    let snapshot = site.snapshot();
+    let facts = snapshot.observed.servers[old].facts.as_ref().unwrap();
+    assert!(!facts.runs_kubelet() && snapshot.fleet.pending_cleanups.contains_key(old));
+    assert!(
+        !snapshot
+            .runs
+            .values()
+            .any(|it| it.plan().deletes_local_volumes())
+    );
+}

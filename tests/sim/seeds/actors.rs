@@ -193,7 +193,7 @@ fn random_action(
         ),
         16 => {
             let server = it.fleet.pending_cleanups.keys().next().cloned().or(spare)?;
-            ("clean", run(Request::Clean(Clean { server })))
+            ("clean", run(Request::Clean(Clean::new(server))))
         }
         17 | 18 => {
             let pool = pool?;
@@ -581,7 +581,7 @@ pub async fn finish_cleanup(simulation: &Simulation) {
         simulation
             .submit(CommandKind::Check(vec![server.clone()]))
             .await;
-        confirm(simulation, &Request::Clean(Clean { server })).await;
+        confirm(simulation, &Request::Clean(Clean::new(server))).await;
         simulation.wait_until_idle().await;
     }
 }

@@ -485,6 +485,11 @@ fn commands_are_previewed_confirmed_and_authorized() {
             json!({"operation": "server-check", "servers": ["s01", "s01"]}),
             404,
         ),
+        (
+            json!({"operation": "server-check", "servers": ["typo"]}),
+            404,
+        ),
+        (json!({"operation": "server-check", "servers": [0.5]}), 400),
     ] {
         assert_eq!(send(json!({"command": command})).0, expected, "{command}");
     }

@@ -148,9 +148,7 @@ fn requests() -> impl Strategy<Value = Request> {
                 pool: web(),
                 server,
             }),
-            Request::Clean(Clean {
-                server: fixture::name("s18"),
-            }),
+            Request::Clean(Clean::new(fixture::name("s18"))),
         ])
     });
     prop_oneof![3 => resizes(), 1 => creates, 1 => others]
