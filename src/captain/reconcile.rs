@@ -224,7 +224,8 @@ fn clock_went_back(cleanup: &PendingCleanup, now: Timestamp) -> bool {
     now < cleanup.since
 }
 
-/// The number of cleanup runs since the record was created.
+/// Counts the cleanup runs since the record was created. One that succeeded and kept the volumes uses
+/// up all attempts, because the rest needs an operator.
 fn cleanup_attempts(
     state: &ControllerState,
     server: &ServerName,
@@ -247,5 +248,9 @@ fn cleanup_attempts(
     };
     let runs = state.snapshot.runs.values();
     runs.filter(|run| requests.contains(&run.plan().request) && is_later(run))
-        .count()
+        .map(|run| match run.outcome {
+            Some(Outcome::Succeeded) if run.plan().request == requests[1] => MAX_ATTEMPTS,
+            _ => 1,
+        })
+        .sum()
 }

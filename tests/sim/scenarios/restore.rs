@@ -412,6 +412,8 @@ async fn returning_control_plane_with_a_volume_is_stopped_but_not_wiped() {
     site.expect_success(reset.await).await;
     tokio::time::sleep(Duration::from_mins(10)).await;
     let snapshot = site.snapshot();
+    let is_cleanup = |it: &&pooldeck::run::Run| matches!(it.plan().request, Request::Clean(_));
+    assert_eq!(snapshot.runs.values().filter(is_cleanup).count(), 1);
     let facts = snapshot.observed.servers[old].facts.as_ref().unwrap();
     assert!(!facts.runs_kubelet() && snapshot.fleet.pending_cleanups.contains_key(old));
     assert!(
