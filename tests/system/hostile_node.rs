@@ -262,7 +262,7 @@ async fn endless_list_ends_the_watch() {
         }
     });
     for (api, reason) in [
-        (pages, "the number of nodes exceeds the limit of 1000"),
+        (pages, "the number of nodes exceeds the limit of 2000"),
         (
             objects,
             "a decoded response from /api/v1/nodes exceeds the limit of 128 MiB",

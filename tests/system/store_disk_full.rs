@@ -48,7 +48,12 @@ fn run_on_small_disk(dir: &Path) {
 
     // SQLite runs out of space in the middle of this commit.
     fill_disk(dir, FREE_TO_COMMIT + 2_000_000);
-    assert_full(put(&store, "run/2", "x".repeat(60_000_000)), dir);
+    let records = (10..18).map(|it| (format!("run/{it}"), Some("x".repeat(7_500_000))));
+    let too_much = Commit {
+        writes: records.collect(),
+        ..Commit::default()
+    };
+    assert_full(store.commit(&too_much), dir);
     fill_disk(dir, FREE_TO_COMMIT + 2_000_000);
     put(&store, "run/3", "small".to_owned()).unwrap();
 
