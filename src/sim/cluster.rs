@@ -55,7 +55,7 @@ pub struct SimNode {
     pub managed: String,
     /// A control plane whose taint has been removed.
     pub runs_workloads: bool,
-    /// Includes the GPUs, which pods can request only with a device plugin.
+    /// The usable CPUs, memory and GPUs. Pods can request the GPUs only with a device plugin.
     pub allocatable: Capacity,
     pub last_heartbeat: Timestamp,
     pub ready: bool,
