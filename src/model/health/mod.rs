@@ -313,15 +313,20 @@ impl<'a> PoolHealth<'a> {
     /// # Errors
     /// Why there is none that is recent and covers the pool's current control planes.
     pub fn control_plane(&self) -> Result<&'a ControlPlaneStatus, &'a str> {
-        let cluster = self.observed.pools.get(&self.pool.name);
-        let inspection = cluster.and_then(|it| it.inspection.as_deref());
-        let recent =
-            inspection.filter(|it| self.now.duration_since(it.at).abs() < MAX_INSPECTION_AGE);
-        match recent.map(|it| &it.result) {
+        match self.recent_inspection() {
             Some(Ok(status)) if status.covers(self.pool) => Ok(status),
             Some(Err(error)) => Err(error),
             _ => Err("the control planes have not been inspected recently"),
         }
+    }
+
+    /// Returns the result of the latest inspection, which may cover other control planes. Unlike
+    /// [`Self::control_plane`], it does not visit every member.
+    fn recent_inspection(&self) -> Option<&'a Result<ControlPlaneStatus, String>> {
+        let cluster = self.observed.pools.get(&self.pool.name)?;
+        let inspection = cluster.inspection.as_deref()?;
+        (self.now.duration_since(inspection.at).abs() < MAX_INSPECTION_AGE)
+            .then_some(&inspection.result)
     }
 
     /// Returns the observed state of etcd, or `None` if it is external.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{Diagnosis, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy};
+use super::{Diagnosis, EtcdStatus, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy};
 use crate::model::{Bytes, Cni, Facts, NodeStatus, ServerName, cluster_health::KubeletCertificate};
 
 /// Free disk space that the kubelet and containerd need to write their state.
@@ -48,6 +48,12 @@ struct NodeCheck<'a> {
 impl NodeCheck<'_> {
     fn is_control_plane(&self) -> bool {
         self.health.pool.is_control_plane(self.name)
+    }
+
+    /// Returns the state of etcd if this node should be a member.
+    fn etcd(&self) -> Option<&EtcdStatus> {
+        self.is_control_plane()
+            .then(|| self.health.etcd().ok().flatten())?
     }
 
     fn hardware(&self) -> Option<Diagnosis> {
@@ -216,11 +222,7 @@ impl NodeCheck<'_> {
     /// Reports a running member without a leader. Its node then becomes NotReady too, because its
     /// kubelet uses the local API server.
     fn etcd_partition(&self) -> Option<Diagnosis> {
-        let etcd = self
-            .health
-            .etcd()
-            .ok()?
-            .filter(|_| self.is_control_plane())?;
+        let etcd = self.etcd()?;
         let member = etcd.member_on(self.health.pool, self.name)?;
         let is_cut_off = member.status.is_ok() && !member.is_learner && !member.is_healthy();
         (is_cut_off && etcd.voters().has_quorum()).then(|| {
@@ -236,11 +238,7 @@ impl NodeCheck<'_> {
 
     fn etcd_member(&self) -> Option<Diagnosis> {
         let (pool, name) = (self.health.pool, self.name);
-        let etcd = self
-            .health
-            .etcd()
-            .ok()?
-            .filter(|_| self.is_control_plane())?;
+        let etcd = self.etcd()?;
         let replace = format!("stop its kubelet, then run `pooldeck server replace {name}`");
         let (cause, remedy) = match etcd.member_on(pool, name).map(|it| (it, &it.status)) {
             None => (
@@ -320,8 +318,9 @@ impl NodeCheck<'_> {
     /// Reports a running node that the inspecting control plane cannot reach through Flannel. If
     /// that control plane reaches none of several nodes, the fault is its own.
     fn overlay(&self) -> Option<Diagnosis> {
-        let overlay = self.health.control_plane().ok()?.overlay.as_ref();
-        let overlay = overlay.filter(|it| !it.unreachable.is_empty())?;
+        let status = self.health.recent_inspection()?.as_ref().ok()?;
+        let overlay = (status.overlay.as_ref())
+            .filter(|it| !it.unreachable.is_empty() && status.covers(self.health.pool))?;
         let address = |node: &NodeStatus| Some(node.pod_cidr.filter(|_| node.ready)?.network());
         // A node stays Ready for most of a minute after it goes down, but SSH fails at once.
         let own = self.facts.and(self.node).and_then(address)?;
