@@ -146,3 +146,23 @@ apt_pending() {
     simulation=$(apt-get -q --simulate -o Dir::Etc::Preferences="$apt_upgrade_pins" --with-new-pkgs upgrade) || return
     say "$simulation" | awk '$1 == "Conf" {print $2}'
 }
+
+apt_read_sources() {
+    apt_write_config
+    apt_add_host_sources
+    [ -z "${apt_unavailable:-}" ] || retry_later "$apt_unavailable" 'run `apt-get update` on the server, and fix its sources or proxy'
+}
+apt_outdated() {
+    simulation=$(apt-get -q --simulate -c "$PACKAGE_DIR/apt.conf" --with-new-pkgs upgrade 2>/dev/null) || return
+    # Only an installed package has its version in brackets.
+    say "$simulation" | awk -v held=" $NOT_UPGRADED " '$1 == "Inst" && $3 ~ /^\[/ && !index(held, " " $2 " ") {print $2}'
+}
+apt_candidate() { apt-cache -c "$PACKAGE_DIR/apt.conf" policy "$1" 2>/dev/null | sed -n 's/^ *Candidate: \([0-9].*\)/\1/p'; }
+apt_upgrade_named() {
+    apt_write_config
+    apt_add_host_sources
+    # An air-gapped site's own sources may be dead. Without a newer version from elsewhere, that may hide the upgrade.
+    outdated=$(for name; do [ "$(apt_candidate "$name")" = "$(apt_version "$name")" ] || say "$name"; done)
+    [ -n "$outdated" ] || [ -z "${apt_unavailable:-}" ] || retry_later "$apt_unavailable" 'run `apt-get update` on the server, and fix its sources or proxy'
+    apt_install "$@"
+}

@@ -216,6 +216,7 @@ undo_prepare() {
     remove_ca
     restore_files
     packages_end
+    rm -rf "$PACKAGE_CHECK_DIR"
     clear_marker containerd-install
     rm -rf /etc/modules-load.d/pooldeck.conf* /etc/sysctl.d/90-pooldeck.conf* /etc/*.pooldeck-new /etc/dnf/*.pooldeck-new /run/pooldeck/prepare
     reload_network_manager

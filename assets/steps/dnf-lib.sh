@@ -90,3 +90,21 @@ dnf_pending() {
     upgrades=$(dnf -q --cacheonly --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" check-update) && return 0
     [ $? = 100 ] && say "$upgrades" | awk '/^[^ ]/ {print $1}'
 }
+
+dnf_read_sources() {
+    dnf_private 300 "fetching the distribution's package lists" --setopt='*.skip_if_unavailable=0' makecache ||
+        retry_later "$(packages_error 'some package sources are unavailable:')" 'run `dnf makecache` on the server, and fix its repositories or proxy'
+}
+dnf_outdated() {
+    dnf_private 300 'listing upgrades' -q --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" repoquery --upgrades --latest-limit=1 --qf 'package %{name}' >/dev/null &&
+        sed -n 's/^package //p' "$PACKAGE_LOG" | sort -u
+}
+dnf_candidate() {
+    dnf_private 300 'listing upgrades' -q repoquery --upgrades --latest-limit=1 --qf 'package %{version}-%{release}' "$1" >/dev/null &&
+        sed -n 's/^package //p' "$PACKAGE_LOG" | head -n 1
+}
+dnf_upgrade_named() {
+    packages_wait
+    dnf_private 1200 "upgrading $*" --setopt='*.skip_if_unavailable=0' upgrade "$@" ||
+        retry_later "$(packages_error "failed to upgrade $*")" 'check /var/log/dnf.log on the server'
+}

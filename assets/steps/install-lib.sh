@@ -57,16 +57,21 @@ note_newer_patch() {
     newest=$(packages_offered kubelet | grep "^${node_version%.*}\." | tail -n 1)
     [ "${newest%%-*}" = "$node_version" ] || say "the repository also offers Kubernetes ${newest%%-*}"
 }
-select_containerd() {
-    ! has containerd || has_marker containerd-install || [ "${POOLDECK_REPLACE_CONTAINERD:-}" = 1 ] ||
-        fail "containerd $(containerd_version) must be replaced, which was not in the preview" 'create a new plan'
+# select_containerd_package [PREFIX]: selects the newest containerd.io with that version prefix, or else of the default series.
+# shellcheck disable=SC2120 # upgrades pass a prefix
+select_containerd_package() {
     [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages
     series=${POOLDECK_CONTAINERD_SERIES:-2}.
     packages_offered containerd.io | grep -q "^${series%.}\." || series=2.
-    packages_select containerd.io "$series"
+    packages_select containerd.io "${1:-$series}"
     containerd_is_compatible "${selected_version:?}" ||
         fail "Kubernetes $node_version needs containerd $POOLDECK_CONTAINERD_MIN, but the repository has only $selected_version" \
             'update the mirror, or change `containerd_packages` in `pooldeck_kubernetes`'
+}
+select_containerd() {
+    ! has containerd || has_marker containerd-install || [ "${POOLDECK_REPLACE_CONTAINERD:-}" = 1 ] ||
+        fail "containerd $(containerd_version) must be replaced, which was not in the preview" 'create a new plan'
+    select_containerd_package
     ! has containerd || say "replacing containerd $(containerd_version) with $selected_version"
     keep_file "$(containerd_file)"
     set_marker containerd-install

@@ -11,9 +11,14 @@
 #   hold, is_held                 keeps routine upgrades away from HELD_PACKAGES
 #   release                       reverts everything except the installed packages
 #   refresh, upgrade, pending     OS updates from the host's sources, except NOT_UPGRADED
+#   read_sources                  adds the host's sources to the private ones, and fails if any is unavailable
+#   outdated                      like `pending`, but from the private package lists
+#   candidate NAME                prints the version that an upgrade would install
+#   upgrade_named NAME...         upgrades from the added repositories and the host's sources
 #
 # Repositories exist only in PACKAGE_DIR while a step runs, so they cannot conflict with the host's own.
 PACKAGE_DIR=/var/cache/pooldeck
+export PACKAGE_CHECK_DIR=/var/cache/pooldeck-check
 PACKAGE_LOG=/run/pooldeck/packages.log
 export DOWNLOAD_TIMEOUT=90
 export HELD_PACKAGES='kubelet kubeadm kubectl containerd containerd.io'

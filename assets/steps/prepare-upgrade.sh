@@ -1,34 +1,56 @@
 # shellcheck shell=sh
 # Installs kubeadm POOLDECK_VERSION on a node and pulls that version's images. Restarts nothing.
 # The images are those of the cluster's own ClusterConfiguration, which may differ from the pool's sources if it was adopted.
+# POOLDECK_KEEPS_KUBERNETES=1 skips that. With POOLDECK_CONTAINERD, it checks that the repository has that version. It also
+# pulls POOLDECK_FLANNEL_IMAGES.
 needs_proxy() { true; }
 work=/run/pooldeck/prepare-upgrade
 
 check() {
-    [ -z "$(outdated_packages kubeadm)" ] || { unsatisfied "kubeadm $POOLDECK_VERSION is not installed"; return; }
+    [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || [ -z "$(outdated_packages kubeadm)" ] || { unsatisfied "kubeadm $POOLDECK_VERSION is not installed"; return; }
     has_marker "pulled-$POOLDECK_RUN" || unsatisfied 'this run has not pulled the images'
 }
 
 apply() {
     require_our_cluster
-    for program in kubeadm kubelet kubectl; do
-        packages owns "$(command -v "$program")" || fail "$program was not installed by a package" 'install the kubeadm, kubelet and kubectl packages of the current version'
-    done
-    # shellcheck disable=SC2119 # the installed version
-    ! has containerd || containerd_is_compatible ||
-        fail "Kubernetes $POOLDECK_VERSION needs containerd $POOLDECK_CONTAINERD_MIN, not $(containerd_version)" 'drain the node and upgrade containerd'
-    open_kubernetes_repository
+    rm -rf "$work"
+    mkdir -p "$work"
     # A missing package must fail now, not when the node is drained.
-    for package in kubelet kubectl; do packages_select "$package" "${POOLDECK_VERSION#v}-"; done
-    upgrade_packages kubeadm
-    pull_images
+    if [ -n "${POOLDECK_CONTAINERD:-}" ]; then
+        open_kubernetes_repository
+        select_containerd_upgrade
+        packages_end
+    fi
+    [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || { install_kubeadm; pull_images; }
+    pull_flannel
+    finish_pulls
+    rm -rf "$work"
     clear_marker 'pulled-.*'
     set_marker "pulled-$POOLDECK_RUN"
 }
 
+install_kubeadm() {
+    for program in kubeadm kubelet kubectl; do
+        packages owns "$(command -v "$program")" || fail "$program was not installed by a package" 'install the kubeadm, kubelet and kubectl packages of the current version'
+    done
+    # shellcheck disable=SC2119 # the installed version
+    [ -n "${POOLDECK_CONTAINERD:-}" ] || ! has containerd || containerd_is_compatible ||
+        fail "Kubernetes $POOLDECK_VERSION needs containerd $POOLDECK_CONTAINERD_MIN, not $(containerd_version)" 'cancel the run and create a new plan'
+    open_kubernetes_repository
+    for package in kubelet kubectl; do packages_select "$package" "${POOLDECK_VERSION#v}-"; done
+    upgrade_packages kubeadm
+}
+
+# With registry credentials, only the kubelet can pull them.
+pull_flannel() {
+    [ -n "${POOLDECK_FLANNEL_IMAGES:-}" ] || return 0
+    containerd_load
+    must_pull_through_cri || for image in $POOLDECK_FLANNEL_IMAGES; do
+        pull "$image" ctr -n k8s.io images pull --hosts-dir "$(registry_config_path)" "$image" &
+    done
+}
+
 pull_images() {
-    rm -rf "$work"
-    mkdir -p "$work"
     config=$(kubeadm_config) || retry_later 'cannot read from the API server'
     say "$config" | sed "s/^kubernetesVersion: .*/kubernetesVersion: $POOLDECK_VERSION/" >"$work/kubeadm.yaml"
     listed=$(timeout 20 kubeadm config images list --config "$work/kubeadm.yaml" 2>"$work/log") ||
@@ -41,6 +63,4 @@ pull_images() {
     else
         start_pulls
     fi
-    finish_pulls
-    rm -rf "$work"
 }

@@ -54,8 +54,13 @@ host_facts() {
     if [ -e /sys/fs/cgroup/cgroup.controllers ]; then emit cgroup v2; else emit cgroup v1; fi
     emit systemd "$(with_timeout 2 systemctl --version | sed -n '1s/^systemd \([0-9]*\).*/\1/p')"
     emit virt "$(with_timeout 2 systemd-detect-virt)"
-    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then emit reboot_required 1; else emit reboot_required 0; fi
+    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ] || has_new_kernel; then emit reboot_required 1; else emit reboot_required 0; fi
     if [ "$(id -u)" = 0 ] || with_timeout 2 sudo -n true; then emit sudo ok; else emit sudo no; fi
+}
+# Whether a kernel was installed since the boot. Only Ubuntu and unattended-upgrades create /run/reboot-required.
+has_new_kernel() {
+    booted=$(sed -n 's/^btime //p' /proc/stat)
+    stat -c %Z /boot/vmlinuz-* 2>/dev/null | awk -v booted="$booted" '$1 > booted + 0 { found = 1 } END { exit !found }'
 }
 # Counts the CPUs in a list such as `0-3,8`.
 cores() {
@@ -182,8 +187,9 @@ ssh_address() {
 
 software() {
     packages=$(with_timeout 3 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' containerd containerd.io kubelet kubeadm kubectl)
-    [ -n "$packages" ] || packages=$(with_timeout 3 rpm -q --qf '%{NAME} ii %{VERSION}\n' containerd containerd.io kubelet kubeadm kubectl)
+    [ -n "$packages" ] || packages=$(with_timeout 3 rpm -q --qf '%{NAME} ii %{VERSION}-%{RELEASE}\n' containerd containerd.io kubelet kubeadm kubectl)
     emit containerd "$(version containerd "$packages")"
+    emit containerd_revision "$(printf '%s\n' "$packages" | sed -n 's/^containerd.io .i *[^-]*-\([0-9]*\).*/\1/p')"
     found=$(version kubelet "$packages")
     emit kubelet "${found:+v$found}"
     [ -z "$found" ] || [ -e /var/lib/pooldeck/claim ] || [ -e /etc/kubernetes/kubelet.conf ] || spare_images "$found"

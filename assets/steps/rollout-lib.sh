@@ -86,6 +86,19 @@ upgrade_packages() {
     packages_end
 }
 
+# Sets selected_spec to the containerd.io package of an upgrade. POOLDECK_CONTAINERD is `default`, or a version with an optional
+# package revision. The Kubernetes repository must be open.
+select_containerd_upgrade() {
+    packages owns "$(command -v containerd)" || fail 'containerd was not installed by a package' 'upgrade it the way that it was installed'
+    case $POOLDECK_CONTAINERD in
+        default) select_containerd_package ;;
+        *-*) select_containerd_package "$POOLDECK_CONTAINERD" ;;
+        *) select_containerd_package "$POOLDECK_CONTAINERD-" ;;
+    esac
+    printf '%s\n' "$(containerd_version)" "${selected_version:?}" | sort -CV ||
+        fail "containerd $(containerd_version) is newer than ${selected_version:?}" 'create a new plan'
+}
+
 kubelet_pid() { systemctl show -p MainPID --value kubelet; }
 # The kubelet merges the *.conf files of --config-dir over its main configuration file, and has no default for it.
 KUBELET_FLAGS=/var/lib/kubelet/kubeadm-flags.env
@@ -130,4 +143,23 @@ write_coredns_patch() {
     [ -z "${POOLDECK_SINGLE_NODE:-}" ] || affinity=
     write_file "$PATCHES/corednsdeployment+strategic.json" 600 '{"spec":{"template":{"spec":{'"$affinity"'
 "containers":[{"name":"coredns","readinessProbe":{"periodSeconds":1,"failureThreshold":15}}]}}}}'
+}
+
+# hold_has_time SECONDS: whether a step that holds back a batch may still wait after that long. The captain sets
+# POOLDECK_REMAINING to the time until the step's timeout, which has a margin (src/plan/gates.rs).
+hold_has_time() { [ "$1" -lt $((${POOLDECK_REMAINING:-$POOLDECK_LIMIT} - 30)) ]; }
+# hold_until FUNCTION: polls until the function prints nothing. Its lines name what the step waits for. Returns 1 when the
+# time is up, with the message in `waiting`. The captain records a message only when an attempt ends, so this ends the
+# attempt once the message differs from POOLDECK_REPORTED.
+hold_until() {
+    hold_started=$(uptime_seconds)
+    while waiting=$("$1") && [ -n "$waiting" ]; do
+        waiting=$(say "$waiting" | awk 'NR <= 3 { text = text (NR > 1 ? ", " : "") $0 } END { print "waiting for " text (NR > 3 ? " and " NR - 3 " more" : "") }' |
+            tr -cd '[:print:]' | cut -c -600)
+        held=$(($(uptime_seconds) - hold_started))
+        hold_has_time "$held" || return 1
+        case ${POOLDECK_REPORTED-$waiting} in '') report_after=0 ;; "$waiting") report_after=300 ;; *) report_after=15 ;; esac
+        [ "$held" -lt "$report_after" ] || keep_waiting "$waiting"
+        sleep 3
+    done
 }

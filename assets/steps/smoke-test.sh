@@ -6,10 +6,12 @@
 pod=pooldeck-smoke-$POOLDECK_NODE
 test_pod=--field-selector=metadata.namespace=kube-system,metadata.name=$pod
 taint=pooldeck/startup
+# POOLDECK_TEST tells apart several tests of one node in a run.
+test_id=$POOLDECK_RUN${POOLDECK_TEST:+-$POOLDECK_TEST}
 
 check() {
     passed=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/smoke-tested}' 2>&1) || inconclusive "$passed"
-    [ "$passed" = "$POOLDECK_RUN" ] || unsatisfied "node \`$POOLDECK_NODE\` has not passed the smoke test"
+    [ "$passed" = "$test_id" ] || unsatisfied "node \`$POOLDECK_NODE\` has not passed the smoke test"
 }
 
 apply() {
@@ -30,7 +32,7 @@ apply() {
         *) test_failed 'cannot run commands in the test pod' 'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`' ;;
     esac
     response=$({ delete_pod && remove_taint; } 2>&1) || write_failed 'remove the test pod and the startup taint' "$response"
-    k_write 'annotate the node' annotate node "$POOLDECK_NODE" --overwrite "pooldeck/smoke-tested=$POOLDECK_RUN"
+    k_write 'annotate the node' annotate node "$POOLDECK_NODE" --overwrite "pooldeck/smoke-tested=$test_id"
     say "node $POOLDECK_NODE passed the smoke test"
 }
 

@@ -249,6 +249,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         env: Some("PROD".to_owned()),
         protected: true,
         automation: AutomationSettings::default(),
+        patching: pooldeck::model::patching::PatchingSettings::default(),
         backups: None,
         scheduling: pooldeck::model::labels::PoolScheduling::default(),
         usage_label: None,

@@ -61,6 +61,16 @@ pub fn submit_due(
     state.commit(commit)
 }
 
+/// Skips the remaining servers of each run whose maintenance window has closed.
+pub fn close_windows(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+    let runs = state.snapshot.runs.values();
+    let mut due = runs.map(|run| (run.id(), run.close_window(now)));
+    match due.find(|(_, events)| !events.is_empty()) {
+        Some((run, events)) => state.record(run, &events, now),
+        None => Ok(()),
+    }
+}
+
 /// Rejects an automatic command that a new scan would no longer submit.
 pub fn obsolete_action(
     scanner: &mut Scanner,

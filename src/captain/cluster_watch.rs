@@ -17,7 +17,7 @@ use crate::{
     },
     model::{
         FileLocation, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName,
-        error::truncate,
+        error::truncate, labels::LabelSelector,
     },
     plan::RunsOn,
     run::Run,
@@ -30,11 +30,21 @@ const OVER_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
 /// Size limit for a watch error, which may quote a whole response.
 const MAX_REASON_BYTES: usize = 1024;
 
+/// The usage label, and the selectors of the pods that drains wait for.
+type WatchSettings = (String, Vec<LabelSelector>);
+
+fn settings(pool: &Pool) -> WatchSettings {
+    (
+        pool.usage_label().to_owned(),
+        pool.patching.wait_for.clone(),
+    )
+}
+
 /// The running watch tasks, by pool.
 pub struct ClusterWatches {
     tasks: JoinSet<()>,
-    /// Each task with the control planes and the usage label that it was started with.
-    running: BTreeMap<PoolName, (Vec<Server>, String, AbortHandle)>,
+    /// Each task with the control planes and the settings that it was started with.
+    running: BTreeMap<PoolName, (Vec<Server>, WatchSettings, AbortHandle)>,
     /// The store revision that `running` was last reconciled with.
     synced_at: Option<Revision>,
 }
@@ -49,7 +59,7 @@ impl ClusterWatches {
     }
 
     /// Starts and stops watches to match the pools. A watch restarts only if its control planes
-    /// or its usage label change.
+    /// or its settings change.
     pub fn sync<T: Transport, C: ClusterApi>(
         &mut self,
         state: &ControllerState,
@@ -63,10 +73,10 @@ impl ClusterWatches {
             return;
         }
         let pools = &state.snapshot.fleet.pools;
-        self.running.retain(|name, (watched, label, task)| {
+        self.running.retain(|name, (watched, used, task)| {
             let pool = pools.get(name);
             let current = pool.is_some_and(|pool| {
-                control_planes(state, pool) == *watched && pool.usage_label() == label
+                control_planes(state, pool) == *watched && settings(pool) == *used
             });
             if !current {
                 task.abort();
@@ -90,10 +100,8 @@ impl ClusterWatches {
                 sender.clone(),
             );
             let task = self.tasks.spawn(watch);
-            self.running.insert(
-                pool.name.clone(),
-                (control_planes, pool.usage_label().to_owned(), task),
-            );
+            self.running
+                .insert(pool.name.clone(), (control_planes, settings(pool), task));
         }
     }
 }

@@ -13,8 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     automation, cache_writer::CacheWriter, inspections::Inspections, jobs::Job, logs::Collection,
-    options::ControllerOptions, power::PowerControl, prober::Prober, retention,
-    state::ControllerState, transfer, vms::VmControl,
+    options::ControllerOptions, package_checks::PackageChecks, power::PowerControl, prober::Prober,
+    retention, state::ControllerState, transfer, vms::VmControl,
 };
 use crate::{
     commands::{Work, permit},
@@ -52,6 +52,7 @@ struct Progress {
     probes: Option<ProbeWait>,
     job: Option<Job<Answer>>,
     has_downloads: bool,
+    has_requested_packages: bool,
 }
 
 /// A command waiting for fresh probe results.
@@ -74,6 +75,7 @@ pub struct Handler<'a, T> {
     pub cache: &'a mut CacheWriter,
     pub prober: &'a mut Prober<T>,
     pub inspections: &'a mut Inspections,
+    pub packages: &'a mut PackageChecks,
     pub power: &'a mut PowerControl,
     pub vms: &'a mut VmControl<T>,
     pub scanner: &'a mut Scanner,
@@ -223,6 +225,20 @@ impl<T: Transport> Handler<'_, T> {
                     Some(reason) => self.state.reject(key, reason),
                     None => self.commit(key, command, now),
                 }
+            }
+            CommandKind::CheckPackages(name) => {
+                let Some(pool) = self.state.snapshot.fleet.pools.get(name) else {
+                    return self.state.reject(key, Diagnostic::not_found("pool", name));
+                };
+                if !std::mem::replace(&mut progress.has_requested_packages, true) {
+                    self.packages.request(pool, now);
+                }
+                if self.packages.is_pending(pool) {
+                    return Ok(());
+                }
+                // The client reads the reports as soon as it sees the command result.
+                self.cache.flush(self.state.store.as_ref())?;
+                done(self.state, format!("checked the packages of {name}"))
             }
             CommandKind::Trust(server) => {
                 self.transport.clear_host_key_error(server);

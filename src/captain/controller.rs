@@ -25,6 +25,7 @@ use super::{
     lifecycle::ShutdownSignals,
     manual_upload::ManualUploader,
     options::{ControllerOptions, InventoryProvider},
+    package_checks::PackageChecks,
     partition::detect_partition,
     power::PowerControl,
     prober::{ProbeResult, Prober, merge_probe},
@@ -74,6 +75,7 @@ pub struct Controller<T, C> {
     vms: VmControl<T>,
     watches: ClusterWatches,
     inspections: Inspections,
+    packages: PackageChecks,
     fences: JoinSet<()>,
     /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
     deferred_fences: BTreeSet<ServerName>,
@@ -129,6 +131,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             vms: VmControl::new(Arc::clone(&options.proxmox), Arc::clone(&transport)),
             watches: ClusterWatches::new(),
             inspections: Inspections::default(),
+            packages: PackageChecks::default(),
             fences: JoinSet::new(),
             deferred_fences: BTreeSet::new(),
             commands: CommandQueue::default(),
@@ -302,6 +305,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             cache: &mut self.cache,
             prober: &mut self.prober,
             inspections: &mut self.inspections,
+            packages: &mut self.packages,
             power: &mut self.power,
             vms: &mut self.vms,
             scanner: &mut self.scanner,
@@ -337,6 +341,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.fence_deferred(now);
         self.power.poll_due(&self.state, now);
         self.vms.tick(&mut self.state, &mut self.cache, now)?;
+        self.packages
+            .tick(&mut self.state, &mut self.cache, &self.transport, now);
+        automation::close_windows(&mut self.state, now)?;
         automation::submit_due(&mut self.scanner, &mut self.state, now)?;
         if self.state.conditions().hold(JobKind::NewRun).is_none() {
             reconcile::start_next_run(&mut self.state, now)?;

@@ -29,7 +29,7 @@ use crate::{
         control_plane::ControlPlaneStatus,
         power::{Fencing, fencing},
     },
-    plan::{Action, RunsOn, Step, StepId, policy::Transfer, script},
+    plan::{self, Action, RunsOn, Step, StepId, policy::Transfer, script},
     run::{Direction, Job, MAX_KUBECTL_STEPS, MAX_RETRY_DELAY, Run, StepState},
     steps::NodeEffect,
     store::Revision,
@@ -281,6 +281,20 @@ impl<T: Transport> Engine<T> {
         if let Some(deadline) = step.env.get_mut("POOLDECK_DEADLINE") {
             let seconds: i64 = deadline.parse().unwrap_or_default();
             *deadline = (seconds + progress.grace.as_secs()).to_string();
+        }
+        if step.effect() == NodeEffect::Holds {
+            let waited = now.duration_since(started_at.unwrap_or(now)).as_secs();
+            step.env.extend(plan::env::env([
+                (
+                    "REMAINING",
+                    (i64::from(step.timeout_s) - waited).to_string(),
+                ),
+                ("REPORTED", progress.waiting_for.clone().unwrap_or_default()),
+                (
+                    "UNNEEDED",
+                    if run.is_unneeded(&step) { "1" } else { "" }.to_owned(),
+                ),
+            ]));
         }
         // A control plane that denied access to one step would deny it to all.
         let is_waiting = |it: &Server| run.waiting.contains_key(&it.name);

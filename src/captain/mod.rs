@@ -23,6 +23,7 @@ mod lifecycle;
 mod logs;
 mod manual_upload;
 pub mod options;
+mod package_checks;
 mod partition;
 mod power;
 mod prober;

@@ -11,7 +11,9 @@ use std::{
 use super::{options::Retention, state::ControllerState};
 use crate::{
     model::{Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerName},
+    plan::Step,
     run::{Event, Outcome, Run},
+    steps::NodeEffect,
     store::{
         Commit, StoreError, json,
         record::{cache_key, key},
@@ -22,6 +24,8 @@ use crate::{
 
 /// What each step adds to [`Retention::journal`]: enough for about 20 attempts.
 const JOURNAL_BYTES_PER_STEP: usize = 8 * 1024;
+/// What a gate or a wait for pods adds for each second of its timeout: one attempt in five minutes.
+const JOURNAL_BYTES_PER_SECOND: usize = 4;
 /// A summary counts as one run for each started block of this size.
 const SUMMARY_BYTES: usize = 2 * 1024;
 /// How many of a pool's stuck runs are exempt from pruning.
@@ -29,7 +33,13 @@ const MAX_STUCK_RUNS: usize = 5;
 
 /// Returns an error if an open run has stored more than `limit` and the allowance of its steps.
 pub fn journal_error(snapshot: &Snapshot, run: &Run, limit: usize) -> Option<Diagnostic> {
-    let limit = limit + JOURNAL_BYTES_PER_STEP * run.plan().steps.len();
+    let allowance = |step: &Step| match step.effect() {
+        NodeEffect::Holds => {
+            JOURNAL_BYTES_PER_STEP + step.timeout_s as usize * JOURNAL_BYTES_PER_SECOND
+        }
+        _ => JOURNAL_BYTES_PER_STEP,
+    };
+    let limit = limit + run.plan().steps.iter().map(allowance).sum::<usize>();
     (stored_bytes(snapshot, run) > limit).then(|| {
         let message = format!(
             "not retried: the run's journal exceeds its limit of {} KiB",

@@ -487,7 +487,12 @@ impl<T: Transport> StepTask<T> {
                 // The connection is dead, so the timeout is not the unit's fault.
                 Err((self.host(), error))
             } else if *self.interrupt.borrow() {
-                return Ok(Ok((None, RecordTag::Progress.record("interrupted"))));
+                // A gate keeps showing what it waited for.
+                let reported = self.step.env.get("POOLDECK_REPORTED");
+                let text = reported
+                    .filter(|it| !it.is_empty())
+                    .map_or("interrupted", |it| it);
+                return Ok(Ok((None, RecordTag::Progress.record(text))));
             } else if let Some(reason) = output.overflow() {
                 let step = self.step.id;
                 return Ok(Err(EventKind::Failed { step, reason }));

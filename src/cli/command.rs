@@ -62,6 +62,7 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
         CommandKind::Check(names) | CommandKind::RetrySudo(names) => {
             server::check(ctx, names, &kind)
         }
+        CommandKind::CheckPackages(name) => pool::list_upgrades(ctx, &opened, name),
         CommandKind::Power { server, action } => power::power(ctx, &opened, server, *action),
         CommandKind::Vm(command) => vm::change(ctx, &opened, command),
         CommandKind::Pause(id)

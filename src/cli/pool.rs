@@ -18,13 +18,16 @@ use crate::{
         AutomationMode, BackupSettings, BackupStatus, Fleet, Pool, PoolName, Role, plural::count,
         usage::Ratio,
     },
+    ops::Request,
     plan::pods::PendingCauses,
     status::{
         FleetStatus, PoolRow, ResourceTotals, Total, addons, automation, backups,
         certificate_expiries,
         format::{amount, exact_age},
         hardware,
+        upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
     },
+    store::command::CommandKind,
 };
 
 const MILLICORES_PER_CORE: u64 = 1000;
@@ -112,6 +115,54 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
     let mut rows: Vec<_> = status.pools.iter().map(pool_cells).collect();
     rows.push(spare_cells(&status));
     ctx.print_all(table(heading, &rows))
+}
+
+/// Prints the versions that the pool can be upgraded to, after a new check if the caller may request one.
+pub fn list_upgrades(ctx: &mut CliContext<'_>, opened: &OpenStore, name: &PoolName) -> CliResult {
+    if !ctx.global.read_only && !ctx.flags.plan_only {
+        session::submit(ctx, opened, CommandKind::CheckPackages(name.clone()))?;
+    }
+    let snapshot = opened.snapshot()?;
+    let upgrades = AvailableUpgrades::new(&snapshot, find(&snapshot.fleet, name)?);
+    if ctx.flags.json {
+        return ctx.print_json(&upgrades);
+    }
+    match (&upgrades.error, upgrades.checked_at) {
+        (Some(error), _) => ctx.warn(format!("failed to read a repository: {error}"))?,
+        (None, Some(at)) => ctx.note(format!(
+            "repositories checked {} ago",
+            exact_age(at, ctx.now())
+        ))?,
+        (None, None) => ctx.warn("the repositories have not been checked")?,
+    }
+    let cells = |it: &ComponentUpgrades| {
+        let labels = |all: &Vec<UpgradeChoice>| {
+            all.iter()
+                .map(UpgradeChoice::label)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let available = it
+            .available
+            .as_ref()
+            .map_or_else(|| "unknown".to_owned(), labels);
+        [it.name.to_owned(), it.installed.join(", "), available]
+    };
+    let heading = [
+        ("COMPONENT", Left),
+        ("INSTALLED", Left),
+        ("AVAILABLE", Left),
+    ];
+    let rows: Vec<_> = upgrades.components.iter().map(cells).collect();
+    let exit = ctx.print_all(table(heading, &rows))?;
+    for newest in upgrades
+        .components
+        .iter()
+        .filter_map(|it| it.available.as_ref()?.last())
+    {
+        ctx.hint(format!("`{}`", Request::from(newest.request.clone())))?;
+    }
+    Ok(exit)
 }
 
 fn pool_cells(row: &PoolRow) -> [String; 16] {

@@ -19,6 +19,7 @@ use crate::{
     },
     model::FleetSettings,
     run::manual::ManualProcedure,
+    status::upgrades::AvailableUpgrades,
 };
 
 /// Returns a JSON Schema that accepts every document. Each has its own entry in `$defs`.
@@ -36,6 +37,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<ApplyJson>(),
         generator.subschema_for::<PoolUsageJson>(),
         generator.subschema_for::<PoolLogsJson>(),
+        generator.subschema_for::<AvailableUpgrades>(),
         generator.subschema_for::<BackupListJson>(),
         generator.subschema_for::<AddonListJson>(),
         generator.subschema_for::<AddonJson>(),

@@ -15,7 +15,10 @@ use crate::{
     client,
     json::{ServerCheckJson, ServerDetailJson, ServerListJson},
     model::{Bytes, Facts, PreflightFinding, Server, ServerName, ServerState, plural::count},
-    status::{FleetStatus, ServerRow, format::exact_age, hardware, power::describe_bmc, runbook},
+    status::{
+        FleetStatus, ServerRow, format::exact_age, hardware, power::describe_bmc, runbook,
+        upgrades::describe_updates,
+    },
     store::command::CommandKind,
 };
 
@@ -51,6 +54,7 @@ fn print_list<'r>(
 pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestamp) -> Vec<String> {
     let rows: Vec<_> = rows.collect();
     let has_gpus = rows.iter().any(|it| it.gpus().is_some());
+    let has_updates = rows.iter().any(|it| it.updates_label().is_some());
     let heading = [
         ("SERVER", Left),
         ("POOL", Left),
@@ -63,6 +67,7 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
         (if has_gpus { "GPUs" } else { "" }, Right),
         ("ZONE", Left),
         ("OS", Left),
+        (if has_updates { "UPDATES" } else { "" }, Left),
         ("LAST SEEN", Right),
     ];
     let cells = |row: &ServerRow| {
@@ -81,6 +86,7 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
             or_dash(row.gpus()),
             or_dash(row.zone.as_ref()),
             row.os.clone(),
+            or_dash(row.updates_label()),
             or_dash(row.last_seen.map(|at| exact_age(at, now))),
         ]
     };
@@ -126,6 +132,11 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     lines.extend(node_line(&status, row, now));
     lines.extend(row.fault.as_ref().map(|it| field("Fault", &it.cause)));
     lines.extend(row.describe_warm().map(|it| field("Warm for", it)));
+    let updates = observed
+        .filter(|_| row.pool.is_some())
+        .and_then(|it| describe_updates(it, now));
+    lines.extend(updates.map(|it| field("OS updates", it)));
+    lines.extend(row.reboot_required.then(|| field("Reboot", "required")));
     let [cpu, memory, disk] = [row.usage.cpu, row.usage.memory, row.usage.disk].map(percent);
     lines.push(field(
         "Usage",

@@ -393,6 +393,7 @@ pub(super) fn submit_for_result(
         CommandKind::Confirm(_) | CommandKind::Resume(_) => {
             "the captain to check the servers and the Kubernetes API again"
         }
+        CommandKind::CheckPackages(_) => "the members to read their package lists",
         CommandKind::Power { .. } => "the BMC",
         CommandKind::ReadBackups(_) => "the captain to read the backups",
         CommandKind::CollectLogs(_) => "the captain to collect the logs",

@@ -148,6 +148,7 @@ fn gate(conditions: &Conditions<'_>, kind: &CommandKind) -> Result<(), Diagnosti
         CommandKind::Vm(VmCommand::Create(_) | VmCommand::Delete { .. }) => JobKind::VmChange,
         CommandKind::ReadBackups(BackupQuery::Inspect(_)) => JobKind::BackupInspection,
         CommandKind::CollectLogs(_) => JobKind::LogCollection,
+        CommandKind::CheckPackages(_) => JobKind::PackageCheck,
         // The others only read, or change records. Some are needed to end a hold.
         _ => return Ok(()),
     })

@@ -82,6 +82,26 @@ impl<T: Args + Into<Request> + Clone + Debug> Arguments for Operation<T> {
 }
 
 #[derive(Debug, Args)]
+#[group(skip)]
+pub struct Upgrade {
+    #[command(flatten)]
+    request: ops::Upgrade,
+    /// Show the versions that the pool's repositories offer, and change nothing
+    #[arg(long, conflicts_with_all = ["version", "containerd", "runc", "flannel", "load_balancer"])]
+    list: bool,
+}
+
+impl Arguments for Upgrade {
+    fn resolve(&self, state: &State<'_>) -> Resolved {
+        if !self.list {
+            return Ok(self.request.clone().into());
+        }
+        let pool = super::find_pool(state.snapshot, &self.request.pool)?;
+        command(CommandKind::CheckPackages(pool.name.clone()))
+    }
+}
+
+#[derive(Debug, Args)]
 pub struct Create {
     /// Pool name
     #[arg(value_name = "NAME")]
@@ -533,9 +553,16 @@ impl Arguments for Resolve {
             ResolveAction::Suggest => Reply::Suggest,
             ResolveAction::Cancel => return command(CommandKind::Cancel(run)),
             ResolveAction::Force => {
-                let drain = runs::open_run(state.snapshot, run)?.blocked_drain(&server);
-                let drain = drain.ok_or_else(|| {
-                    runs::refusal(run, &format!("has no blocked drain on {server}"))
+                let open = runs::open_run(state.snapshot, run)?;
+                if let Some(held) = open.held_step(&server).filter(|_| self.pdb.is_none()) {
+                    let reply = held.force();
+                    return command(CommandKind::Decide(AnswerRequest { run, server, reply }));
+                }
+                let drain = open.blocked_drain(&server).ok_or_else(|| {
+                    runs::refusal(
+                        run,
+                        &format!("has no blocked drain or closed gate on {server}"),
+                    )
                 })?;
                 let mut overrides = drain.overrides();
                 if let Some(pdb) = &self.pdb {

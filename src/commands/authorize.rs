@@ -125,6 +125,7 @@ impl Authorizer<'_> {
                 }
                 Ok(())
             }
+            CommandKind::CheckPackages(pool) => self.token.require_pool(pool),
             CommandKind::CollectLogs(request) => self.token.require_pool(&request.pool),
             CommandKind::ReadBackups(BackupQuery::List { pool, location })
                 if (self.pool(pool).and_then(|it| it.backups.as_ref()))

@@ -9,7 +9,10 @@ use super::{
     runs,
 };
 use crate::{
-    model::{Actor, Diagnostic, Pool, PoolUpdate, Role, RunId, token::TokenRole, vm::VmCommand},
+    model::{
+        Actor, AutomationMode, Diagnostic, Pool, PoolUpdate, Role, RunId, token::TokenRole,
+        vm::VmCommand,
+    },
     ops::Plan,
     plan::{Confirmation, Site, format},
     run::EventKind,
@@ -96,6 +99,7 @@ pub(super) fn prepare(
         CommandKind::Rollback(run) => return runs::roll_back(context, *run, false),
         CommandKind::Decide(answer) => return runs::decide(context, answer),
         CommandKind::Check(_)
+        | CommandKind::CheckPackages(_)
         | CommandKind::RetrySudo(_)
         | CommandKind::Trust(_)
         | CommandKind::Power { .. }
@@ -112,6 +116,10 @@ pub(super) fn prepare(
             if let Some(risk) = update.risk().filter(|_| removes_safeguard) {
                 preview.require_name(&update.pool, &risk);
                 preview.warnings.push(risk);
+            }
+            if update.patching.auto_patch == Some(AutomationMode::Auto) {
+                let warning = "automatic drains delete emptyDir data and pods without a controller; protect them with `--wait-for` or a PodDisruptionBudget";
+                preview.warnings.push(warning.to_owned());
             }
             writer.set_pool(update)?
         }

@@ -9,11 +9,7 @@ use super::{
     arguments::{self as args, Operation},
 };
 use crate::{
-    model::{
-        FleetSettingsUpdate, Pool, PoolUpdate,
-        release::{self, Release},
-        vm::VmRequest,
-    },
+    model::{FleetSettingsUpdate, Pool, PoolUpdate, vm::VmRequest},
     ops::{self, Request},
 };
 
@@ -52,12 +48,12 @@ fn commands() -> Vec<Spec> {
         operation::<ops::Restart>("pool restart", "Restart containerd and the kubelet on a pool's servers in turn, without stopping containers", "web").menu("Restart the kubelets of"),
         operation::<ops::RenewCerts>("pool renew-certs", "Renew the control planes' certificates, even if they have expired", "web").menu("Renew certificates of"),
         operation::<ops::RepairPool>("pool repair", "Repair etcd (compact, defragment, clear alarms, remove stale members), the virtual IP or Flannel", "web --plan-only").menu("Repair"),
-        Spec::new::<PoolUpdate>("pool set", "confirm", "Configure a pool's auto-heal, autoscaling, backups, selectors, protection, environment tag and usage label", "web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128").menu("Configure").current(Pool::describe_settings),
+        Spec::new::<PoolUpdate>("pool set", "confirm", "Configure a pool's auto-heal, autoscaling, backups, gates, patching, selectors, protection, environment tag and usage label", "web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128").menu("Configure").current(Pool::describe_settings),
         operation::<ops::SetEndpoint>("pool set-endpoint", "Serve a pool's API on a virtual IP or through a load balancer\n\nWithout --vip or --endpoint, applies the current endpoint to every node again.", "web --vip 10.0.0.100").menu("Set API endpoint of").current(endpoint),
         operation::<ops::SetSources>("pool set-sources", "Apply the inventory's repositories, proxy, CAs and registry settings to a pool", "web --plan-only").menu("Set sources of"),
         operation::<ops::SetScheduling>("pool set-scheduling", "Apply the inventory's labels and taints to a pool's nodes, or change whether its control planes run workloads", "web --schedule-on-control-planes").menu("Set labels and taints of"),
         operation::<ops::Reconfigure>("pool reconfigure", "Roll the inventory's kubeadm, kubelet, kube-proxy and containerd settings through a pool", "web --plan-only").menu("Reconfigure"),
-        operation::<ops::Upgrade>("pool upgrade", "Upgrade Kubernetes on the control planes, a canary worker and then the other workers", "web --version 1.37.4 --plan-only").menu("Upgrade").current(version),
+        Spec::new::<args::Upgrade>("pool upgrade", PLAN, "Upgrade Kubernetes, containerd, runc, Flannel or the API's load balancer, with a canary worker", "web --version 1.37.4 --plan-only").menu("Upgrade").current(version),
         operation::<ops::Drill>("pool drill", "Reboot a server under sample load, and report errors, latency and recovery time", "web --server s03 --wait").menu("Run a drill on"),
         operation::<ops::Destroy>("pool destroy", "Delete a pool's cluster and return its servers to the spares", "web --confirm web").menu("Destroy"),
 
@@ -106,8 +102,5 @@ fn endpoint(pool: &Pool) -> String {
 }
 
 fn version(pool: &Pool) -> String {
-    let current = release::parse_version(&pool.version).ok();
-    let next = current.as_ref().and_then(Release::after);
-    let next = next.map(|it| format!("; the next release is {}", it.version));
-    format!("Kubernetes {}{}", pool.version, next.unwrap_or_default())
+    format!("Kubernetes {}", pool.version)
 }

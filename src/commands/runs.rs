@@ -155,6 +155,23 @@ pub(super) fn decide(context: &Context<'_>, answer: &AnswerRequest) -> Prepared 
             let name = run.force_confirmation(server, snapshot.is_protected(run));
             preview.require_name(&name, "forcing a drain cannot be undone");
         }
+        (Reply::Force(_), None) => {
+            let held = run.held_step(server);
+            preview
+                .details
+                .extend(held.map(|it| format!("The run is {}.", it.reason)));
+            preview
+                .details
+                .extend(held.map(|it| format!("This will {}.", it.describe_force())));
+            if run.paused.is_some() {
+                preview.warnings.push(format!(
+                    "the run stays paused until `pooldeck run resume {}`",
+                    run.id()
+                ));
+            }
+            let name = run.force_confirmation(server, snapshot.is_protected(run));
+            preview.require_name(&name, "workloads can be interrupted or lose data");
+        }
         (Reply::Wait, _) => preview.explain("Restarts the drain's timeout."),
         _ if run.can_skip(server) => {
             preview.explain("Its changes are rolled back, and the run continues without it.");

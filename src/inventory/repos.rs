@@ -21,7 +21,7 @@ use super::{
 use crate::model::{
     Repos,
     credentials::{Credentials, PasswordSource},
-    release,
+    release::{self, Release, Releases},
     repos::Proxy,
 };
 
@@ -44,6 +44,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
     let mut fields = Fields::new(key, node, errors)?;
     let repos = Repos {
         version: fields.get("version", version),
+        releases: fields.get("releases", releases),
         packages: fields.get("packages", repository),
         packages_key: fields.get("packages_key", key_url),
         packages_key_fingerprint: fields.get("packages_key_fingerprint", fingerprint),
@@ -207,6 +208,43 @@ fn version(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
         .map(|version| format!("v{version}"))
         .map_err(|error| errors.push(InventoryError::from_diagnostic(&node.at, error)))
         .ok()
+}
+
+/// Reads a site's additions to the release table.
+fn releases(key: &str, node: &YamlNode, errors: &mut Errors) -> Releases {
+    let read = |item: &YamlNode, errors: &mut Errors| {
+        let mut fields = Fields::new(key, item, errors)?;
+        let [version, end_of_life, containerd, series] =
+            ["version", "end_of_life", "containerd", "containerd_series"]
+                .map(|it| fields.get(it, text));
+        fields.reject_unknown();
+        let semver =
+            |text: Option<String>| semver::Version::parse(text?.trim_start_matches('v')).ok();
+        let parse = || {
+            let version = semver(version).filter(|it| it.major == 1 && it.pre.is_empty())?;
+            let containerd = semver(containerd).filter(|it| it.major >= 2)?;
+            let series = series.unwrap_or_else(|| release::minor(&containerd));
+            Some(Release {
+                version,
+                end_of_life: end_of_life?.parse().ok()?,
+                containerd_series: semver(Some(format!("{series}.0"))).map(|_| series)?,
+                containerd,
+                images: Vec::new(),
+            })
+        };
+        parse().or_else(|| {
+            let hint =
+                "write each as `{version: 1.38.0, end_of_life: 2028-02-28, containerd: 2.3.0}`";
+            reject(
+                item,
+                errors,
+                format!("`{key}` has an invalid release"),
+                hint,
+            )
+        })
+    };
+    let all = items(key, node, errors).iter();
+    Releases(all.filter_map(|it| read(it, errors)).collect())
 }
 
 /// `gpg --fingerprint` prints the digits in groups of four.

@@ -178,6 +178,9 @@ pub struct PoolDetailJson {
     /// The label by which `pool usage --by label` groups.
     usage_label: String,
     automation: AutomationJson,
+    /// The settings for gates, drains and OS patching, as in the pools file.
+    patching: crate::model::patching::PatchingUpdate,
+    upgrades: crate::status::upgrades::AvailableUpgrades,
     backup_schedule: Option<BackupScheduleJson>,
     /// The latest `pool restore --verify-only`.
     restore_test: Option<RestoreTestJson>,
@@ -218,6 +221,8 @@ impl PoolDetailJson {
             etcd: row.etcd.as_ref().map(|it| EtcdJson::new(it, pool)),
             faults: status.faults_of(row).map(Into::into).collect(),
             usage_label: pool.usage_label().to_owned(),
+            patching: crate::model::patching::PatchingUpdate::to(&pool.patching),
+            upgrades: crate::status::upgrades::AvailableUpgrades::new(&status.snapshot, pool),
             protected: pool.protected,
             selector: pool.scheduling.selector.to_string(),
             control_plane_selector: pool.scheduling.control_plane_selector.to_string(),

@@ -123,6 +123,8 @@ pub struct RunDetailJson {
     summary: RunJson,
     steps: Vec<StepJson>,
     blocked: Vec<BlockedDrainJson>,
+    /// What each closed gate, or wait for pods, waits for, by the server that it holds back.
+    waiting_for: std::collections::BTreeMap<String, String>,
     decisions: Vec<DecisionJson>,
     /// Workloads with evicted pods. Empty unless the run has succeeded.
     workloads: Vec<WorkloadOutcomeJson>,
@@ -168,6 +170,9 @@ impl From<&Run> for RunDetailJson {
             summary: run.into(),
             steps: steps.collect(),
             blocked: run.blocked_drains().map(Into::into).collect(),
+            waiting_for: (run.held_steps())
+                .map(|it| (it.step.target.to_string(), it.reason.to_owned()))
+                .collect(),
             decisions: decisions.collect(),
             drill: crate::status::drill::report(run).map(|report| DrillJson {
                 report,

@@ -84,6 +84,9 @@ pub struct ServerJson {
     memory_used_bytes: Option<u64>,
     zone: Option<String>,
     os: Option<String>,
+    /// The number of pending OS updates of a pool member. `null` if unknown.
+    os_updates: Option<usize>,
+    reboot_required: bool,
     /// Time of the last successful probe.
     last_seen: Option<Timestamp>,
     fault: Option<super::pool::FaultJson>,
@@ -107,6 +110,8 @@ impl From<&ServerRow> for ServerJson {
             memory_used_bytes: row.usage.memory.map(|it| it.used),
             zone: row.zone.clone(),
             os: (!row.os.is_empty()).then(|| row.os.clone()),
+            os_updates: row.os_updates,
+            reboot_required: row.reboot_required,
             last_seen: row.last_seen,
             fault: row.fault.as_ref().map(Into::into),
             since: row.since,

@@ -17,6 +17,8 @@ pub enum Automation {
     Autoscale,
     /// Renews control-plane certificates.
     AutoRenew,
+    /// Installs OS updates and reboots.
+    AutoPatch,
 }
 
 /// `propose` raises an alert with a plan. Only `auto` acts without confirmation.
@@ -167,34 +169,29 @@ impl AutomationSettings {
             || self.autoscale != AutomationMode::Off
     }
 
-    /// Formats the settings of one controller: `auto, after 5m`.
-    pub fn describe(&self, automation: Automation) -> String {
+    /// Formats the settings of auto-heal: `auto, after 5m`.
+    pub fn describe_heal(&self) -> String {
+        match self.auto_heal {
+            AutomationMode::Off => self.auto_heal.to_string(),
+            mode => format!("{mode}, after {:#}", self.heal_after),
+        }
+    }
+
+    /// Formats the settings of autoscaling.
+    pub fn describe_autoscale(&self) -> String {
         let limit =
             |name: &str, capacity: Capacity| Some(format!("{name} {}", capacity.format_nonzero()?));
-        let mut parts = Vec::new();
-        match automation {
-            Automation::AutoHeal => {
-                parts.push(self.auto_heal.to_string());
-                parts.extend(
-                    (self.auto_heal != AutomationMode::Off)
-                        .then(|| format!("after {:#}", self.heal_after)),
-                );
-            }
-            Automation::AutoRenew => parts.push(self.renew_certs.to_string()),
-            Automation::Autoscale => {
-                parts.push(self.autoscale.to_string());
-                parts.extend(limit("min", self.min));
-                parts.extend(limit("max", self.max));
-                parts.extend((self.headroom > 0).then(|| format!("headroom {}%", self.headroom)));
-                if self.autoscale != AutomationMode::Off {
-                    parts.push(format!(
-                        "shrink below {}% for {:#}, cooldown {:#}",
-                        self.scale_down_utilization,
-                        self.scale_down_unneeded_time,
-                        self.scale_down_delay_after_add
-                    ));
-                }
-            }
+        let mut parts = vec![self.autoscale.to_string()];
+        parts.extend(limit("min", self.min));
+        parts.extend(limit("max", self.max));
+        parts.extend((self.headroom > 0).then(|| format!("headroom {}%", self.headroom)));
+        if self.autoscale != AutomationMode::Off {
+            parts.push(format!(
+                "shrink below {}% for {:#}, cooldown {:#}",
+                self.scale_down_utilization,
+                self.scale_down_unneeded_time,
+                self.scale_down_delay_after_add
+            ));
         }
         parts.join(", ")
     }
@@ -203,8 +200,8 @@ impl AutomationSettings {
     pub fn summary(&self) -> String {
         format!(
             "auto-heal {}; autoscale {}; renew-certs {}; priority {}",
-            self.describe(Automation::AutoHeal),
-            self.describe(Automation::Autoscale),
+            self.describe_heal(),
+            self.describe_autoscale(),
             self.renew_certs,
             self.priority
         )

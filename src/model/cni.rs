@@ -37,8 +37,8 @@ pub enum Cni {
     None,
 }
 
-/// The Flannel release of a pool, which selects its default images. It is fixed when the pool is
-/// created, so that a newer pooldeck does not upgrade Flannel during a repair or restore.
+/// The Flannel release of a pool, which selects its default images. Only `pool upgrade`
+/// changes it, so that a newer pooldeck does not upgrade Flannel during a repair or restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FlannelRelease {
     /// Also the release of records and backups that name none.

@@ -72,6 +72,11 @@ impl LabelSelector {
         self.is_empty() || self.selector.matches(&server.all_labels(facts))
     }
 
+    /// Like [`Selector::matches_with`].
+    pub fn matches_with<'a>(&self, value: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.selector.matches_with(value)
+    }
+
     /// Fails if the selector matches no enabled server, in a pool or not.
     pub fn require_match(&self, fleet: &Fleet, observed: &Observed) -> Result<(), Diagnostic> {
         let mut servers = fleet.servers.values().filter(|it| it.enabled);

@@ -24,6 +24,7 @@ pub mod drill;
 pub mod endpoint;
 pub mod error;
 pub mod etcd;
+pub mod gate;
 pub mod hardware_id;
 pub mod health;
 pub mod id;
@@ -33,6 +34,8 @@ pub mod name;
 pub mod note;
 pub mod observed;
 pub mod overrides;
+pub mod packages;
+pub mod patching;
 pub mod plural;
 pub mod pods;
 pub mod pool;
@@ -59,6 +62,7 @@ pub mod token;
 pub mod units;
 pub mod usage;
 pub mod vm;
+pub mod window;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -144,6 +148,16 @@ pub struct Fleet {
 }
 
 impl Fleet {
+    /// Returns the inventory's `pooldeck_kubernetes` for a pool, which is that of its first enabled
+    /// control plane. Without one, returns the pool's own settings.
+    pub fn inventory_repos<'a>(&'a self, pool: &'a Pool) -> &'a Repos {
+        let control_planes = pool.with_role(Role::ControlPlane);
+        let mut servers = control_planes.filter_map(|(name, _)| self.servers.get(name));
+        servers
+            .find(|it| it.enabled)
+            .map_or(&pool.repos, |it| &it.repos)
+    }
+
     pub fn empty(id: FleetId) -> Self {
         Self {
             id,

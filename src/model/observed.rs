@@ -26,6 +26,7 @@ use super::{
     health::FaultOnset,
     id::{BootId, MachineId},
     name::{PoolName, ServerName},
+    packages::{ContainerdVersion, PackageReport, leading_version},
     pods::{BudgetStatus, EvictablePods, Resources},
     pool::{Pool, Role},
     power::BmcStatus,
@@ -159,6 +160,21 @@ impl Observed {
         status?.facts.as_ref()
     }
 
+    /// Returns a member's containerd version: the installed one, unless its Node still reports an older one.
+    pub fn containerd(&self, pool: &Pool, server: &ServerName) -> Option<ContainerdVersion> {
+        let facts = self.facts(server)?;
+        let release = leading_version(facts.containerd.as_ref()?)?;
+        let node = self
+            .pools
+            .get(&pool.name)
+            .and_then(|it| it.nodes.get(server.as_str()));
+        let (release, revision) = match node.and_then(|it| it.containerd.clone()) {
+            Some(running) if running < release => (running, None),
+            _ => (release, facts.containerd_revision),
+        };
+        Some(ContainerdVersion { release, revision })
+    }
+
     pub fn reachable_cluster(&self, pool: &PoolName) -> Option<&ClusterStatus> {
         let cluster = self.pools.get(pool);
         cluster.filter(|it| it.error.is_none() && it.last_seen.is_some())
@@ -187,9 +203,21 @@ pub struct ServerStatus {
     /// Only for a control plane that is enabled, in no pool, and was probed on request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discovery: Option<Box<Discovery>>,
+    /// Only refreshed while the server is in a pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packages: Option<Arc<PackageReport>>,
 }
 
 impl ServerStatus {
+    /// Returns whether the server has pending OS updates or needs a reboot. `None` if unknown.
+    pub fn needs_patching(&self) -> Option<bool> {
+        if self.facts.as_ref()?.reboot_required {
+            return Some(true);
+        }
+        let updates = self.packages.as_ref()?.updates.as_ref().ok()?;
+        Some(updates.count > 0)
+    }
+
     /// Returns the time of the current `error`, or else that of `facts`.
     pub const fn probed_at(&self) -> Option<Timestamp> {
         if self.error.is_some() {
@@ -260,6 +288,9 @@ pub struct Facts {
     pub resolves_itself: bool,
     /// Installed containerd version.
     pub containerd: Option<String>,
+    /// The revision of the containerd.io package. `None` for any other containerd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub containerd_revision: Option<u32>,
     /// Installed kubelet version.
     pub kubelet: Option<String>,
     /// Container images of an unclaimed server that has all the packages of a node.
@@ -489,6 +520,9 @@ pub struct NodeStatus {
     pub cordoned: bool,
     /// kubelet version.
     pub version: String,
+    /// The version of the containerd that runs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub containerd: Option<semver::Version>,
     /// `status.nodeInfo.machineID`.
     pub machine: String,
     pub allocatable_millicores: u64,

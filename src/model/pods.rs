@@ -73,6 +73,9 @@ pub struct EvictablePods {
     /// they are Pending, terminating or covered by `unhealthyPodEvictionPolicy`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub exempt: BTreeMap<String, u32>,
+    /// The pods that a drain waits for (`jupyter/alice`). See `pool set --wait-for`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<String>,
 }
 
 impl EvictablePods {

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AutomationSettings, BackupSettings, Diagnostic, ErrorKind,
+    AutomationMode, AutomationSettings, BackupSettings, Diagnostic, ErrorKind,
     addon::{Addons, NodeRequirements},
     capacity::{Bytes, Capacity},
     cni::{Cni, FlannelRelease},
@@ -15,6 +15,7 @@ use super::{
     id::MachineId,
     labels::PoolScheduling,
     name::{PoolName, ServerName},
+    patching::PatchingSettings,
     pool_usage::DEFAULT_LABEL,
     repos::Repos,
     scheduling::is_default,
@@ -92,6 +93,8 @@ pub struct Pool {
     /// Whether removing servers requires typing the pool name. On by default.
     pub protected: bool,
     pub automation: AutomationSettings,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub patching: PatchingSettings,
     /// The backup schedule, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupSettings>,
@@ -183,6 +186,7 @@ impl Pool {
     /// certificates needs a captain that keeps running.
     pub fn needs_captain(&self) -> bool {
         self.automation.needs_captain()
+            || self.patching.auto_patch != AutomationMode::Off
             || self.backups.is_some()
             || self.addons.values().any(|it| it.nodes.serving_certificates)
     }

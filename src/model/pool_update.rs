@@ -11,6 +11,7 @@ use super::{
     Diagnostic, Pool, PoolName, Recipient,
     automation::parse_duration,
     labels::LabelSelector,
+    patching::{PatchingSettings, PatchingUpdate},
     pool_usage::parse_label_key,
     units::{Interval, Memory},
 };
@@ -43,6 +44,8 @@ pub struct PoolUpdate {
     #[command(flatten)]
     pub automation: AutomationUpdate,
     #[command(flatten)]
+    pub patching: PatchingUpdate,
+    #[command(flatten)]
     pub backups: BackupUpdate,
 }
 
@@ -58,6 +61,7 @@ impl PoolUpdate {
             selector: None,
             control_plane_selector: None,
             automation: AutomationUpdate::default(),
+            patching: PatchingUpdate::default(),
             backups: BackupUpdate::default(),
         }
     }
@@ -97,6 +101,7 @@ impl PoolUpdate {
         pool.protected = (pool.protected || self.protected) && !self.unprotected;
         pool.automation = self.automation.apply(pool.automation);
         pool.automation.validate()?;
+        pool.patching = self.patching.apply(&pool.patching)?;
         pool.backups = self.backups.apply(pool.backups)?;
         if pool.backups.is_some() {
             pool.require_stacked_etcd()?;
@@ -128,8 +133,17 @@ impl Pool {
         };
         let label = self.usage_label.as_ref();
         let label = label.map_or_else(String::new, |it| format!("; usage label {it}"));
+        let patching = Some(&self.patching).filter(|it| **it != PatchingSettings::default());
+        let patching = patching.map_or_else(String::new, |it| {
+            let (mode, gates, wait) = (
+                it.describe_auto_patch(),
+                it.describe_gates(),
+                it.describe_wait(),
+            );
+            format!("; auto-patch {mode}; gates: {gates}; drains wait for: {wait}")
+        });
         format!(
-            "{}: {env}, {protection}; {}; backups {}{label}",
+            "{}: {env}, {protection}; {}; backups {}{label}{patching}",
             self.name,
             self.automation.summary(),
             BackupSettings::describe(self.backups.as_ref())

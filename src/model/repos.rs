@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{Diagnostic, credentials::Credentials, overrides::Overrides};
+use super::{Diagnostic, credentials::Credentials, overrides::Overrides, release::Releases};
 
 /// A pool's sources and overrides. Serializes to the inventory's syntax, without defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -18,6 +18,9 @@ pub struct Repos {
     /// Kubernetes version for new pools, such as `v1.37.3`.
     #[serde(skip_serializing_if = "is_default")]
     pub version: Option<String>,
+    /// Minor versions besides those that pooldeck knows.
+    #[serde(skip_serializing_if = "is_default")]
+    pub releases: Releases,
     /// Kubernetes repository: `URL`, or `URL SUITE COMPONENT` for apt. May contain placeholders.
     #[serde(skip_serializing_if = "is_default")]
     pub packages: Option<String>,
@@ -118,7 +121,7 @@ impl Repos {
     }
 
     /// Describes the settings that differ from the defaults, by dotted name such as `proxy.url`.
-    /// Omits `version`, which concerns only new pools.
+    /// Omits `version` and `releases`, which concern only new pools and upgrades.
     pub fn settings(&self) -> BTreeMap<String, String> {
         let digest = |pem: &String| {
             let hash = Sha256::digest(pem);
@@ -127,6 +130,7 @@ impl Repos {
         };
         let shown = Self {
             version: None,
+            releases: Releases::default(),
             ca_certificates: self.ca_certificates.iter().map(digest).collect(),
             ..self.clone()
         };

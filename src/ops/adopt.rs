@@ -203,7 +203,7 @@ impl Adopt {
         cluster: &DiscoveredCluster,
     ) -> Result<Pool, PlanError> {
         let settings = &cluster.settings;
-        check_settings(cluster)?;
+        check_settings(cluster, &context.server(&self.from)?.repos.releases)?;
         let mut members = BTreeMap::new();
         for node in &cluster.nodes {
             let name = self.server_of(context, node)?;
@@ -252,6 +252,7 @@ impl Adopt {
             env: None,
             protected: true,
             automation: AutomationSettings::initial(true),
+            patching: crate::model::patching::PatchingSettings::default(),
             backups: None,
             scheduling: PoolScheduling::default(),
             usage_label: None,
@@ -310,15 +311,20 @@ fn unsupported(reason: &str, hint: &str) -> PlanError {
 }
 
 /// Rejects cluster-wide settings that the step scripts cannot work with.
-fn check_settings(cluster: &DiscoveredCluster) -> Result<(), PlanError> {
+fn check_settings(
+    cluster: &DiscoveredCluster,
+    releases: &release::Releases,
+) -> Result<(), PlanError> {
     let settings = &cluster.settings;
-    release::require_supported(&parse_version(&settings.version)?).map_err(|error| {
-        let hint = error.hint.unwrap_or_default();
-        unsupported(
-            &error.message,
-            &format!("upgrade it with kubeadm first; {hint}"),
-        )
-    })?;
+    releases
+        .require(&parse_version(&settings.version)?)
+        .map_err(|error| {
+            let hint = error.hint.unwrap_or_default();
+            unsupported(
+                &error.message,
+                &format!("upgrade it with kubeadm first; {hint}"),
+            )
+        })?;
     for (field, value, required) in [
         (
             "certificatesDir",

@@ -3,8 +3,6 @@
 //! The drill's own steps belong to the worker that runs the load generator. That worker has no
 //! irreversible step, so every rollback deletes the sample service, however far the reboot has got.
 
-use std::num::NonZeroUsize;
-
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
@@ -200,10 +198,8 @@ impl Drill {
 
 fn reboot_of(pool: &Pool, server: &ServerName) -> Reboot {
     Reboot {
-        pool: pool.name.clone(),
-        max_unavailable: NonZeroUsize::MIN,
-        update_os: false,
         servers: vec![server.clone()],
+        ..Reboot::new(pool.name.clone())
     }
 }
 

@@ -4,16 +4,17 @@
 
 use std::num::NonZeroUsize;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, Request};
 use crate::{
     model::{Pool, PoolName, Role, ServerName},
     plan::{
-        IfBlocked, PlanContext, PlanError, builder,
+        IfBlocked, OnFailure, PlanContext, PlanError, builder,
         command::CommandLine,
         env::{self, Env},
-        format,
+        format, gates,
         pods::{self, PodImpact},
         removal,
     },
@@ -32,6 +33,12 @@ pub struct Reboot {
     /// Upgrade OS packages before each reboot, except Kubernetes and containerd
     #[arg(long)]
     pub update_os: bool,
+    /// Skip the servers that have no pending updates and need no reboot
+    #[arg(long)]
+    pub if_needed: bool,
+    /// Stop when the pool's maintenance window closes, and never leave a node cordoned
+    #[arg(long)]
+    pub in_window: bool,
     /// Reboot only this server (repeatable)
     #[arg(long = "server", value_name = "SERVER")]
     pub servers: Vec<ServerName>,
@@ -40,7 +47,15 @@ pub struct Reboot {
 impl Operation for Reboot {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let pool = context.pool(&self.pool)?;
-        let (targets, skipped) = self.select(context, pool)?;
+        let until = self.window_end(context, pool)?;
+        let (mut targets, skipped) = self.select(context, pool)?;
+        if targets.is_empty() {
+            let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
+            draft.baseline(context, pool);
+            draft.summary.title = format!("no server of {} is known to need a reboot", pool.name);
+            return Ok(draft);
+        }
+        gates::idle_first(context, pool, &mut targets);
         let (control_planes, workers): (Vec<_>, Vec<_>) = targets
             .iter()
             .cloned()
@@ -59,7 +74,10 @@ impl Operation for Reboot {
         draft.policy.must_be_enabled = targets.iter().cloned().collect();
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.baseline(context, pool);
-        draft.note_rollback("the run pauses at the first failure");
+        match until {
+            Some(until) => confine_to_window(&mut draft, until),
+            None => draft.note_rollback("the run pauses at the first failure"),
+        }
         draft.note_rollback("cancelling finishes reboots in progress and uncordons the nodes");
         let summary = &mut draft.summary;
         summary.title = format!(
@@ -84,7 +102,7 @@ impl Operation for Reboot {
                 "OS packages are upgraded, except Kubernetes and containerd; this cannot be undone";
             summary.cautions.push(caution.to_owned());
         }
-        removal::note_if_blocked(summary, IfBlocked::Wait);
+        removal::note_if_blocked(summary, draft.policy.if_blocked);
         if let Some(first) = control_planes.first() {
             require_ready_control_planes(&draft, first)?;
         }
@@ -101,6 +119,8 @@ impl Operation for Reboot {
             .option("max-unavailable", max_unavailable)
             .option("server", &self.servers)
             .flag("update-os", self.update_os)
+            .flag("if-needed", self.if_needed)
+            .flag("in-window", self.in_window)
     }
 
     fn pool(&self) -> Option<&PoolName> {
@@ -114,8 +134,47 @@ impl Operation for Reboot {
 
 /// How many servers a note names before it abbreviates.
 const LISTED_SERVERS: usize = 8;
+const TIME_FORMAT: &str = "%a %-d %b at %H:%M UTC";
 
 impl Reboot {
+    /// Returns a request to reboot every server, one at a time.
+    pub const fn new(pool: PoolName) -> Self {
+        Self {
+            pool,
+            max_unavailable: NonZeroUsize::MIN,
+            update_os: false,
+            if_needed: false,
+            in_window: false,
+            servers: Vec::new(),
+        }
+    }
+
+    /// Returns when the open window closes, if the request is limited to it.
+    fn window_end(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+    ) -> Result<Option<Timestamp>, PlanError> {
+        if !self.in_window {
+            return Ok(None);
+        }
+        let name = &pool.name;
+        let Some(window) = &pool.patching.window else {
+            return Err(PlanError::precondition(
+                format!("pool \"{name}\" has no maintenance window"),
+                format!("set one with `pooldeck pool set {name} --window`"),
+            ));
+        };
+        let next = window.next(context.now)?;
+        if context.now < next.start {
+            return Err(PlanError::precondition(
+                format!("the maintenance window of pool \"{name}\" is closed"),
+                format!("it opens on {}", next.start.strftime(TIME_FORMAT)),
+            ));
+        }
+        Ok(Some(next.end))
+    }
+
     /// Returns the members to reboot, and those skipped because an operator took them out of service.
     pub(super) fn select(
         &self,
@@ -135,7 +194,11 @@ impl Reboot {
         let (mut targets, mut skipped) = (Vec::new(), Vec::new());
         for (name, member) in &pool.members {
             let named = self.servers.contains(name);
-            if !named && !self.servers.is_empty() {
+            let is_needed = || match context.observed.facts(name) {
+                _ if self.update_os => context.needs_patching(name) == Some(true),
+                facts => facts.is_some_and(|it| it.reboot_required),
+            };
+            if !named && !self.servers.is_empty() || self.if_needed && !is_needed() {
                 continue;
             }
             let reject = |reason: &str, fix: &str| {
@@ -169,7 +232,7 @@ impl Reboot {
                 targets.push(name.clone());
             }
         }
-        if targets.is_empty() {
+        if targets.is_empty() && !self.if_needed {
             let message = "nothing to reboot: every server is cordoned or in maintenance";
             return Err(PlanError::precondition(message, show_pool));
         }
@@ -206,6 +269,23 @@ impl Reboot {
         }
         notes
     }
+}
+
+/// Makes the run end at `until`. Nobody may be watching, so a failure never leaves a node cordoned.
+fn confine_to_window(draft: &mut Draft, until: Timestamp) {
+    (draft.policy.until, draft.policy.if_blocked) = (Some(until), IfBlocked::Revert);
+    for step in &mut draft.steps {
+        step.policy.on_failure = match step.action {
+            Action::Gate => continue,
+            Action::Drain => OnFailure::RevertServer,
+            _ => OnFailure::Abort,
+        };
+    }
+    draft.note_rollback("a failure uncordons the node and ends the run");
+    draft.summary.cautions.push(format!(
+        "the window closes on {}; servers that are not drained by then are uncordoned and skipped",
+        until.strftime(TIME_FORMAT)
+    ));
 }
 
 pub(super) fn parse_batch_size(text: &str) -> Result<NonZeroUsize, &'static str> {

@@ -267,10 +267,7 @@ fn reconfigure_nodes(
             work,
         );
     }
-    batches.iter().fold(needs.to_vec(), |needs, batch| {
-        let chains = batch.iter().map(|it| builder.chain(it, &needs, work(it)));
-        chains.flatten().collect()
-    })
+    builder::roll_in_place(builder, pool, &batches, needs, work)
 }
 
 fn encryption_file(configuration: &Value) -> Option<&Value> {

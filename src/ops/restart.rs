@@ -10,8 +10,11 @@ use super::{Draft, Operation, reboot::parse_batch_size};
 use crate::{
     model::PoolName,
     plan::{
-        OnFailure, PlanContext, PlanError, UndoRule, builder::StepBuilder, command::CommandLine,
-        env, format, rollout::Rollout,
+        OnFailure, PlanContext, PlanError, UndoRule,
+        builder::{StepBuilder, roll_in_place},
+        command::CommandLine,
+        env, format,
+        rollout::Rollout,
     },
     steps::Action,
 };
@@ -31,19 +34,17 @@ impl Operation for Restart {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let pool = context.pool(&self.pool)?;
         let rollout = Rollout::new(context, pool, "restart", self.max_unavailable, |_| true)?;
-        let (mut builder, mut previous) = (StepBuilder::new(OnFailure::Pause), Vec::new());
-        for batch in rollout.batches() {
-            let last_steps = batch.iter().flat_map(|name| {
-                let mut variables = rollout.node_env(name);
-                variables.extend(env::env([("ALWAYS", "1".to_owned())]));
-                let restart = [(Action::RestartKubelet, variables)].into_iter();
-                let test = rollout
-                    .canary_test(name)
-                    .map(|(_, it)| (Action::VerifyNode, it));
-                builder.chain(name, &previous, restart.chain(test))
-            });
-            previous = last_steps.collect();
-        }
+        let mut builder = StepBuilder::new(OnFailure::Pause);
+        roll_in_place(&mut builder, pool, &rollout.batches(), &[], |name| {
+            let mut variables = rollout.node_env(name);
+            variables.extend(env::env([("ALWAYS", "1".to_owned())]));
+            let test = rollout.canary_test(name);
+            let test = test.map(|(_, it)| (Action::VerifyNode, it));
+            [(Action::RestartKubelet, variables)]
+                .into_iter()
+                .chain(test)
+                .collect()
+        });
         for step in &mut builder.steps {
             step.policy.undo = UndoRule::Never;
         }

@@ -2,20 +2,26 @@
 //!
 //! A node's kubelet is upgraded last, so a node that reports the new version is done. Repeating the
 //! request plans only the others. The pool's record changes once all API servers are upgraded.
+//! The virtual IP's services and Flannel follow in passes of their own, which drain nothing.
 
 use std::{collections::BTreeMap, num::NonZeroUsize};
 
+use jiff::SignedDuration;
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, reboot::parse_batch_size, surge::Surge};
 use crate::{
-    model::{Pool, PoolName, Role, ServerName, release},
+    model::{
+        Cni, FlannelRelease, Pool, PoolName, Repos, Role, ServerName, packages::ContainerdVersion,
+        release,
+    },
     plan::{
-        OnFailure, PlanContext, PlanError, StateChange, Step,
+        OnFailure, PlanContext, PlanError, StateChange, StepId, StepScope,
         builder::{self, StepBuilder},
         command::CommandLine,
-        env, format,
+        env::{self, Env},
+        flannel, format,
         pods::PodImpact,
         repos::{self, ResolvedRepos, parse_version},
         rollout::Rollout,
@@ -27,15 +33,31 @@ use crate::{
 /// <https://kubernetes.io/releases/version-skew-policy/>.
 const MAX_KUBELET_SKEW: u64 = 3;
 
-/// Upgrades a pool to a newer patch release or to the next minor version.
+/// An older package report may predate the fix that the operator wants, so it exempts no node.
+const MAX_REPORT_AGE: SignedDuration = SignedDuration::from_mins(15);
+
+/// Upgrades Kubernetes to a newer patch release or the next minor version, and the other components.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "command-line flags")]
 pub struct Upgrade {
     /// Pool name
     #[arg(value_name = "NAME")]
     pub pool: PoolName,
     /// Kubernetes version, such as 1.37.3; a minor version selects its default patch release
     #[arg(long)]
-    pub version: String,
+    pub version: Option<String>,
+    /// Version of containerd.io, which includes runc, such as 2.3.7 or 2.3.7-2
+    #[arg(long, value_name = "VERSION")]
+    pub containerd: Option<ContainerdVersion>,
+    /// Upgrade runc where it is a package of the distribution
+    #[arg(long)]
+    pub runc: bool,
+    /// Upgrade Flannel to the inventory's images, or else to the release that new pools get
+    #[arg(long)]
+    pub flannel: bool,
+    /// Upgrade HAProxy and keepalived, which serve the virtual IP
+    #[arg(long)]
+    pub load_balancer: bool,
     /// Number of workers to upgrade at a time, after the canary
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse_batch_size)]
     pub max_unavailable: NonZeroUsize,
@@ -47,30 +69,50 @@ pub struct Upgrade {
     pub allow_removed_apis: bool,
 }
 
+/// What is upgraded on one node while it is drained.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct NodeWork {
+    containerd: bool,
+    runc: bool,
+    kubernetes: bool,
+}
+
+/// The validated request.
+struct Targets<'a> {
+    /// For the Kubernetes version that the pool runs afterwards.
+    repos: ResolvedRepos,
+    /// The oldest kubelet, if Kubernetes is upgraded.
+    from: Option<Version>,
+    nodes: BTreeMap<&'a ServerName, NodeWork>,
+    /// The pool's sources with the new images, if Flannel is upgraded.
+    flannel: Option<Repos>,
+}
+
+impl Targets<'_> {
+    fn names(&self, is_selected: impl Fn(&NodeWork) -> bool) -> Vec<&ServerName> {
+        let selected = self.nodes.iter().filter(|it| is_selected(it.1));
+        selected.map(|it| *it.0).collect()
+    }
+}
+
 impl Operation for Upgrade {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool(&self.pool)?;
-        let target = parse_version(&self.version)?;
-        release::require_supported(&target)?;
-        if !target.pre.is_empty() || !target.build.is_empty() {
-            let message = format!("v{target} is not a stable release");
-            return Err(PlanError::invalid(message, "use a version such as 1.37.3"));
-        }
+        let stored = context.pool(&self.pool)?;
+        let mut pool = stored.clone();
+        pool.repos.releases = context.fleet.inventory_repos(stored).releases.clone();
+        let pool = &pool;
         let versions = kubelet_versions(context, pool)?;
-        let is_outdated = |name: &ServerName| versions.get(name).is_some_and(|it| *it < target);
-        let rollout = Rollout::new(context, pool, "upgrade", self.max_unavailable, is_outdated)?;
-        check_skew(pool, &versions, &target)?;
-        let repos = ResolvedRepos::of(&pool.repos, &target)?;
-        for name in rollout.batches().iter().flatten() {
-            check_host(context, pool, name, &repos)?;
-        }
+        let targets = self.targets(context, pool, &versions)?;
+        let is_drained = |name: &ServerName| targets.nodes.contains_key(name);
+        let rollout = Rollout::new(context, pool, "upgrade", self.max_unavailable, is_drained)?;
         if !self.surge || rollout.workers.is_empty() {
-            return Ok(self.draft(context, &rollout, &versions, &repos, None));
+            return Ok(self.draft(&rollout, &targets, None));
         }
 
         // The spares join first, and must not be newer than any API server.
+        let target = &targets.repos.version;
         let control_planes = versions.iter().filter(|it| pool.is_control_plane(it.0));
-        let oldest = control_planes.map(|it| it.1).min().unwrap_or(&target);
+        let oldest = control_planes.map(|it| it.1).min().unwrap_or(target);
         let surge = Surge::select(context, pool, &rollout.workers, format!("v{oldest}"))?;
         let rollout = Rollout {
             pool: &surge.pool,
@@ -80,14 +122,18 @@ impl Operation for Upgrade {
             surge: false,
             ..self.clone()
         };
-        let upgrade = without_surge.draft(context, &rollout, &versions, &repos, Some(&surge));
+        let upgrade = without_surge.draft(&rollout, &targets, Some(&surge));
         surge.around(context, self.clone().into(), upgrade, &format!("v{target}"))
     }
 
     fn command(&self) -> CommandLine {
         let max_unavailable = Some(self.max_unavailable).filter(|count| count.get() > 1);
         CommandLine::new("pool upgrade", &self.pool)
-            .option("version", [&self.version])
+            .option("version", &self.version)
+            .option("containerd", &self.containerd)
+            .flag("runc", self.runc)
+            .flag("flannel", self.flannel)
+            .flag("load-balancer", self.load_balancer)
             .option("max-unavailable", max_unavailable)
             .flag("surge", self.surge)
             .flag("allow-removed-apis", self.allow_removed_apis)
@@ -103,56 +149,195 @@ impl Operation for Upgrade {
 }
 
 impl Upgrade {
-    /// Returns a request with the default options.
+    /// Returns a request to upgrade Kubernetes, with the default options.
     pub fn new(pool: PoolName, version: &str) -> Self {
         Self {
+            version: Some(version.to_owned()),
+            ..Self::nothing(pool)
+        }
+    }
+
+    /// Returns a request that selects no component.
+    pub const fn nothing(pool: PoolName) -> Self {
+        Self {
             pool,
-            version: version.to_owned(),
+            version: None,
+            containerd: None,
+            runc: false,
+            flannel: false,
+            load_balancer: false,
             max_unavailable: NonZeroUsize::MIN,
             surge: false,
             allow_removed_apis: false,
         }
     }
 
-    fn draft(
+    /// Returns whether the request selects any component.
+    pub const fn has_target(&self) -> bool {
+        self.version.is_some()
+            || self.containerd.is_some()
+            || self.runc
+            || self.flannel
+            || self.load_balancer
+    }
+
+    fn targets<'a>(
         &self,
         context: &PlanContext<'_>,
-        rollout: &Rollout<'_>,
+        pool: &'a Pool,
         versions: &BTreeMap<&ServerName, Version>,
-        repos: &ResolvedRepos,
-        surge: Option<&Surge>,
-    ) -> Draft {
-        let (pool, target, batches) = (rollout.pool, &repos.version, rollout.batches());
-        if batches.is_empty() && pool.version == format!("v{target}") {
+    ) -> Result<Targets<'a>, PlanError> {
+        self.check_components(context, pool)?;
+        let target = self
+            .version
+            .as_ref()
+            .map(|it| kubernetes_target(pool, versions, it));
+        let target = target.transpose()?;
+        let version = target
+            .clone()
+            .map_or_else(|| parse_version(&pool.version), Ok)?;
+        let repos = ResolvedRepos::of(&pool.repos, &version)?;
+        let minimum = repos.min_containerd();
+        if let Some(wanted) = self.containerd.as_ref().filter(|it| it.release < *minimum) {
+            let message = format!("Kubernetes v{version} needs containerd {minimum}, not {wanted}");
+            return Err(PlanError::invalid(message, "choose a newer containerd"));
+        }
+        let mut nodes = BTreeMap::new();
+        for name in pool.members.keys() {
+            let kubernetes = target.is_some() && versions.get(name).is_some_and(|it| *it < version);
+            if kubernetes {
+                check_host(context, pool, name, &repos)?;
+            }
+            let installed = context.observed.containerd(pool, name);
+            let containerd = match (&self.containerd, installed) {
+                (Some(wanted), Some(it)) if it.release > wanted.release => {
+                    let reason =
+                        format!("it runs containerd {it}, and downgrades are not supported");
+                    let hint = format!("use {} or newer", it.release);
+                    return Err(PlanError::cannot("upgrade", name, reason, hint));
+                }
+                (Some(wanted), installed) => installed.is_none_or(|it| it < *wanted),
+                (None, installed) => {
+                    kubernetes && installed.is_some_and(|it| it.release < *minimum)
+                }
+            };
+            let work = NodeWork {
+                containerd,
+                runc: self.runc && !containerd && may_have_outdated_runc(context, name),
+                kubernetes,
+            };
+            nodes.extend((work != NodeWork::default()).then_some((name, work)));
+        }
+        let inventory = context.fleet.inventory_repos(pool);
+        Ok(Targets {
+            from: target.map(|it| versions.values().min().cloned().unwrap_or(it)),
+            repos,
+            nodes,
+            flannel: self.flannel.then(|| Repos {
+                flannel_image: inventory.flannel_image.clone(),
+                flannel_cni_plugin_image: inventory.flannel_cni_plugin_image.clone(),
+                ..pool.repos.clone()
+            }),
+        })
+    }
+
+    /// Fails if no component is selected, or the pool lacks one that is.
+    fn check_components(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<(), PlanError> {
+        let name = &pool.name;
+        let list = format!("see `pooldeck pool upgrade {name} --list`");
+        if !self.has_target() {
+            let hint =
+                format!("name a Kubernetes or containerd version, or another component; {list}");
+            return Err(PlanError::invalid("nothing to upgrade", hint));
+        }
+        let bundles_runc = |name| bundles_runc(context, name);
+        let reason = if self.flannel && pool.cni != Cni::Flannel {
+            "pooldeck did not install Flannel in it"
+        } else if self.load_balancer && pool.endpoint.vip().is_none() {
+            "it has no virtual IP, and so no HAProxy or keepalived"
+        } else if self.runc && self.containerd.is_none() && pool.members.keys().all(bundles_runc) {
+            "its runc is part of containerd.io, which `--containerd` upgrades"
+        } else {
+            return Ok(());
+        };
+        let message = format!("cannot upgrade pool \"{name}\": {reason}");
+        Err(PlanError::precondition(message, list))
+    }
+
+    fn draft(&self, rollout: &Rollout<'_>, targets: &Targets<'_>, surge: Option<&Surge>) -> Draft {
+        let (context, pool, batches) = (rollout.context, rollout.pool, rollout.batches());
+        let own_pool = context.fleet.pools.get(&pool.name).unwrap_or(pool);
+        let target = &targets.repos.version;
+        if batches.is_empty()
+            && pool.version == format!("v{target}")
+            && !self.flannel
+            && !self.load_balancer
+        {
             let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
             draft.baseline(context, pool);
-            draft.summary.title = format!("{} already runs v{target}", pool.name);
+            let components = [
+                self.version.as_ref().map(|_| format!("v{target}")),
+                self.containerd
+                    .as_ref()
+                    .map(|it| format!("containerd {it}")),
+                self.runc.then(|| "the newest runc".to_owned()),
+            ];
+            let components = format::list(components.into_iter().flatten(), 3);
+            draft.summary.title = format!("{} already runs {components}", pool.name);
             return draft;
         }
         let spares = surge.map(Surge::nodes).unwrap_or_default();
-        let own_pool = context.fleet.pools.get(&pool.name).unwrap_or(pool);
         let pods = PodImpact::temporary_with(context, own_pool, &batches, &spares);
-        let steps = self.steps(rollout, target, &pods.accepted_losses());
-        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), steps);
-        rollout.describe(&mut draft, context, Some(pods));
-        draft.note_rollback("an upgraded node cannot be downgraded");
+        let mut builder = StepBuilder::new(OnFailure::Pause);
+        let mut done = self.prepare(&mut builder, rollout, targets);
+        done = self.upgrade_nodes(
+            &mut builder,
+            rollout,
+            targets,
+            &done,
+            &pods.accepted_losses(),
+        );
+        let is_target = |it: &ServerName| self.flannel || pool.is_control_plane(it);
+        let everyone = rollout.select(self.max_unavailable, is_target);
+        if self.load_balancer {
+            let work = |name: &_| vec![upgrade_packages(&everyone, name, "haproxy keepalived")];
+            done =
+                builder::roll_in_place(&mut builder, pool, &everyone.control_planes, &done, work);
+        }
+        if let Some(repos) = &targets.flannel {
+            upgrade_flannel(&mut builder, &everyone, repos, &done);
+        }
+
+        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
+        if batches.is_empty() && (self.flannel || self.load_balancer) {
+            everyone.describe(&mut draft, context, None);
+        } else {
+            rollout.describe(&mut draft, context, Some(pods));
+        }
+        self.describe(&mut draft, rollout, targets);
+        draft
+    }
+
+    fn describe(&self, draft: &mut Draft, rollout: &Rollout<'_>, targets: &Targets<'_>) {
+        let (pool, repos) = (rollout.pool, &targets.repos);
+        if !targets.nodes.is_empty() {
+            draft.note_rollback("an upgraded node cannot be downgraded");
+        }
         draft.note_rollback(
             "cancelling finishes the nodes in progress; repeat the command to upgrade the rest",
         );
-
-        let summary = &mut draft.summary;
-        let oldest = versions.values().min().unwrap_or(target);
-        let servers = format::count(batches.concat().len(), "server");
-        summary.title = format!(
-            "upgrade {} from v{oldest} to v{target}: {servers}",
-            pool.name
-        );
+        let (summary, target, mut changes) = (&mut draft.summary, &repos.version, Vec::new());
         summary.notes.insert(0, repos.describe());
-        summary.unknown.extend(repos::untested(target));
-        summary
-            .cautions
-            .extend(release::end_of_life(target, context.now, 0));
-        if !rollout.control_planes.is_empty() {
+        if let Some(oldest) = &targets.from {
+            changes.push(format!("from v{oldest} to v{target}"));
+            summary.unknown.extend(repos::untested(target));
+            let end_of_life = pool
+                .repos
+                .releases
+                .end_of_life(target, rollout.context.now, 0);
+            summary.cautions.extend(end_of_life);
+        }
+        if upgrades_control_plane(pool, targets) {
             let removed_apis = if self.allow_removed_apis {
                 "does not check for removed APIs"
             } else {
@@ -160,52 +345,233 @@ impl Upgrade {
             };
             summary.cautions.extend([
                 format!("the run first {removed_apis}, backs up the pool and pulls the images"),
-                "kubeadm also upgrades etcd, CoreDNS and kube-proxy, and renews the certificates; the CNI and other add-ons are not upgraded".to_owned(),
+                "kubeadm also upgrades etcd, CoreDNS and kube-proxy, and renews the certificates; add-ons are not upgraded".to_owned(),
             ]);
         }
-        draft
+        let names = format::list(targets.names(|it| it.containerd), 8);
+        if !names.is_empty() {
+            let version = self.containerd.as_ref();
+            let version = version.map_or_else(
+                || format!("{} or newer", repos.min_containerd()),
+                ToString::to_string,
+            );
+            summary.cautions.push(format!(
+                "containerd.io {version} replaces containerd and runc on {names}; their configuration is kept"
+            ));
+            changes.push(format!("to containerd {version}"));
+        }
+        changes.extend(
+            (!targets.names(|it| it.runc).is_empty()).then(|| "to the newest runc".to_owned()),
+        );
+        if self.load_balancer {
+            changes.push("to the newest HAProxy and keepalived".to_owned());
+            let caution =
+                "the virtual IP moves when keepalived restarts, which ends open API connections";
+            summary.cautions.push(caution.to_owned());
+        }
+        if let Some(new) = &targets.flannel {
+            let [old, new] = [
+                flannel::images(&pool.repos, pool.flannel),
+                flannel::images(new, FlannelRelease::LATEST),
+            ];
+            changes.push(format!("to Flannel {}", flannel::tag(new[0])));
+            summary.cautions.push(format!(
+                "Flannel's pods are replaced without a drain, workers first: {} replace {}",
+                new.join(" and "),
+                old.join(" and ")
+            ));
+        }
+        let servers = if self.flannel {
+            pool.members.len()
+        } else {
+            let is_changed = |it: &&ServerName| {
+                targets.nodes.contains_key(*it) || self.load_balancer && pool.is_control_plane(it)
+            };
+            pool.members.keys().filter(is_changed).count()
+        };
+        let (changes, servers) = (changes.join(", "), format::count(servers, "server"));
+        summary.title = format!("upgrade {} {changes}: {servers}", pool.name);
     }
 
-    fn steps(&self, rollout: &Rollout<'_>, target: &Version, accepted_losses: &str) -> Vec<Step> {
-        let (pool, version) = (rollout.pool, format!("v{target}"));
-        let mut builder = StepBuilder::new(OnFailure::Pause);
-        let mut checks = env::env([("VERSION", version.clone())]);
+    /// Adds the backup, and the checks and downloads that precede the first drain.
+    fn prepare(
+        &self,
+        builder: &mut StepBuilder,
+        rollout: &Rollout<'_>,
+        targets: &Targets<'_>,
+    ) -> Vec<StepId> {
+        let (pool, target) = (rollout.pool, &targets.repos.version);
+        let mut checks = env::env([("VERSION", format!("v{target}"))]);
         if !self.allow_removed_apis {
             checks.extend(env::env([("REMOVED_IN", release::minor(target))]));
         }
-        let backup = if rollout.control_planes.is_empty() {
-            Vec::new()
+        let backup = if upgrades_control_plane(pool, targets) {
+            rollout.check_and_back_up(builder, &checks)
         } else {
-            rollout.check_and_back_up(&mut builder, &checks)
+            Vec::new()
         };
-        let mut prepared = Vec::new();
-        for name in rollout.batches().iter().flatten() {
-            let env = rollout.node_env(name);
-            prepared.push(builder.add(Action::PrepareUpgrade, name, &backup, env));
-        }
+        let mut names = rollout.batches().concat();
+        let others = pool
+            .members
+            .keys()
+            .filter(|it| self.flannel && !targets.nodes.contains_key(*it));
+        names.extend(others.cloned());
+        let images = targets
+            .flannel
+            .as_ref()
+            .map(|it| flannel::images(it, FlannelRelease::LATEST).join(" "));
+        let prepare = |name: &ServerName| {
+            let work = targets.nodes.get(name).copied().unwrap_or_default();
+            let mut variables = self.node_env(rollout, name, work);
+            variables.extend(
+                images
+                    .clone()
+                    .map(|it| ("POOLDECK_FLANNEL_IMAGES".to_owned(), it)),
+            );
+            builder.add(Action::PrepareUpgrade, name, &backup, variables)
+        };
+        names.iter().map(prepare).collect()
+    }
 
+    /// Returns the variables that tell a script what is upgraded on the node.
+    fn node_env(&self, rollout: &Rollout<'_>, name: &ServerName, work: NodeWork) -> Env {
+        let mut variables = rollout.node_env(name);
+        if !work.kubernetes {
+            variables.extend(env::env([("KEEPS_KUBERNETES", "1".to_owned())]));
+        }
+        if work.containerd {
+            let version = self
+                .containerd
+                .as_ref()
+                .map_or_else(|| "default".to_owned(), ToString::to_string);
+            variables.extend(env::env([("CONTAINERD", version)]));
+        }
+        variables
+    }
+
+    /// Adds the steps that drain and upgrade the nodes. Returns the dependencies for whatever follows.
+    fn upgrade_nodes(
+        &self,
+        builder: &mut StepBuilder,
+        rollout: &Rollout<'_>,
+        targets: &Targets<'_>,
+        needs: &[StepId],
+        accepted_losses: &str,
+    ) -> Vec<StepId> {
+        let (pool, version) = (rollout.pool, format!("v{}", targets.repos.version));
         let work = |name: &ServerName| {
-            let control_plane = pool
-                .is_control_plane(name)
-                .then_some(Action::UpgradeControlPlane);
-            let actions = control_plane.into_iter().chain([Action::UpgradeKubelet]);
-            let steps = actions.map(|action| (action, rollout.node_env(name)));
-            steps.chain(rollout.canary_test(name)).collect()
+            let work = targets.nodes[name];
+            let step = |is_needed: bool, action| {
+                is_needed.then(|| (action, self.node_env(rollout, name, work)))
+            };
+            let steps = [
+                step(work.containerd, Action::UpgradeContainerd),
+                work.runc.then(|| upgrade_packages(rollout, name, "runc")),
+                step(
+                    work.kubernetes && pool.is_control_plane(name),
+                    Action::UpgradeControlPlane,
+                ),
+                step(work.kubernetes, Action::UpgradeKubelet),
+                rollout.canary_test(name),
+            ];
+            steps.into_iter().flatten().collect()
         };
         let roll = |builder: &mut StepBuilder, batches, needs: &[_]| {
             builder::roll(builder, pool, batches, needs, accepted_losses, work)
         };
-        let upgraded = roll(&mut builder, &rollout.control_planes, &prepared);
+        let upgraded = roll(builder, &rollout.control_planes, needs);
+        if targets.from.is_none() {
+            return roll(builder, &rollout.workers, &upgraded);
+        }
         // No kubelet may be newer than an API server, even if a control plane was skipped.
-        let verified = rollout.verify(&mut builder, &upgraded, &version, false);
+        let mut verified = rollout.verify(builder, &upgraded, &version, false);
         let changes = &mut builder.policy(verified).on_success;
         changes.push(StateChange::SetVersion(version.clone()));
         if !rollout.workers.is_empty() {
-            let upgraded = roll(&mut builder, &rollout.workers, &[verified]);
-            rollout.verify(&mut builder, &upgraded, &version, true);
+            let upgraded = roll(builder, &rollout.workers, &[verified]);
+            verified = rollout.verify(builder, &upgraded, &version, true);
         }
-        builder.steps
+        vec![verified]
     }
+}
+
+fn upgrades_control_plane(pool: &Pool, targets: &Targets<'_>) -> bool {
+    let names = targets.names(|it| it.kubernetes);
+    names.into_iter().any(|it| pool.is_control_plane(it))
+}
+
+fn upgrade_packages(rollout: &Rollout<'_>, name: &ServerName, packages: &str) -> (Action, Env) {
+    let mut variables = rollout.node_env(name);
+    variables.extend(env::env([("UPGRADE", packages.to_owned())]));
+    (Action::UpgradePackages, variables)
+}
+
+/// Adds the steps that update Flannel's `DaemonSet` without restarting it, replace its pods in
+/// batches, and restore its usual update strategy.
+fn upgrade_flannel(
+    builder: &mut StepBuilder,
+    rollout: &Rollout<'_>,
+    repos: &Repos,
+    needs: &[StepId],
+) {
+    let apply = |builder: &mut StepBuilder, needs: &[StepId], strategy: &str| {
+        let variables = [(flannel::STRATEGY.to_owned(), strategy.to_owned())].into();
+        let step = builder.add(Action::Network, &rollout.coordinator, needs, variables);
+        builder.policy(step).scope = StepScope::Pool;
+        step
+    };
+    let staged = apply(builder, needs, "OnDelete");
+    let work = |name: &ServerName| {
+        let mut steps = vec![(Action::UpgradeFlannel, env::node_name(name))];
+        steps.extend(rollout.canary_test(name).map(|(_, mut variables)| {
+            variables.extend(env::env([("TEST", "flannel".to_owned())]));
+            (Action::VerifyNode, variables)
+        }));
+        steps
+    };
+    let batches = [&rollout.workers[..], &rollout.control_planes[..]].concat();
+    let replaced = builder::roll_in_place(builder, rollout.pool, &batches, &[staged], work);
+    let finished = apply(builder, &replaced, "RollingUpdate");
+    builder.policy(finished).on_success = vec![
+        StateChange::SetRepos(Box::new(repos.clone())),
+        StateChange::SetFlannel(FlannelRelease::LATEST),
+    ];
+}
+
+fn bundles_runc(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let facts = context.observed.facts(name);
+    facts.is_some_and(|it| it.containerd_revision.is_some())
+}
+
+fn may_have_outdated_runc(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let report = context
+        .observed
+        .servers
+        .get(name)
+        .and_then(|it| it.packages.as_ref());
+    let report = report
+        .filter(|it| it.updates.is_ok() && context.now.duration_since(it.at) < MAX_REPORT_AGE);
+    !bundles_runc(context, name)
+        && report.is_none_or(|it| {
+            it.installed
+                .get("runc")
+                .is_some_and(|it| it.candidate != it.version)
+        })
+}
+
+/// Parses the requested Kubernetes version, and checks that every node can be upgraded to it.
+fn kubernetes_target(
+    pool: &Pool,
+    versions: &BTreeMap<&ServerName, Version>,
+    text: &str,
+) -> Result<Version, PlanError> {
+    let target = pool.repos.releases.parse(text)?;
+    pool.repos.releases.require(&target)?;
+    if !target.pre.is_empty() || !target.build.is_empty() {
+        let message = format!("v{target} is not a stable release");
+        return Err(PlanError::invalid(message, "use a version such as 1.37.3"));
+    }
+    check_skew(pool, versions, &target).map(|()| target)
 }
 
 /// Returns the versions of the members that have a Node.
@@ -250,7 +616,7 @@ fn check_skew(
     Ok(())
 }
 
-/// Fails if the server's runtime or cgroup version cannot run the new kubelet.
+/// Fails if the server's cgroup version cannot run the new kubelet.
 fn check_host(
     context: &PlanContext<'_>,
     pool: &Pool,
@@ -261,12 +627,6 @@ fn check_host(
     let Some(facts) = status.and_then(|it| it.facts.as_ref()) else {
         return Ok(());
     };
-    if let Some(installed) = repos.outdated_containerd(facts) {
-        let (version, minimum) = (&repos.version, repos.min_containerd());
-        let reason = format!("Kubernetes v{version} needs containerd {minimum}, not {installed}");
-        let hint = "drain the node and upgrade containerd, or replace the server";
-        return Err(PlanError::cannot("upgrade", name, reason, hint));
-    }
     repos::incompatibility(&repos.version, &pool.repos, facts).map_or(Ok(()), |reason| {
         let hint = format!("then run `pooldeck pool set-sources {}`", pool.name);
         Err(PlanError::cannot("upgrade", name, reason, hint))

@@ -7,7 +7,7 @@ use super::{
     addons::{self, Installation},
     endpoint,
     env::{self, Env},
-    gpus,
+    gates, gpus,
     pods::ANY_WORKLOAD,
     repos::ResolvedRepos,
 };
@@ -118,21 +118,11 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
         removed.push(force_remove(&mut builder, pool, name, &added));
     }
     before_verify.extend(&added);
-    for name in change.outgoing {
-        if !change.lost.contains(name) {
-            removed.extend(remove_worker(
-                &mut builder,
-                pool,
-                name,
-                &added,
-                change.accepted_losses,
-            ));
-        }
-    }
+    removed.extend(remove_workers(&mut builder, change, &added));
     before_verify.extend(&removed);
     verify_pool(&mut builder, change, &before_verify);
     for step in &mut builder.steps {
-        if change.outgoing.contains(&step.target) {
+        if change.outgoing.contains(&step.target) && step.action != Action::Gate {
             step.policy.on_failure = OnFailure::RevertServer;
         }
     }
@@ -203,16 +193,69 @@ pub(crate) fn remove_failed_control_planes(
     needs
 }
 
-/// Adds the removal of a worker, from cordon to release, starting after `after`.
-pub(crate) fn remove_worker(
+/// Adds the removal of the outgoing workers that are not lost, starting after `after`. Returns their last steps.
+///
+/// All are cordoned at once, so that no pod is evicted twice. If the pool has gates, they then leave one at a
+/// time. A node that is NotReady serves nothing and may itself keep a gate closed, so it does not wait.
+fn remove_workers(
+    builder: &mut StepBuilder,
+    change: &MembershipChange<'_>,
+    after: &[StepId],
+) -> Vec<StepId> {
+    let (pool, losses) = (change.pool, change.accepted_losses);
+    let cluster = change.context.observed.pools.get(&pool.name);
+    let is_down = |name: &ServerName| {
+        cluster.is_some_and(|it| it.nodes.get(name.as_str()).is_some_and(|it| !it.ready))
+    };
+    let outgoing = change
+        .outgoing
+        .iter()
+        .filter(|it| !change.lost.contains(it));
+    let (down, mut ready): (Vec<_>, Vec<_>) = outgoing.cloned().partition(is_down);
+    let mut released = Vec::new();
+    for name in &down {
+        released.extend(remove_worker(builder, pool, name, after, losses));
+    }
+    gates::idle_first(change.context, pool, &mut ready);
+    let mut start = after.to_vec();
+    if ready.len() > 1 || !pool.patching.gates.is_empty() {
+        let gate = gates::gate(builder, pool, &ready, after);
+        start.extend(gate.into_iter().filter(|it| !after.contains(it)));
+    }
+    let cordon = |name| builder.add(Action::Cordon, name, &start, env::node(pool, name));
+    let cordons: Vec<_> = ready.iter().map(cordon).collect();
+    let mut previous = None;
+    for (name, cordon) in ready.iter().zip(cordons) {
+        let drained = evict(builder, pool, &[(name, cordon)], previous, losses);
+        released.extend(retire(builder, pool, name, &drained));
+        let deletion = builder
+            .steps
+            .iter()
+            .rfind(|it| it.action == Action::RemoveNode);
+        previous = deletion
+            .filter(|_| pool.patching.has_gates())
+            .map(|it| it.id);
+    }
+    released
+}
+
+/// Adds the removal of a worker that waits for neither gates nor pods, starting after `after`.
+fn remove_worker(
     builder: &mut StepBuilder,
     pool: &Pool,
     name: &ServerName,
     after: &[StepId],
     accepted_losses: &str,
 ) -> Vec<StepId> {
-    let drained = drain(builder, pool, name, after, accepted_losses);
-    retire(builder, pool, name, &[drained])
+    let actions = [
+        (Action::Cordon, env::node(pool, name)),
+        (
+            Action::Drain,
+            env::drain(pool, name, DRAIN_SECONDS, accepted_losses),
+        ),
+    ];
+    let drained = builder.chain(name, after, actions);
+    retire(builder, pool, name, &drained)
 }
 
 /// Adds the steps that turn a drained node into a spare.
@@ -489,7 +532,7 @@ fn await_env(
     env
 }
 
-/// Adds a cordon and a drain, and returns the drain.
+/// Adds a cordon and a drain of a single node, behind the pool's own gates. Returns the drain.
 pub(crate) fn drain(
     builder: &mut StepBuilder,
     pool: &Pool,
@@ -497,13 +540,46 @@ pub(crate) fn drain(
     needs: &[StepId],
     accepted_losses: &str,
 ) -> StepId {
-    let cordon = builder.add(Action::Cordon, name, needs, env::node(pool, name));
-    let env = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
-    builder.add(Action::Drain, name, &[cordon], env)
+    let mut needs = needs.to_vec();
+    if !pool.patching.gates.is_empty() {
+        let gate = gates::gate(builder, pool, std::slice::from_ref(name), &needs);
+        needs.extend(gate);
+    }
+    let cordon = builder.add(Action::Cordon, name, &needs, env::node(pool, name));
+    evict(builder, pool, &[(name, cordon)], None, accepted_losses)[0]
+}
+
+/// Adds a drain for each server of a batch, which is given with its cordon. Returns the drains.
+///
+/// They follow the wait for pods. A gate precedes them if they must also follow the `previous` batch,
+/// or if the pool's own gates may have closed during that wait.
+fn evict(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    batch: &[(&ServerName, StepId)],
+    previous: Option<StepId>,
+    accepted_losses: &str,
+) -> Vec<StepId> {
+    let wait = |&(name, cordon): &_| gates::await_pods(builder, pool, name, cordon);
+    let waits: Vec<_> = batch.iter().map(wait).collect();
+    let (settings, mut gate) = (&pool.patching, Vec::new());
+    if previous.is_some() || !settings.wait_for.is_empty() && !settings.gates.is_empty() {
+        let names: Vec<_> = batch.iter().map(|it| it.0.clone()).collect();
+        let needs: Vec<_> = waits.iter().copied().chain(previous).collect();
+        gate = gates::gate(builder, pool, &names, &needs);
+    }
+    let drain = |(&(name, cordon), wait): (&_, StepId)| {
+        // The cordon is repeated after an external uncordon, and the drain must wait for that.
+        let mut needs = [&[cordon, wait], &gate[..]].concat();
+        needs.dedup();
+        let variables = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
+        builder.add(Action::Drain, name, &needs, variables)
+    };
+    batch.iter().zip(waits).map(drain).collect()
 }
 
 /// Returns the steps of a rolling operation: each server is cordoned, drained, changed by the steps
-/// that `work` returns, and uncordoned. A batch starts when the previous one is complete.
+/// that `work` returns, and uncordoned. A batch starts when the previous one is complete and its gate is open.
 ///
 /// The first failure pauses the run. Cancelling uncordons the current batch and never undoes `work`;
 /// a server on which an irreversible step of `work` has started is finished first, unless it failed.
@@ -529,12 +605,15 @@ pub(crate) fn roll(
 ) -> Vec<StepId> {
     let mut previous_batch = needs.to_vec();
     for batch in batches.iter().filter(|batch| !batch.is_empty()) {
+        let start = gates::gate(builder, pool, batch, &previous_batch);
+        let cordon = |name| {
+            let variables = env::exclusive_cordon(pool, name);
+            (name, builder.add(Action::Cordon, name, &start, variables))
+        };
+        let cordons: Vec<_> = batch.iter().map(cordon).collect();
+        let drains = evict(builder, pool, &cordons, None, accepted_losses);
         let mut uncordons = Vec::new();
-        for name in batch {
-            let cordon_env = env::exclusive_cordon(pool, name);
-            let cordon = builder.add(Action::Cordon, name, &previous_batch, cordon_env);
-            let drain_env = env::drain(pool, name, DRAIN_SECONDS, accepted_losses);
-            let drained = builder.add(Action::Drain, name, &[cordon], drain_env);
+        for (name, drained) in batch.iter().zip(drains) {
             let mut needs = vec![drained];
             for (action, env) in work(name) {
                 let step = builder.add(action, name, &needs, env);
@@ -547,6 +626,21 @@ pub(crate) fn roll(
         previous_batch = uncordons;
     }
     previous_batch
+}
+
+/// Like [`roll`], for `work` that needs no drain.
+pub(crate) fn roll_in_place(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    batches: &[Vec<ServerName>],
+    needs: &[StepId],
+    work: impl Fn(&ServerName) -> Vec<(Action, Env)>,
+) -> Vec<StepId> {
+    batches.iter().fold(needs.to_vec(), |needs, batch| {
+        let start = gates::gate(builder, pool, batch, &needs);
+        let chains = batch.iter().map(|it| builder.chain(it, &start, work(it)));
+        chains.flatten().collect()
+    })
 }
 
 /// Returns the step that removes the cordon set by `run` and ends the maintenance.

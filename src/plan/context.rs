@@ -73,6 +73,22 @@ impl<'a> PlanContext<'a> {
         self.fleet.servers.get(name)?.zone.as_deref()
     }
 
+    /// Returns whether a server has pending OS updates or needs a reboot. `None` if that is unknown,
+    /// or a run may have patched it since it was last observed.
+    pub fn needs_patching(&self, name: &ServerName) -> Option<bool> {
+        let status = self.observed.servers.get(name)?;
+        let released = self
+            .fleet
+            .released_at
+            .get(name)
+            .copied()
+            .filter(|it| *it <= self.now);
+        let report = status.packages.as_ref().filter(|it| it.has_updates());
+        let is_current =
+            released <= status.facts_at && report.is_none_or(|it| released <= Some(it.at));
+        status.needs_patching().filter(|_| is_current)
+    }
+
     /// Returns whether the server is enabled, reachable and not in maintenance.
     pub fn can_change(&self, name: &ServerName) -> bool {
         self.fleet.servers.get(name).is_some_and(|it| it.enabled)

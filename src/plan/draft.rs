@@ -13,9 +13,7 @@ use super::{
     repos::{ResolvedRepos, untested},
     reservation::Reservation,
 };
-use crate::model::{
-    Cni, Fleet, PlanId, Pool, ReadyTimeout, Role, ServerName, addon::Capability, release,
-};
+use crate::model::{Cni, Fleet, PlanId, Pool, ReadyTimeout, Role, ServerName, addon::Capability};
 
 /// A plan without its ID.
 pub(crate) struct Draft<R> {
@@ -177,7 +175,7 @@ impl<R> Draft<R> {
             .notes
             .extend(settings.map(|(name, value)| format!("`{name}`: {value}")));
         summary.unknown.extend(untested(version));
-        summary.cautions.extend(release::end_of_life(
+        summary.cautions.extend(repos.releases().end_of_life(
             version,
             context.now,
             END_OF_LIFE_NOTICE_DAYS,

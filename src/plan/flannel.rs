@@ -6,7 +6,11 @@
 
 use serde_json::{Value, json};
 
+use super::env::{Env, env};
 use crate::model::{FlannelRelease, Pool, Repos};
+
+/// The variable with which an upgrade sets the update strategy. Such a step applies the new images.
+pub(crate) const STRATEGY: &str = "POOLDECK_FLANNEL_STRATEGY";
 
 const NAMESPACE: &str = "kube-flannel";
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
@@ -25,8 +29,32 @@ pub(crate) fn images(repos: &Repos, release: FlannelRelease) -> [&str; 2] {
     ]
 }
 
+/// Returns the tag of an image, or its digest if it has one.
+pub(crate) fn tag(image: &str) -> &str {
+    image.rsplit(':').next().unwrap_or(image)
+}
+
+/// Returns the variables of `network.sh`. `strategy` is the `DaemonSet`'s update strategy.
+pub(crate) fn pool_env(pool: &Pool, strategy: Option<&str>) -> Env {
+    let strategy = strategy.unwrap_or("RollingUpdate");
+    let routing = if pool.repos.flannel_direct_routing {
+        "direct"
+    } else {
+        ""
+    };
+    env([
+        ("MANIFEST", manifest(pool, strategy)),
+        (
+            "FLANNEL_IMAGES",
+            images(&pool.repos, pool.flannel).join(" "),
+        ),
+        ("FLANNEL_ROUTING", routing.to_owned()),
+        ("FLANNEL_STRATEGY", strategy.to_owned()),
+    ])
+}
+
 /// Returns one JSON object per line, with the `DaemonSet` last.
-pub(crate) fn manifest(pool: &Pool) -> String {
+fn manifest(pool: &Pool, strategy: &str) -> String {
     let mut namespace = object("v1", "Namespace", NAMESPACE);
     for mode in ["enforce", "warn", "audit"] {
         namespace["metadata"]["labels"][format!("pod-security.kubernetes.io/{mode}")] =
@@ -49,7 +77,7 @@ pub(crate) fn manifest(pool: &Pool) -> String {
         role,
         binding,
         config(pool),
-        daemon_set(pool),
+        daemon_set(pool, strategy),
     ];
     objects.map(|object| object.to_string()).join("\n")
 }
@@ -87,7 +115,7 @@ fn config(pool: &Pool) -> Value {
     config
 }
 
-fn daemon_set(pool: &Pool) -> Value {
+fn daemon_set(pool: &Pool, strategy: &str) -> Value {
     let images @ [image, plugin_image] = images(&pool.repos, pool.flannel);
     let mount = |name, path| json!({"name": name, "mountPath": path});
     let host_path =
@@ -141,6 +169,7 @@ fn daemon_set(pool: &Pool) -> Value {
     set["metadata"]["annotations"] = json!({"pooldeck/images": images.join(" ")});
     set["spec"] = json!({
         "selector": {"matchLabels": {"app": "flannel"}},
+        "updateStrategy": {"type": strategy},
         "template": {"metadata": {"labels": {"app": "flannel"}}, "spec": pod},
     });
     // flanneld reads its configuration only at startup, and this annotation restarts it.

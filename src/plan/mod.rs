@@ -20,6 +20,7 @@ pub mod env;
 pub mod error;
 pub(crate) mod flannel;
 pub mod format;
+pub mod gates;
 pub(crate) mod gpus;
 pub mod health;
 pub(crate) mod kubeadm;
@@ -87,6 +88,7 @@ pub(crate) fn complete<R: PlanRequest>(
     health::account_for_faults(&mut draft, context)?;
     availability::warn_unavailable(&mut draft, context);
     preflight::add_cautions(&mut draft, context);
+    gates::describe(&mut draft, context);
     if context.site.forwarded_agent {
         let note = "the captain uses a forwarded SSH agent; if you log out, the run waits until an agent is available";
         draft.summary.cautions.push(note.to_owned());

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::StepId;
 use crate::model::{
-    BackupLocation, BackupTarget, Capacity, Endpoint, Pool, Repos, ServerName,
+    BackupLocation, BackupTarget, Capacity, Endpoint, FlannelRelease, Pool, Repos, ServerName,
     addon::{AddonName, Chart, InstalledAddon, Manifest},
 };
 
@@ -38,6 +38,9 @@ pub struct RunPolicy {
     pub decisive: BTreeSet<ServerName>,
     #[serde(skip_serializing_if = "is_default")]
     pub on_cancel: OnCancel,
+    /// The end of the maintenance window. Servers that are not drained by then are skipped.
+    #[serde(skip_serializing_if = "is_default")]
+    pub until: Option<Timestamp>,
     /// What happens when a drain times out.
     pub if_blocked: IfBlocked,
     /// Whether another server could be removed in place of one that cannot be drained.
@@ -184,7 +187,7 @@ pub struct ArchiveSource {
 pub enum StepScope {
     #[default]
     Server,
-    /// The whole pool. The step is listed under its target, a control plane, but runs even if that
+    /// The whole pool. The step is listed under its target, but runs even if that
     /// server is skipped. It waits until skipped and reverted servers have been undone.
     Pool,
 }
@@ -227,6 +230,7 @@ pub enum StateChange {
     /// Sets the pool's Kubernetes version, such as `v1.37.3`.
     SetVersion(String),
     SetRepos(Box<Repos>),
+    SetFlannel(FlannelRelease),
     SetEndpoint(Endpoint),
     /// Sets the desired number of control planes.
     SetControlPlanes(u8),
@@ -242,6 +246,7 @@ impl StateChange {
         match self {
             Self::SetVersion(version) => pool.version.clone_from(version),
             Self::SetRepos(repos) => pool.repos.clone_from(repos),
+            Self::SetFlannel(release) => pool.flannel = *release,
             Self::SetEndpoint(endpoint) => pool.endpoint = endpoint.clone(),
             Self::SetControlPlanes(count) => pool.control_planes = *count,
             Self::ScheduleOnControlPlanes(on) => {

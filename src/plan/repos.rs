@@ -13,7 +13,7 @@ use super::{
 use crate::model::{
     Facts, Repos,
     credentials::REGISTRY_CREDENTIALS,
-    release::{self, DEFAULT_VERSION, Release},
+    release::{self, DEFAULT_VERSION},
     repos::PackageRepo,
 };
 
@@ -97,9 +97,13 @@ impl ResolvedRepos {
         })
     }
 
+    pub const fn releases(&self) -> &release::Releases {
+        &self.repos.releases
+    }
+
     /// Returns the oldest containerd that a joining server may keep.
-    pub fn min_containerd(&self) -> &'static Version {
-        &Release::nearest(&self.version).containerd
+    pub fn min_containerd(&self) -> &Version {
+        &self.repos.releases.nearest(&self.version).containerd
     }
 
     /// Returns the server's containerd version if it has to be replaced.
@@ -123,7 +127,11 @@ impl ResolvedRepos {
             ("CONTAINERD_MIN", self.min_containerd().to_string()),
             (
                 "CONTAINERD_SERIES",
-                Release::nearest(&self.version).containerd_series.clone(),
+                repos
+                    .releases
+                    .nearest(&self.version)
+                    .containerd_series
+                    .clone(),
             ),
             ("IMAGES", self.images.clone()),
             ("MIRRORS", self.mirrors()),

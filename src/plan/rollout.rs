@@ -7,7 +7,7 @@ use super::{
     builder::StepBuilder,
     draft::Draft,
     env::{self, Env},
-    format,
+    format, gates,
     pods::{self, PodImpact},
     removal,
 };
@@ -56,20 +56,37 @@ impl<'a> Rollout<'a> {
             let message = format!("pool \"{}\" has no control plane", pool.name);
             return Err(PlanError::precondition(message, "restore it from a backup"));
         };
-        let targets = |role| -> Vec<ServerName> {
-            let names = pool.with_role(role).map(|(name, _)| name);
-            names.filter(|name| is_target(name)).cloned().collect()
+        let empty = Self {
+            pool,
+            context,
+            control_planes: Vec::new(),
+            workers: Vec::new(),
+            coordinator: coordinator.clone(),
+        };
+        Ok(empty.select(max_unavailable, is_target))
+    }
+
+    /// Returns the order for another set of members. Those with pods that a drain waits for come last.
+    pub fn select(
+        &self,
+        max_unavailable: NonZeroUsize,
+        is_target: impl Fn(&ServerName) -> bool,
+    ) -> Self {
+        let targets = |role| {
+            let names = self.pool.with_role(role).map(|(name, _)| name);
+            let mut names: Vec<_> = names.filter(|name| is_target(name)).cloned().collect();
+            gates::idle_first(self.context, self.pool, &mut names);
+            names
         };
         let (control_planes, workers) = (targets(Role::ControlPlane), targets(Role::Worker));
         let (canary, rest) = workers.split_at(workers.len().min(1));
         let workers = canary.chunks(1).chain(rest.chunks(max_unavailable.get()));
-        Ok(Self {
-            pool,
-            context,
+        Self {
             control_planes: control_planes.chunks(1).map(<[_]>::to_vec).collect(),
             workers: workers.map(<[_]>::to_vec).collect(),
-            coordinator: coordinator.clone(),
-        })
+            coordinator: self.coordinator.clone(),
+            ..*self
+        }
     }
 
     /// Returns the batches of both roles.

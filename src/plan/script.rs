@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::{
     Action, Plan, PlanRequest, RunsOn, Step,
     env::{ALL_NODES, ETCD, env as variables, extra_images, is_exempt, sources, space_separated},
-    flannel,
+    flannel, gates,
 };
 use crate::model::{Epoch, FleetId, Pool, PoolName, Role, RunId, Script, ScriptVerb, ServerName};
 
@@ -103,6 +103,9 @@ pub fn script<R: PlanRequest>(
         let names = names.join(" ");
         script.env.insert("POOLDECK_OVERRIDE".to_owned(), names);
     }
+    if overridden.is_some_and(|keys| keys.contains(&step.override_key())) {
+        script = script.with("POOLDECK_FORCED", &1);
+    }
     script
 }
 
@@ -143,7 +146,10 @@ fn add_pool_env<R: PlanRequest>(
         Action::UpdateSources
         | Action::PrepareUpgrade
         | Action::UpgradeControlPlane
+        | Action::UpgradeContainerd
+        | Action::UpgradeFlannel
         | Action::UpgradeKubelet => plan.target_pool(),
+        Action::Network if step.env.contains_key(flannel::STRATEGY) => plan.target_pool(),
         _ => None,
     };
     let Some(pool) = target.as_ref().or(plan.pool.as_ref()) else {
@@ -177,9 +183,12 @@ fn add_pool_env<R: PlanRequest>(
                 ),
             ])
         }
-        Action::PrepareUpgrade | Action::UpgradeControlPlane | Action::UpgradeKubelet => {
-            sources(pool, &step.target).unwrap_or_default()
-        }
+        Action::PrepareUpgrade
+        | Action::UpgradeContainerd
+        | Action::UpgradePackages
+        | Action::UpgradeControlPlane
+        | Action::UpgradeKubelet => sources(pool, &step.target).unwrap_or_default(),
+        Action::Gate | Action::AwaitPods => gates::pool_env(pool, &plan.summary),
         Action::VerifyRollout if step.env.contains_key(ALL_NODES) => {
             let mut nodes = pool.members.keys().collect::<Vec<_>>();
             // A borrowed spare keeps its version, and so does a node whose drain was skipped.
@@ -188,22 +197,9 @@ fn add_pool_env<R: PlanRequest>(
             });
             variables([("NODES", space_separated(nodes))])
         }
-        Action::Network => variables([
-            ("MANIFEST", flannel::manifest(pool)),
-            (
-                "FLANNEL_IMAGES",
-                flannel::images(&pool.repos, pool.flannel).join(" "),
-            ),
-            (
-                "FLANNEL_ROUTING",
-                if pool.repos.flannel_direct_routing {
-                    "direct"
-                } else {
-                    ""
-                }
-                .to_owned(),
-            ),
-        ]),
+        Action::Network | Action::UpgradeFlannel => {
+            flannel::pool_env(pool, step.env.get(flannel::STRATEGY).map(String::as_str))
+        }
         Action::VerifyPool => {
             let nodes = expected_nodes(pool, step, plan, env);
             let mut added = nodes.clone();

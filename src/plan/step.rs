@@ -39,6 +39,11 @@ impl Step {
         self.action.spec().effect
     }
 
+    /// Returns the key with which an operator ends the wait of a step that holds back a batch.
+    pub fn override_key(&self) -> String {
+        format!("{}:{}", self.action.name(), self.id.0)
+    }
+
     /// Returns whether the step drains its node.
     pub fn evicts(&self) -> bool {
         self.effect() == NodeEffect::Evicts

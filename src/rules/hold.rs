@@ -37,6 +37,7 @@ pub enum JobKind {
     PowerChange,
     ScheduledBackup,
     CertificateApproval,
+    PackageCheck,
     BackupInspection,
     LogCollection,
     StateBackup,
@@ -59,6 +60,7 @@ impl JobKind {
             }
             // A power outage looks like a partition, and powering servers on is how it ends.
             Self::PowerChange => &[Stop, InvalidInventory],
+            Self::PackageCheck => &[StopAll, Partition],
             Self::BackupInspection | Self::LogCollection => &[LowDisk],
             // The first two record the fleet's state, including a stop. The others only read.
             Self::StateBackup

@@ -7,7 +7,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Direction, EventKind, Reply, Run, StepState};
 use crate::{
     model::{ClusterStatus, ServerName, blocked_pod::BlockedPod},
-    plan::{IfBlocked, OnFailure, Step, StepId, format},
+    plan::{Action, IfBlocked, OnFailure, Step, StepId, format},
+    steps::NodeEffect,
 };
 
 /// The latest report from a blocked drain.
@@ -201,17 +202,23 @@ impl Run {
         }
     }
 
-    /// Returns whether the running attempt of a drain should be stopped instead of awaited, because the
-    /// drain was skipped, cancelled or given new instructions.
+    /// Returns whether the running attempt of a drain or a wait should be stopped instead of awaited, because
+    /// it was skipped, cancelled or given new instructions.
     pub fn should_interrupt(&self, step: &Step) -> bool {
-        step.evicts() && (self.step_direction(step) != Direction::Forward || self.is_outdated(step))
+        match step.effect() {
+            NodeEffect::Evicts => {
+                self.step_direction(step) != Direction::Forward || self.is_outdated(step)
+            }
+            NodeEffect::Holds => self.should_end_hold(step),
+            _ => false,
+        }
     }
 
-    /// Returns the servers whose drain has started and is still being attempted.
+    /// Returns the servers whose drain, or the wait before it, has started and is still being attempted.
     pub(super) fn draining(&self) -> impl Iterator<Item = &ServerName> {
         self.progress()
             .filter(|(step, progress)| {
-                step.evicts()
+                (step.evicts() || step.action == Action::AwaitPods)
                     && matches!(
                         progress.state,
                         StepState::Running | StepState::Retrying { .. }

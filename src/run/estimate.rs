@@ -94,7 +94,8 @@ impl StepTimings {
             && run.paused.is_none()
             && run.rollback.is_none()
             && run.waiting.is_empty()
-            && run.blocked_drains().next().is_none();
+            && run.blocked_drains().next().is_none()
+            && run.held_steps().next().is_none();
         if !progressing {
             return None;
         }

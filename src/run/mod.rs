@@ -5,6 +5,7 @@
 pub mod drain;
 pub mod estimate;
 pub mod event;
+mod gate;
 pub mod manual;
 pub mod operator;
 mod policy;
@@ -24,6 +25,7 @@ pub use self::{
     drain::{BlockedDrain, DrainReport},
     estimate::{Estimate, MAX_KUBECTL_STEPS, StepTimings},
     event::{Event, EventKind, Outcome, RollbackCause},
+    gate::HeldStep,
     operator::{AnswerRequest, RecordedAnswer, Reply, ResumePreview},
     policy::{Departure, Direction},
     result::StepResult,
@@ -130,6 +132,8 @@ pub struct StepProgress {
     pub attempt_times: Vec<Timestamp>,
     /// The error of the last finished apply attempt. Kept during a retry and after an undo.
     pub last_error: Option<Diagnostic>,
+    /// The last progress message of the step's script.
+    pub waiting_for: Option<String>,
     /// Whether the step failed permanently. Kept after an undo.
     pub has_failed: bool,
     /// Messages of the retried apply attempts that failed, as opposed to waiting.
@@ -276,6 +280,7 @@ impl Run {
             grace: SignedDuration::ZERO,
             attempt_times: Vec::new(),
             last_error: None,
+            waiting_for: None,
             has_failed: false,
             apply_failures: Vec::new(),
             undo_failures: Vec::new(),
@@ -351,7 +356,7 @@ impl Run {
                 let progress =
                     self.transition(*step, "verified", |state| *state == StepState::Running)?;
                 progress.state = StepState::Verified;
-                progress.last_error = None;
+                (progress.last_error, progress.waiting_for) = (None, None);
                 progress.ended_at = Some(event.at);
             }
             EventKind::Retrying {
@@ -502,6 +507,7 @@ impl Run {
             EventKind::Resumed { .. } => {
                 self.paused = None;
                 self.retry_paused_failures(at);
+                self.repeat_gate(at);
                 self.restart_timeouts(None, at);
             }
             EventKind::RollingBack { by, cause } => {
@@ -756,6 +762,9 @@ impl StepProgress {
             StepState::UndoRetrying { reason, after }
         } else {
             self.apply_failures.extend(failure);
+            if reason.kind == ErrorKind::InProgress {
+                self.waiting_for = Some(reason.message.clone());
+            }
             self.last_error = (reason.kind != ErrorKind::InProgress).then(|| reason.clone());
             StepState::Retrying { reason, after }
         };

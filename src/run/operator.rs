@@ -105,6 +105,13 @@ impl Run {
                 }
                 self.revert_removal(server, by)?
             }
+            Reply::Force(_)
+                if self
+                    .held_step(server)
+                    .is_some_and(|it| it.force() == *reply) =>
+            {
+                Vec::new()
+            }
             Reply::Force(keys) => {
                 self.check_overrides(server, keys)?;
                 Vec::new()

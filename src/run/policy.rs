@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::{
     model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, Quarantine, ServerName},
-    plan::{IfBlocked, OnCancel, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
+    plan::{Action, IfBlocked, OnCancel, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
     steps::{AppliesTo, NodeEffect},
 };
 
@@ -111,6 +111,9 @@ impl Run {
         let message = step_failure(step, reason).message;
         let on_failure = if self.pauses_for_timeout(step, reason) {
             OnFailure::Pause
+        } else if step.action == Action::Gate && self.automation().is_some() {
+            // A paused run would keep auto-heal from repairing the node that closed the gate.
+            OnFailure::RollBack
         } else {
             step.policy.on_failure
         };
@@ -155,7 +158,7 @@ impl Run {
             && self.rollback.is_none()
     }
 
-    /// Returns whether the run has paused because a new node took too long, so that resuming it
+    /// Returns whether the run has paused because a new node or a gate took too long, so that resuming it
     /// means waiting again.
     pub fn has_timed_out(&self) -> bool {
         self.paused_failures()

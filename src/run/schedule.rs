@@ -40,7 +40,9 @@ impl Run {
         let mut targets = BTreeSet::new();
         self.runnable()
             .filter(|(step, job)| {
-                !self.waiting.contains_key(&step.target)
+                let takes_out = matches!(step.effect(), NodeEffect::Cordons | NodeEffect::Evicts);
+                !(takes_out && job.verb == ScriptVerb::Apply && self.is_past_window(now))
+                    && !self.waiting.contains_key(&step.target)
                     && self
                         .progress_of(job.step)
                         .is_some_and(|progress| due(&progress.state))

@@ -32,7 +32,8 @@ impl ClusterApi for Simulator {
     ) -> WatchError {
         let (mut last, mut next_sample) = (None, jiff::Timestamp::MIN);
         loop {
-            let snapshot = self.with(|world| snapshot(world, &control_plane.name, &kubeconfig));
+            let snapshot =
+                self.with(|world| snapshot(world, pool, &control_plane.name, &kubeconfig));
             let Some(snapshot) = snapshot else {
                 self.clock.sleep(WATCH_TIMEOUT).await;
                 return WatchError::Unreachable(format!(
@@ -70,6 +71,7 @@ impl ClusterApi for Simulator {
 /// Returns `None` if the API is unavailable or rejects the kubeconfig.
 fn snapshot(
     world: &mut SimState,
+    pool: &Pool,
     server: &ServerName,
     kubeconfig: &SecretString,
 ) -> Option<ClusterStatus> {
@@ -81,7 +83,15 @@ fn snapshot(
     {
         return None;
     }
-    Some(status(world.clusters.get(&id)?, world.now()))
+    let cluster = world.clusters.get(&id)?;
+    let mut status = status(cluster, world.now());
+    for pod in cluster.awaited_pods(&pool.patching.wait_for) {
+        let node = pod.node.as_ref().and_then(|it| status.nodes.get_mut(it));
+        if let Some(pods) = node.and_then(|it| it.evictable.as_mut()) {
+            Arc::make_mut(pods).awaited.push(pod.name.clone());
+        }
+    }
+    Some(status)
 }
 
 pub(super) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatus {

@@ -14,6 +14,7 @@ use crate::{
         cluster_health::BrokenWebhook,
         devices::GpuVendor,
         etcd::EtcdAlarm,
+        labels::LabelSelector,
         pods::{BudgetStatus, EvictablePods, NamedPod},
         scheduling::{PodTemplate, Selector, Taint, Toleration, Workload},
     },
@@ -109,6 +110,16 @@ pub enum SimCni {
     Other,
 }
 
+/// The ConfigMap in which the last gate recorded its opening.
+#[derive(Debug, Clone)]
+pub struct SimGate {
+    pub run: String,
+    pub step: String,
+    pub opened_at: Timestamp,
+    /// The available pods, by `NAMESPACE/KIND/NAME`.
+    pub available: BTreeMap<String, usize>,
+}
+
 /// The state of one cluster.
 #[derive(Debug, Clone)]
 pub struct SimCluster {
@@ -141,6 +152,9 @@ pub struct SimCluster {
     pub budgets: BTreeMap<String, usize>,
     /// Fault injection: what holds the pods of a workload until an operator forces them.
     pub holds: BTreeMap<String, BlockCause>,
+    pub gate: Option<SimGate>,
+    /// The names of the objects and Jobs that keep a pool's gate closed, and since when.
+    pub closed_gates: BTreeMap<String, Timestamp>,
     /// Drills, by namespace.
     pub drills: BTreeMap<String, SimDrill>,
     /// Join tokens and their expiry.
@@ -182,6 +196,8 @@ impl SimCluster {
             pods: Vec::new(),
             budgets: BTreeMap::new(),
             holds: BTreeMap::new(),
+            gate: None,
+            closed_gates: BTreeMap::new(),
             drills: BTreeMap::new(),
             tokens: BTreeMap::new(),
             stale_tokens: 0,
@@ -477,6 +493,18 @@ impl SimCluster {
             }
         }
         found
+    }
+
+    /// Returns the evictable pods that match any selector. A pod has one label, `app`, with the name
+    /// of its workload.
+    pub fn awaited_pods<'a>(
+        &'a self,
+        selectors: &'a [LabelSelector],
+    ) -> impl Iterator<Item = &'a SimPod> {
+        self.pods.iter().filter(|pod| {
+            let label = |key: &str| pod.workload.rsplit('/').next().filter(|_| key == "app");
+            pod.owner != PodController::Node && selectors.iter().any(|it| it.matches_with(label))
+        })
     }
 
     /// Returns the status of each PDB.

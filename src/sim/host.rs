@@ -82,6 +82,10 @@ pub struct SimDisk {
     pub findings: Vec<PreflightFinding>,
     /// Installed Kubernetes version. Cleanup leaves packages in place.
     pub packages: Option<String>,
+    /// The version of containerd.io, if it has been upgraded.
+    pub containerd: Option<&'static str>,
+    /// The packages with pending updates.
+    pub os_updates: Vec<&'static str>,
     /// Version of the static pods while it is ahead of the packages.
     pub static_pods: Option<String>,
     /// Prewarmed images. Cleanup removes them.

@@ -157,6 +157,7 @@ fn pool(
         env: None,
         protected: true,
         automation: AutomationSettings::default(),
+        patching: crate::model::patching::PatchingSettings::default(),
         backups: None,
         scheduling: PoolScheduling::default(),
         usage_label: None,

@@ -141,7 +141,13 @@ fn network_lines(lines: &mut ProbeWriter, machine: &SimHost) {
 fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     let disk = &machine.disk;
     let version = disk.packages.as_deref().unwrap_or_default();
-    lines.out("containerd", if version.is_empty() { "" } else { "2.3.7" });
+    let containerd = disk
+        .containerd
+        .unwrap_or(super::steps::packages::CONTAINERD_VERSIONS[0]);
+    if let Some((release, revision)) = containerd.split_once('-').filter(|_| !version.is_empty()) {
+        lines.out("containerd", release);
+        lines.out("containerd_revision", revision);
+    }
     lines.out("kubelet", version);
     for image in disk.images.iter().filter(|_| disk.claim.is_none()) {
         lines.out("image", image);

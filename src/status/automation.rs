@@ -35,12 +35,26 @@ pub fn explain(verdict: &Verdict, now: Timestamp) -> String {
 /// Returns labelled lines with the settings and decisions of a pool.
 pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
     let mut fields = Vec::new();
-    for (label, automation) in [
-        ("Auto-heal", Automation::AutoHeal),
-        ("Autoscale", Automation::Autoscale),
-        ("Renew certs", Automation::AutoRenew),
+    let (settings, patching) = (&pool.automation, &pool.patching);
+    for (label, automation, text) in [
+        ("Auto-heal", Automation::AutoHeal, settings.describe_heal()),
+        (
+            "Autoscale",
+            Automation::Autoscale,
+            settings.describe_autoscale(),
+        ),
+        (
+            "Renew certs",
+            Automation::AutoRenew,
+            settings.renew_certs.to_string(),
+        ),
+        (
+            "Auto-patch",
+            Automation::AutoPatch,
+            patching.describe_auto_patch(),
+        ),
     ] {
-        fields.push((label, pool.automation.describe(automation)));
+        fields.push((label, text));
         for decision in decisions(snapshot, now)
             .iter()
             .filter(|it| it.pool == pool.name && it.automation == automation)
@@ -54,6 +68,14 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
                     .map(|hint| ("  Next step", hint)),
             );
         }
+    }
+    fields.push((
+        "OS updates",
+        super::upgrades::summarize_updates(snapshot, pool),
+    ));
+    fields.push(("Gates", patching.describe_gates()));
+    if !patching.wait_for.is_empty() {
+        fields.push(("Wait for", patching.describe_wait()));
     }
     fields.push(("Priority", pool.automation.priority.to_string()));
     fields

@@ -9,6 +9,7 @@ use crate::{
     plan::StepId,
     run::{Event, EventKind, Outcome, RollbackCause, Run, RunActivity, StepProgress, StepState},
     status::{drill, format::elapsed, time_zone},
+    steps::NodeEffect,
 };
 
 /// Formats an event as `12:40:11  s08  drain: started`. Returns `None` if it is not shown.
@@ -131,7 +132,9 @@ impl BriefLog {
             EventKind::Retrying { step, reason, .. } => {
                 let previous = self.retries.insert(*step, reason.message.clone());
                 let is_new = previous.as_ref() != Some(&reason.message);
-                return line(run, event).filter(|_| is_new && reason.kind != ErrorKind::InProgress);
+                let holds = run.plan().step(*step)?.effect() == NodeEffect::Holds;
+                let is_news = is_new && (holds || reason.kind != ErrorKind::InProgress);
+                return line(run, event).filter(|_| is_news);
             }
             EventKind::Undone { .. } | EventKind::Blocked { .. } => return None,
             _ => return line(run, event),

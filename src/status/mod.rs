@@ -27,6 +27,7 @@ pub mod runbook;
 mod runs;
 mod servers;
 pub mod time_zone;
+pub mod upgrades;
 pub mod usage_csv;
 pub mod vms;
 pub mod workloads;

@@ -287,7 +287,7 @@ impl PoolRow {
     }
 }
 
-fn kubelet_versions(pool: &Pool, cluster: Option<&ClusterStatus>) -> Vec<Version> {
+pub(super) fn kubelet_versions(pool: &Pool, cluster: Option<&ClusterStatus>) -> Vec<Version> {
     let nodes = (pool.members.keys()).filter_map(|name| cluster?.nodes.get(name.as_str()));
     let reported: BTreeSet<_> = nodes.map(|node| node.version.as_str()).collect();
     let parse = |text| release::parse_version(text).ok();

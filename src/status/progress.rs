@@ -8,7 +8,7 @@ use super::Health;
 use crate::{
     model::{Diagnostic, ErrorKind, ServerName},
     plan::{Phase, Step, StepId, StepScope},
-    run::{BlockedDrain, Direction, Outcome, Run, StepProgress, StepState},
+    run::{BlockedDrain, Direction, HeldStep, Outcome, Run, StepProgress, StepState},
 };
 
 /// The state of one server in one phase.
@@ -145,9 +145,12 @@ impl RunProgress {
             (!moves, steps.first().map(|(step, _)| step.id))
         });
         let blocked: BTreeMap<_, _> = run.blocked_drains().map(|it| (it.server, it)).collect();
+        let held: Vec<_> = run.held_steps().collect();
         let servers = rows.iter().map(|(name, steps)| {
             let wait = run.waiting.get(*name).filter(|_| run.is_open()).cloned();
             let wait = wait.or_else(|| Some(blocked_error(run, blocked.get(name)?)));
+            let is_running = |it: &&HeldStep<'_>| run.paused.is_none() && it.step.target == **name;
+            let wait = wait.or_else(|| Some(run.explain_hold(held.iter().find(is_running)?)));
             ServerProgress::new(run, name, steps, wait, &phases, now)
         });
         let weight = |(step, _): (&Step, &StepProgress)| u64::from(step.timeout_s.min(600));

@@ -55,6 +55,9 @@ pub fn run_activity(snapshot: &Snapshot, run: &Run) -> String {
         RunActivity::Paused(by) => format!("paused by {by}"),
         RunActivity::Waiting(server) => format!("waiting for {server}"),
         RunActivity::RollingBack | RunActivity::Running => {
+            if let Some(held) = run.held_steps().next() {
+                return held.reason.to_owned();
+            }
             let step = current_step(run).and_then(|id| run.plan().step(id));
             step.map_or_else(String::new, |step| {
                 format!("{} {}", step.action.phase().label(), step.target)

@@ -150,6 +150,9 @@ pub struct ServerRow {
     pub state: ServerState,
     /// The pools that this spare can join without downloading anything.
     pub warm_for: Vec<PoolName>,
+    /// The number of pending OS updates of a pool member. `None` if unknown.
+    pub os_updates: Option<usize>,
+    pub reboot_required: bool,
     /// Probed hardware, or else the hardware recorded when the server joined.
     pub capacity: Option<Capacity>,
     /// Unknown while the server is unreachable.
@@ -263,6 +266,9 @@ impl ServerRow {
             fault,
             state,
             warm_for: warm_for.unwrap_or_default(),
+            os_updates: (observed.filter(|_| member.is_some()))
+                .and_then(|it| Some(it.packages.as_ref()?.updates.as_ref().ok()?.count)),
+            reboot_required: facts.is_some_and(|it| it.reboot_required),
             capacity: facts
                 .map(|facts| facts.capacity)
                 .or(member.map(|member| member.capacity)),
@@ -275,6 +281,11 @@ impl ServerRow {
             maintenance: fleet.maintenance_windows.get(name).cloned(),
             partitioned,
         }
+    }
+
+    /// Summarizes what the server needs: `12`, `12, reboot`, `reboot` or `0`. `None` if unknown.
+    pub fn updates_label(&self) -> Option<String> {
+        super::upgrades::updates_label(self.os_updates, self.reboot_required)
     }
 
     /// Names the pools that a warm spare is warm for.

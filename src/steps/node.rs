@@ -92,6 +92,39 @@ pub(super) const LABEL_NODE: StepSpec = StepSpec {
     )
 };
 
+/// The pool's gate timeout replaces `timeout_s`.
+pub(super) const GATE: StepSpec = StepSpec {
+    description: "Wait until the workloads are available again and the pool's gates are open",
+    label: "at gate",
+    hint: "fix what the gate waits for and resume the run, or skip it with `pooldeck run resolve`",
+    waits_only: true,
+    variables: &["BATCH"],
+    effect: NodeEffect::Holds,
+    ..StepSpec::new(
+        script!("gate"),
+        RunsOn::ControlPlane,
+        Undo::NotNeeded,
+        Phase::Gate,
+    )
+};
+
+/// The pool's wait limit replaces `timeout_s`.
+pub(super) const AWAIT_PODS: StepSpec = StepSpec {
+    description: "Wait for the pods that may finish before the drain",
+    label: "waiting",
+    hint: "check that the pool's Kubernetes API is reachable",
+    waits_only: true,
+    after: &[Action::Cordon],
+    variables: &["NODE"],
+    effect: NodeEffect::Holds,
+    ..StepSpec::new(
+        script!("await-pods"),
+        RunsOn::ControlPlane,
+        Undo::NotNeeded,
+        Phase::Drain,
+    )
+};
+
 pub(super) const CORDON: StepSpec = StepSpec {
     description: "Mark the node unschedulable",
     label: "cordoning",
@@ -113,7 +146,7 @@ pub(super) const DRAIN: StepSpec = StepSpec {
     hint: "check the step's log for what holds the remaining pods",
     // The script gives up first, so that it can report the blocked pods.
     timeout_s: DRAIN_SECONDS + 60,
-    after: &[Action::Cordon],
+    after: &[Action::Cordon, Action::AwaitPods],
     variables: &["NODE", "MACHINE_ID", "DEADLINE"],
     effect: NodeEffect::Evicts,
     ..StepSpec::new(

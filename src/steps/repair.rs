@@ -39,7 +39,7 @@ pub(super) const REJOIN: StepSpec = StepSpec {
 };
 
 pub(super) const VERIFY_NODE: StepSpec = StepSpec {
-    description: "Test pod, Service and DNS traffic from the repaired node",
+    description: "Test pod, Service and DNS traffic from the node",
     phase: Phase::Verify,
     applies_to: AppliesTo::AnyMember,
     ..node::SMOKE_TEST

@@ -20,7 +20,7 @@ pub(super) const CHECK_CONTROL_PLANE: StepSpec = StepSpec {
 };
 
 pub(super) const PREPARE_UPGRADE: StepSpec = StepSpec {
-    description: "Install the new kubeadm and pull the new images",
+    description: "Check that the new packages exist, and download what needs no restart",
     label: "preparing",
     hint: "check that the package repository and the image registry have the new version",
     timeout_s: 1800,
@@ -30,6 +30,49 @@ pub(super) const PREPARE_UPGRADE: StepSpec = StepSpec {
         RunsOn::Target,
         Undo::NotNeeded,
         Phase::Prepare,
+    )
+};
+
+pub(super) const UPGRADE_CONTAINERD: StepSpec = StepSpec {
+    description: "Upgrade containerd and runc, and wait until the node reports the new version",
+    label: "upgrading",
+    hint: "check `journalctl -u containerd` on the server",
+    timeout_s: 1800,
+    after: &[Action::PrepareUpgrade, Action::Drain],
+    variables: &["NODE", "CONTAINERD"],
+    ..StepSpec::new(
+        script!("upgrade-containerd"),
+        RunsOn::Target,
+        Undo::Irreversible,
+        Phase::Update,
+    )
+};
+
+pub(super) const UPGRADE_PACKAGES: StepSpec = StepSpec {
+    description: "Upgrade the distribution's runc, or HAProxy and keepalived",
+    label: "upgrading",
+    hint: "check the package sources on the server, and its apt or dnf log",
+    timeout_s: 1800,
+    variables: &["NODE", "UPGRADE"],
+    ..StepSpec::new(
+        script!("upgrade-packages"),
+        RunsOn::Target,
+        Undo::Irreversible,
+        Phase::Update,
+    )
+};
+
+pub(super) const UPGRADE_FLANNEL: StepSpec = StepSpec {
+    description: "Replace the node's Flannel pod with one of the new version",
+    label: "upgrading",
+    hint: "check `kubectl -n kube-flannel get pods,events`",
+    timeout_s: 600,
+    variables: &["NODE"],
+    ..StepSpec::new(
+        script!("upgrade-flannel"),
+        RunsOn::ControlPlane,
+        Undo::NotNeeded,
+        Phase::Network,
     )
 };
 

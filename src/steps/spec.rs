@@ -102,6 +102,8 @@ pub enum NodeEffect {
     None,
     /// Creates the node. A control plane is not used for kubectl until the step is verified.
     Starts,
+    /// Holds back the steps that follow until a condition is met, and reports what it waits for.
+    Holds,
     /// Marks the node unschedulable. Runs before other ready steps.
     Cordons,
     /// Evicts pods, which a PodDisruptionBudget can block.
@@ -161,11 +163,13 @@ pub enum Phase {
     Ready,
     Test,
     Deploy,
+    Gate,
     Cordon,
     Drain,
     Update,
     Reboot,
     Uncordon,
+    Network,
     Measure,
     Leave,
     Reset,

@@ -151,6 +151,8 @@ pub enum CommandKind {
     ReadBackups(BackupQuery),
     /// Read a pool's logs. Changes nothing. Answered with [`CommandResult::Logs`].
     CollectLogs(LogRequest),
+    /// Ask a pool's members for their pending updates and the versions in its repositories. Changes nothing.
+    CheckPackages(PoolName),
     SetPool(Box<PoolUpdate>),
     /// Set the emergency stop. With `all`, it also pauses open runs.
     Stop {
@@ -196,7 +198,7 @@ impl CommandKind {
     /// a long read for as long as its client waits.
     pub fn lifetime(&self) -> SignedDuration {
         match self {
-            Self::ReadBackups(_) | Self::CollectLogs(_) => self.timeout(),
+            Self::ReadBackups(_) | Self::CollectLogs(_) | Self::CheckPackages(_) => self.timeout(),
             _ => COMMAND_TTL,
         }
     }
@@ -207,6 +209,7 @@ impl CommandKind {
         let until = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
         Some(match self {
             Self::Check(_)
+            | Self::CheckPackages(_)
             | Self::ReadBackups(_)
             | Self::Vm(VmCommand::Refresh)
             | Self::Power {
@@ -281,6 +284,7 @@ impl CommandKind {
             // An archive can have several gigabytes.
             Self::ReadBackups(_) => SignedDuration::from_mins(45),
             Self::CollectLogs(_) => SignedDuration::from_mins(6),
+            Self::CheckPackages(_) => SignedDuration::from_mins(20),
             _ => COMMAND_RESULT_TIMEOUT,
         }
     }

@@ -45,7 +45,7 @@ use crate::{
 pub type Revision = u64;
 
 /// Increment it when tables, keys or JSON records change incompatibly.
-const FORMAT_VERSION: u32 = 10;
+const FORMAT_VERSION: u32 = 11;
 
 /// A value and its revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -253,6 +253,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         AddonsPage::new(name.clone()),
     ));
     actions.extend(forms::for_pool(ctx, pool));
+    actions.push(super::upgrades::action(ctx, pool));
     actions.extend(pool.backups.as_ref().and_then(|backups| {
         let from = backups.target.destination.to_string();
         let fixed = [
@@ -564,10 +565,16 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
         run.blocked_drains()
             .map(|it| it.server)
             .chain(run.waiting.keys())
+            .chain(run.held_steps().map(|it| &it.step.target))
             .next()
     });
     if let Some(drain) = server.and_then(|it| run.blocked_drain(it)) {
         actions.extend(for_blocked_drain(ctx, run, &drain));
+    }
+    if let Some(held) = server.and_then(|it| run.held_step(it)) {
+        let label = crate::status::format::sentence(&held.describe_force());
+        let label = label.trim_end_matches('.').to_owned();
+        actions.push(answer(ctx, run, &held.step.target, label, held.force()).key(Command::Force));
     }
 
     if run.paused.is_some() || run.waiting.keys().any(|it| run.blocked_drain(it).is_none()) {

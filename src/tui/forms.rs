@@ -190,7 +190,13 @@ fn read(mut values: Values, fields: &[Field], texts: &[&str]) -> Result<Values, 
             // An empty field means "unchanged", so an empty value needs a spelling.
             (FieldKind::Value, "\"\"") => vec![String::new()],
             (FieldKind::Value, _) => vec![text.to_owned()],
-            (FieldKind::List, _) => text.split_whitespace().map(str::to_owned).collect(),
+            (FieldKind::List, _) => shlex::split(text).ok_or_else(|| InvalidField {
+                id: Some(field.id.clone()),
+                error: Diagnostic::invalid_input(
+                    "unclosed quote",
+                    "quote each value that has spaces",
+                ),
+            })?,
         };
         values.insert(field.id.clone(), words);
     }

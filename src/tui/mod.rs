@@ -22,6 +22,7 @@ pub mod runtime;
 mod screens;
 pub mod theme;
 mod tokens;
+mod upgrades;
 mod vms;
 pub mod widgets;
 

@@ -412,6 +412,8 @@ async fn attack() {
         pool: HOSTILE_POOL.parse().unwrap(),
         max_unavailable: 1.try_into().unwrap(),
         update_os: false,
+        if_needed: false,
+        in_window: false,
         servers: Vec::new(),
     });
     start(store, reboot).await;

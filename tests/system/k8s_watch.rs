@@ -48,6 +48,7 @@ async fn watch_reports_closed_ssh_connection() {
         env: None,
         protected: true,
         automation: AutomationSettings::default(),
+        patching: pooldeck::model::patching::PatchingSettings::default(),
         backups: None,
         scheduling: PoolScheduling::default(),
         usage_label: None,

@@ -17,6 +17,7 @@ use crate::{
         Observed, Pool, PoolName, PoolUpdate, Role, SizeChange,
         addon::{AddonName, Assignment, Capability, InstalledAddon},
         labels::{LabelSelector, PoolScheduling},
+        patching::PatchingUpdate,
         pool_update::{AutomationUpdate, BackupUpdate},
         release,
     },
@@ -52,6 +53,7 @@ pub enum ChangeKind {
     EnableAddons,
     DisableAddons,
     Automation,
+    Patching,
     Backups,
     Protection,
 }
@@ -122,10 +124,15 @@ impl PoolSpec {
         };
         let pool = fleet.pools.get(name);
         match pool {
-            None => comparison.create(),
+            None => {
+                comparison.create();
+                comparison.patching(None);
+            }
             Some(pool) => {
                 comparison.immutable(pool);
                 comparison.selectors(pool);
+                // Gates must be in effect for the runs that follow.
+                comparison.patching(Some(pool));
                 comparison.schedule_on_control_planes(pool, true);
                 comparison.endpoint(pool);
                 comparison.control_planes(pool);
@@ -582,6 +589,27 @@ impl Comparison<'_> {
                 );
             }
         }
+    }
+
+    fn patching(&mut self, pool: Option<&Pool>) {
+        let Some(patching) = self.spec.patching.clone() else {
+            return;
+        };
+        let old = pool.map(|it| it.patching.clone()).unwrap_or_default();
+        let new = match patching.apply(&old) {
+            Ok(new) => new,
+            Err(error) => return self.reject("patching", error),
+        };
+        let differences = differing_fields("patching", &[&old, &new].map(PatchingUpdate::to));
+        let update = PoolUpdate {
+            patching,
+            ..PoolUpdate::new(self.diff.pool.clone())
+        };
+        self.push(
+            ChangeKind::Patching,
+            differences,
+            Effect::Update(Box::new(update)),
+        );
     }
 
     fn automation(&mut self, pool: Option<&Pool>) {

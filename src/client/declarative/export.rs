@@ -9,7 +9,7 @@ use super::{
 use crate::{
     model::{
         Bytes, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Observed, Pool, Role,
-        pool_update::AutomationUpdate, units::Memory,
+        patching::PatchingUpdate, pool_update::AutomationUpdate, units::Memory,
     },
     plan::control_planes::CONTROL_PLANES,
 };
@@ -92,6 +92,7 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
             max_gpus: Some(pool.automation.max.gpus).filter(|it| *it > 0),
             ..AutomationUpdate::between(None, pool.automation)
         }),
+        patching: Some(PatchingUpdate::to(&pool.patching)),
         backups: Some(pool.backups.as_ref().into()),
         ..PoolSpec::default()
     };

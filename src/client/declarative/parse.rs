@@ -12,8 +12,9 @@ use crate::{
         yaml::{self, YamlKey, YamlNode, YamlValue},
     },
     model::{
-        AutomationSettings, Cni, Diagnostic, FileLocation, addon::AddonCatalog,
-        pool_update::AutomationUpdate, release,
+        AutomationSettings, Cni, Diagnostic, FileLocation, addon::AddonCatalog, gate::Gate,
+        labels::LabelSelector, patching::PatchingUpdate, pool_update::AutomationUpdate, release,
+        window::Window,
     },
     plan::control_planes::CONTROL_PLANES,
 };
@@ -137,6 +138,7 @@ impl Reader {
             automation: self
                 .take(fields, "automation")
                 .map(|it| self.automation(it)),
+            patching: self.take(fields, "patching").map(|it| self.patching(it)),
             backups: self.take(fields, "backups").map(|it| self.backups(it)),
             locations: std::mem::take(&mut self.locations),
         };
@@ -205,6 +207,32 @@ impl Reader {
         // The defaults have no limits, so this finds only contradictions within the file.
         let validated = spec.apply(AutomationSettings::default()).validate();
         self.check(node.at.location(), validated);
+        spec
+    }
+
+    fn patching(&mut self, node: &YamlNode) -> PatchingUpdate {
+        fn texts(all: &[impl ToString]) -> Vec<String> {
+            all.iter().map(ToString::to_string).collect()
+        }
+        let fields = &mut self.fields(node, "patching.");
+        let spec = PatchingUpdate {
+            workload_gate: self.field(fields, "workload_gate", boolean),
+            gates: self
+                .take(fields, "gates")
+                .map(|it| texts(&self.list::<Gate>(it))),
+            gate_timeout: self.field(fields, "gate_timeout", str::parse),
+            wait_for: self
+                .take(fields, "wait_for")
+                .map(|it| texts(&self.list::<LabelSelector>(it))),
+            wait_limit: self.field(fields, "wait_limit", str::parse),
+            window: self.field(fields, "window", |text| match text {
+                "" => Ok(String::new()),
+                _ => text.parse::<Window>().map(String::from),
+            }),
+            auto_patch: self.field(fields, "auto_patch", str::parse),
+            patch_within: self.field(fields, "patch_within", str::parse),
+        };
+        self.finish(fields);
         spec
     }
 

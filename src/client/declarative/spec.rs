@@ -11,6 +11,7 @@ use crate::model::{
     PoolName, Recipient,
     addon::AddonName,
     labels::LabelSelector,
+    patching::PatchingUpdate,
     pool_update::AutomationUpdate,
     units::{Interval, Memory},
 };
@@ -87,6 +88,8 @@ pub struct PoolSpec {
     #[schemars(with = "Option<BTreeMap<String, String>>")]
     pub(super) addons: Option<AddonSpecs>,
     pub(super) automation: Option<AutomationUpdate>,
+    /// Gates, pods that drains wait for, and OS patching.
+    pub(super) patching: Option<PatchingUpdate>,
     pub(super) backups: Option<BackupSpec>,
     /// Where the pool's keys are, by path such as `addons.nfs`. The empty path is the pool itself.
     #[serde(skip)]

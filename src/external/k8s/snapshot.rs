@@ -14,7 +14,7 @@ use super::{
     claims::{Claims, provisions_on_demand, summarize_claim},
     constraints, pdb,
     pdb::CachedPdb,
-    pods::{CachedPod, drain_impact, summarize_daemon_set, summarize_pod},
+    pods::{CachedPod, drain_impact, label_pairs, summarize_daemon_set, summarize_pod},
     requests, system_pods,
     templates::TemplateTable,
     volumes::{CachedVolume, summarize_volume},
@@ -24,6 +24,8 @@ use crate::model::{
     ClusterStatus, NodeStatus, STARTUP_TAINT,
     cluster_health::{Pressure, PressureKind},
     labels::MANAGED_ANNOTATION,
+    packages::leading_version,
+    patching::PatchingSettings,
     scheduling::{self, PodTemplate},
 };
 
@@ -52,6 +54,9 @@ pub(super) fn summarize_node(node: &Node) -> NodeStatus {
         version: info
             .map(|it| short(&it.kubelet_version))
             .unwrap_or_default(),
+        containerd: info.and_then(|it| {
+            leading_version(it.container_runtime_version.strip_prefix("containerd://")?)
+        }),
         machine: info.map(|it| short(&it.machine_id)).unwrap_or_default(),
         allocatable_millicores: max.millicores,
         allocatable_memory: max.memory,
@@ -196,6 +201,7 @@ pub fn from_objects(
             daemon_sets: Some(&cache(objects, summarize_daemon_set)?),
         },
         None,
+        &PatchingSettings::default(),
         observed_at,
     ))
 }
@@ -204,6 +210,7 @@ pub fn from_objects(
 pub(super) fn build_status(
     objects: CachedObjects<'_>,
     warnings: Option<&WarningCache>,
+    settings: &PatchingSettings,
     observed_at: Timestamp,
 ) -> ClusterStatus {
     let CachedObjects {
@@ -270,6 +277,12 @@ pub(super) fn build_status(
         .flat_map(PodTemplate::node_label_keys)
         .collect();
     let mut impact = drain_impact(pods, budgets, volumes, nodes, observed_at);
+    for (name, pod) in pods.iter().filter(|it| it.1.eviction.is_some()) {
+        let label = |key: &str| Some(label_pairs(&pod.labels).find(|it| it.0 == key)?.1);
+        if let Some(node) = pod.node.as_deref().filter(|_| settings.awaits_pod(label)) {
+            impact.entry(node).or_default().awaited.push(name.clone());
+        }
+    }
     for (name, node) in &mut status.nodes {
         node.labels
             .retain(|key, _| label_keys.contains(key.as_str()));
@@ -391,7 +404,12 @@ mod tests {
             claims: None,
             daemon_sets: None,
         };
-        let status = build_status(objects, None, Timestamp::UNIX_EPOCH);
+        let status = build_status(
+            objects,
+            None,
+            &PatchingSettings::default(),
+            Timestamp::UNIX_EPOCH,
+        );
         let s01 = &status.nodes["s01"];
         assert_eq!(
             (s01.pods, s01.requested_millicores, s01.requested_memory),

@@ -304,7 +304,13 @@ mod tests {
             claims: None,
             daemon_sets: Some(&daemon_sets),
         };
-        crate::external::k8s::snapshot::build_status(objects, warnings, NOW.parse().unwrap())
+        let settings = crate::model::patching::PatchingSettings::default();
+        crate::external::k8s::snapshot::build_status(
+            objects,
+            warnings,
+            &settings,
+            NOW.parse().unwrap(),
+        )
     }
 
     #[test]

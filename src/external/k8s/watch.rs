@@ -273,6 +273,7 @@ pub async fn stream_snapshots(
                     daemon_sets: daemon_sets.items(),
                 },
                 Some(&warnings),
+                &pool.patching,
                 observed_at,
             );
             status.addons.clone_from(&addons);

@@ -333,7 +333,7 @@ impl Transport for OpenSsh {
                     ""
                 },
             ),
-            ("SECRET", ""),
+            ("SECRET", secret(script)),
         ];
         let fragments = [shell::PROXIES, shell::EXEC];
         let started = self.start_command(server, 0, &variables, &fragments);

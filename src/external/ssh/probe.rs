@@ -85,6 +85,7 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
         root: values.first("sudo") == "ok",
         resolves_itself: values.first("dns_self") == "ok",
         containerd: values.optional("containerd"),
+        containerd_revision: values.first("containerd_revision").parse().ok(),
         kubelet: values.optional("kubelet"),
         images: values.list("image"),
         listeners: values.list("listener"),

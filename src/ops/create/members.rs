@@ -6,7 +6,7 @@ use semver::Version;
 
 use super::Create;
 use crate::{
-    model::{Capacity, Repos, Role, release},
+    model::{Capacity, Repos, Role},
     plan::{
         NearMatch, PlanContext, PlanError,
         candidates::{Candidate, Exclusion, Survey},
@@ -151,8 +151,10 @@ pub(super) fn place<'a>(
     excluded: &mut Vec<Exclusion>,
 ) -> Result<Placement<'a>, PlanError> {
     let named = request.version.as_ref().or(sources.version.as_ref());
-    let version = repos::parse_version(named.unwrap_or(&context.site.version))?;
-    release::require_supported(&version)?;
+    let version = sources
+        .releases
+        .parse(named.unwrap_or(&context.site.version))?;
+    sources.releases.require(&version)?;
     let repos = ResolvedRepos::of(sources, &version)?;
     let compatible = filter_by_version(request, &version, sources, candidates, excluded)?;
     let picked = |candidate: &Candidate<'_>| request.names(candidate.name());

@@ -399,6 +399,7 @@ fn new_pool(
         env: None,
         protected: true,
         automation: AutomationSettings::default(),
+        patching: crate::model::patching::PatchingSettings::default(),
         backups: None,
         usage_label: None,
         generation: 0,

@@ -4,7 +4,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    model::release::Release,
     model::{FlannelRelease, Repos, addon::AddonDefinition},
     plan::{
         PlanError, env, flannel,
@@ -56,7 +55,10 @@ impl Source {
 /// If `version` is not the default patch release of a supported minor version, such as `1.37`.
 pub fn of_pool(version: &str) -> Result<Vec<Source>, PlanError> {
     let (repos, version) = (Repos::default(), parse_version(version)?);
-    let release = Release::of(&version).filter(|it| it.version == version);
+    let release = repos
+        .releases
+        .of(&version)
+        .filter(|it| it.version == version);
     let release = release.ok_or_else(|| {
         PlanError::invalid(
             format!("the images of Kubernetes v{version} are not known"),

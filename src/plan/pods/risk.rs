@@ -31,7 +31,8 @@ pub(crate) fn removal_risks(status: &ClusterStatus) -> BTreeMap<&str, usize> {
             pods.named
                 .iter()
                 .map(|it| if it.local_volume { OUTAGE_WEIGHT } else { 1 })
-                .sum()
+                .sum::<usize>()
+                + pods.awaited.len()
         });
         (name.as_str(), scheduling + named)
     });

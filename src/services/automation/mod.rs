@@ -1,10 +1,11 @@
-//! Decides when to heal and scale pools and to renew their certificates. Performs no I/O; the captain submits the actions.
+//! Decides when to heal, scale and patch pools and to renew their certificates. Performs no I/O; the captain submits the actions.
 //!
 //! Cooldowns and rate limits are derived from the run history, so they survive a restart. Grace
 //! periods are timed in memory, so they cover only time during which the cluster was observed.
 
 mod certificates;
 mod heal;
+mod patch;
 mod repair;
 mod scale;
 mod scan;
@@ -107,6 +108,17 @@ impl Scanner {
                 server: None,
                 verdict: scan.check(verdict),
             }));
+        }
+        for pool in pools
+            .iter()
+            .filter(|it| it.patching.auto_patch != AutomationMode::Off)
+        {
+            self.decisions.push(Decision {
+                automation: Automation::AutoPatch,
+                pool: pool.name.clone(),
+                server: None,
+                verdict: scan.check(patch::decide(&scan, pool)),
+            });
         }
         self.timers.end_scan();
     }

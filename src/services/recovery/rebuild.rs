@@ -344,6 +344,7 @@ impl<'a> PoolEvidence<'a> {
             env: self.backup.and_then(|backup| backup.env.clone()),
             protected: true,
             automation: AutomationSettings::initial(adopted),
+            patching: crate::model::patching::PatchingSettings::default(),
             backups: None,
             usage_label: None,
             generation: recovery.revision,

@@ -139,5 +139,6 @@ fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
         usage: Some(usage),
         preflight: None,
         discovery: None,
+        packages: None,
     })
 }

@@ -11,12 +11,14 @@ mod drain;
 mod drill;
 mod endpoint;
 mod etcd;
+mod gates;
 mod generic;
 mod host;
 mod kubeadm;
 mod logs;
 mod network;
 mod node;
+pub mod packages;
 pub mod preflight;
 mod recovery;
 mod repair;
@@ -50,6 +52,7 @@ const TIMED_OUT: i32 = 124;
 enum ScriptKind {
     Step(Action),
     ApproveCertificates,
+    CheckPackages,
     CollectLogs,
     DescribePool,
     DiscoverCluster,
@@ -68,6 +71,7 @@ impl ScriptKind {
     fn from_name(name: &str) -> Self {
         match name {
             "approve-certificates" => Self::ApproveCertificates,
+            "check-packages" => Self::CheckPackages,
             "collect-logs" => Self::CollectLogs,
             "describe-pool" => Self::DescribePool,
             "discover-cluster" => Self::DiscoverCluster,
@@ -255,6 +259,7 @@ pub async fn transfer(
                 Ok(Vec::new())
             }
             ScriptKind::Step(Action::InstallAddon | Action::RemoveAddon) => Ok(Vec::new()),
+            ScriptKind::CheckPackages => packages::report(world, call),
             ScriptKind::FetchBackup => backup::kept_archive(world, call),
             _ => Err(call.unsupported()),
         }
@@ -339,6 +344,9 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::AwaitReady => node::is_ready(world, call),
         Action::AwaitGpus => node::has_gpus(world, call),
         Action::LabelNode => node::is_labelled(world, call),
+        Action::Gate => gates::is_open(world, call),
+        Action::AwaitPods => gates::have_pods_finished(world, call),
+        Action::UpgradeContainerd => packages::has_containerd(machine, call),
         Action::Cordon => node::is_cordoned(world, call),
         Action::Uncordon => node::is_uncordoned(world, call),
         Action::Drain => drain::is_drained(world, call),
@@ -423,6 +431,11 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::VerifyClean, Apply) => kubeadm::verify_clean(shell).await,
         (Action::AwaitReady, Apply) => node::await_ready(shell).await,
         (Action::AwaitReady, Undo) | (Action::RemoveNode, Apply) => node::remove(shell).await,
+        (Action::Gate, Apply) => gates::gate(shell).await,
+        (Action::AwaitPods, Apply) => gates::await_pods(shell).await,
+        (Action::UpdateOs, Apply) => packages::update_os(shell).await,
+        (Action::PrepareUpgrade, Apply) => packages::prepare_upgrade(shell).await,
+        (Action::UpgradeContainerd, Apply) => packages::upgrade_containerd(shell).await,
         (Action::Cordon, Apply) => node::cordon(shell).await,
         (Action::Cordon, Undo) => node::undo_cordon(shell).await,
         (Action::Uncordon, Apply) => node::uncordon(shell).await,

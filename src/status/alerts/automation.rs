@@ -17,6 +17,8 @@ pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item 
             (Automation::AutoHeal, DecisionState::Blocked) => AlertKind::HealBlocked,
             (Automation::Autoscale, DecisionState::Proposed) => AlertKind::ScaleProposed,
             (Automation::Autoscale, DecisionState::Blocked) => AlertKind::ScaleBlocked,
+            (Automation::AutoPatch, DecisionState::Proposed) => AlertKind::PatchProposed,
+            (Automation::AutoPatch, DecisionState::Blocked) => AlertKind::PatchBlocked,
             _ => return None,
         };
         let target = decision.server.clone().map_or_else(

@@ -92,6 +92,9 @@ pub enum AlertKind {
     HealBlocked,
     ScaleProposed,
     ScaleBlocked,
+    PatchProposed,
+    PatchBlocked,
+    PatchOverdue,
     MemoryOveruse,
     BelowDesired,
     Certificate,
@@ -153,6 +156,9 @@ impl AlertKind {
             | Self::HealBlocked
             | Self::ScaleProposed
             | Self::ScaleBlocked
+            | Self::PatchProposed
+            | Self::PatchBlocked
+            | Self::PatchOverdue
             | Self::MemoryOveruse
             | Self::BelowDesired
             | Self::Certificate

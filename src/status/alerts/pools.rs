@@ -5,9 +5,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
-        BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role,
+        AutomationMode, BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role,
         health::{FaultKind, PoolHealth},
-        release,
         usage::Utilization,
     },
     ops::Request,
@@ -66,6 +65,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     alerts.extend(super::addons::detect(snapshot, pool, now));
     alerts.extend(certificate(snapshot, pool, now));
     alerts.extend(end_of_life(pool, row, now));
+    alerts.extend(overdue_patches(snapshot, pool, now));
     if pool.backups.is_some() {
         let problem = backups::problem(snapshot, pool, now);
         alerts
@@ -235,9 +235,7 @@ fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
 /// Reports package repositories and keys that `pool set-sources` would change. Preflight checks only
 /// the inventory's keys, so it does not notice when the pool's own have expired.
 fn outdated_sources(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
-    let control_planes = pool.with_role(Role::ControlPlane);
-    let mut servers = control_planes.filter_map(|(name, _)| snapshot.fleet.servers.get(name));
-    let wanted = servers.find(|it| it.enabled)?.repos.package_repos();
+    let wanted = snapshot.fleet.inventory_repos(pool).package_repos();
     let mut pairs = pool.repos.package_repos().into_iter().zip(wanted);
     let (used, _) = pairs.find(|(used, wanted)| used != wanted)?;
     let message = format!(
@@ -248,9 +246,41 @@ fn outdated_sources(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     Some(alert(pool, AlertKind::Sources, message, &hint))
 }
 
+/// Reports members that have needed updates or a reboot for too long. With auto-patch, also reports
+/// those whose updates cannot be listed, because it would never patch them.
+fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
+    let (name, settings) = (&pool.name, &pool.patching);
+    let reports = pool.members.keys().filter_map(|name| {
+        let status = snapshot.observed.servers.get(name)?;
+        Some((name, status.packages.as_ref()?, status.needs_patching()))
+    });
+    let overdue = reports.clone().filter(|(_, report, needs)| {
+        let age = report.needed_since.map(|it| now.duration_since(it));
+        *needs != Some(false) && age >= Some(settings.patch_within)
+    });
+    let names = crate::plan::format::list(overdue.map(|it| it.0), 3);
+    if !names.is_empty() {
+        let limit = format::age(settings.patch_within);
+        let message = format!("OS updates or a reboot have been due for over {limit} on {names}");
+        let hint = format!("run `pooldeck pool reboot {name} --update-os --if-needed`");
+        return Some(alert(pool, AlertKind::PatchOverdue, message, &hint));
+    }
+    let mut failures =
+        reports.filter_map(|(name, report, _)| Some((name, report.updates.as_ref().err()?)));
+    let (server, error) = failures
+        .next()
+        .filter(|_| settings.auto_patch != AutomationMode::Off)?;
+    let message = format!("cannot list the OS updates of {server}: {error}");
+    let hint = format!("fix its package sources, then run `pooldeck pool upgrade {name} --list`");
+    Some(alert(pool, AlertKind::PatchOverdue, message, &hint))
+}
+
 /// Judges the oldest kubelet, because the pool's record does not follow a manual upgrade.
 fn end_of_life(pool: &Pool, row: &PoolRow, now: Timestamp) -> Option<Alert> {
-    let message = release::end_of_life(row.versions.first()?, now, 0)?;
+    let message = pool
+        .repos
+        .releases
+        .end_of_life(row.versions.first()?, now, 0)?;
     let hint = format!(
         "it gets no security fixes; run `pooldeck pool upgrade {} --version VERSION`",
         pool.name

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     ops::Request,
-    plan::Phase,
+    plan::{Action, Phase},
     run::{Outcome, Run, StepState},
     status::{Health, outcome_health},
     store::snapshot::Snapshot,
@@ -70,6 +70,9 @@ fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
         Request::SetEndpoint(_) | Request::Reconfigure(_) => {
             (run.progress()).any(|(_, it)| it.changes && it.state != StepState::Undone)
         }
+        Request::Upgrade(it) if it.flannel => run
+            .progress()
+            .any(|(step, it)| step.action == Action::Network && it.changes),
         Request::Restore(_) => run.halts_on_cancel(),
         _ => false,
     };
@@ -80,6 +83,7 @@ fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
         let other = &later.plan().request;
         let is_repetition = match other {
             Request::Restore(restore) if restore.verify_only => false,
+            Request::Upgrade(it) if !it.flannel => false,
             Request::Destroy(_) => true,
             _ => discriminant(other) == discriminant(request),
         };

@@ -11,7 +11,7 @@ use crate::{
     },
     status::{
         AlertTarget, Health, ResourceTotals, ServerRow, Total, format, hardware, last_failure_on,
-        power::describe_bmc, runbook,
+        power::describe_bmc, runbook, upgrades::describe_updates,
     },
     tui::{
         Subscription,
@@ -273,6 +273,10 @@ fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
     }
     if let Some(facts) = observed.and_then(|it| it.facts.as_ref()) {
         probe_results(ctx, facts, text);
+        let updates = observed
+            .filter(|_| row.pool.is_some())
+            .and_then(|it| describe_updates(it, ctx.now));
+        text.field("OS updates", &updates.unwrap_or_default());
         for (label, value) in hardware::server_fields(Some(server), facts) {
             text.field(label, &value);
         }

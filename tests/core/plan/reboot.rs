@@ -27,6 +27,8 @@ fn reboot(max_unavailable: usize, servers: &[&str]) -> Request {
         pool: pool("web"),
         max_unavailable: max_unavailable.try_into().unwrap(),
         update_os: true,
+        if_needed: false,
+        in_window: false,
         servers: servers.iter().copied().map(name).collect(),
     })
 }

@@ -62,6 +62,8 @@ fn reboot(server: &ServerName) -> Request {
         pool: POOL.parse().unwrap(),
         max_unavailable: NonZeroUsize::MIN,
         update_os: false,
+        if_needed: false,
+        in_window: false,
         servers: vec![server.clone()],
     })
 }

@@ -56,6 +56,8 @@ pub fn reboot(pool: &str, max_unavailable: usize, update_os: bool) -> Request {
         pool: pool.parse().unwrap(),
         max_unavailable: max_unavailable.try_into().unwrap(),
         update_os,
+        if_needed: false,
+        in_window: false,
         servers: Vec::new(),
     })
 }

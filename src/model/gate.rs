@@ -1,0 +1,192 @@
+//! A pool's own conditions for starting the next batch of a rolling or shrinking run.
+
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Diagnostic, labels::LabelSelector, name::is_label};
+
+const MAX_LENGTH: usize = 500;
+
+/// A check in the syntax of `kubectl wait`, or a Job in that of `kubectl create job`:
+///
+/// ```text
+/// TYPE[/NAME] [-n NAMESPACE] [-l SELECTOR] --for condition=TYPE[=STATUS]
+/// TYPE[/NAME] [-n NAMESPACE] [-l SELECTOR] --for jsonpath={PATH}=VALUE    (or !=VALUE)
+/// job --from cronjob/NAME -n NAMESPACE
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Gate {
+    text: String,
+    record: String,
+}
+
+impl Gate {
+    /// Returns the line that `assets/steps/gate.sh` reads, with `-` for an omitted field:
+    /// `is|not NAMESPACE NAME TYPE SELECTOR JSONPATH VALUE`, or `job NAMESPACE CRONJOB`.
+    pub fn record(&self) -> &str {
+        &self.record
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    text.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && text
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || ".-_:".contains(it))
+}
+
+/// Converts the value of `--for` to a comparison, a JSONPath and a value.
+fn parse_condition(text: &str) -> Option<(&'static str, String, &str)> {
+    if let Some(condition) = text.strip_prefix("condition=") {
+        let (kind, status) = condition.split_once('=').unwrap_or((condition, "True"));
+        let path = format!("{{.status.conditions[?(@.type==\"{kind}\")].status}}");
+        let is_valid = kind.split('/').all(is_name) && ["True", "False"].contains(&status);
+        return is_valid.then_some(("is", path, status));
+    }
+    let (path, rest) = text.strip_prefix("jsonpath={.")?.split_once('}')?;
+    let (comparison, value) = match rest.strip_prefix("!=") {
+        Some(value) => ("not", value),
+        None => ("is", rest.strip_prefix('=')?),
+    };
+    (!path.is_empty() && !path.contains('{') && !value.is_empty())
+        .then(|| (comparison, format!("{{.{path}}}"), value))
+}
+
+/// Returns the [record](Gate::record) of a gate, or the reason why it is invalid.
+fn parse(words: &[&str]) -> Result<String, &'static str> {
+    let (resource, mut rest) = words.split_first().ok_or("it is empty")?;
+    let mut options = BTreeMap::new();
+    while let [word, tail @ ..] = rest {
+        let (flag, value);
+        (flag, value, rest) = match (word.split_once('='), tail) {
+            (Some((flag, value)), _) => (flag, value, tail),
+            (None, [value, tail @ ..]) => (*word, *value, tail),
+            (None, []) => return Err("an option lacks its value"),
+        };
+        let flag = match flag {
+            "-n" | "--namespace" => "-n",
+            "-l" | "--selector" => "-l",
+            "--for" | "--from" => flag,
+            _ => return Err("the options are -n, -l, --for and --from"),
+        };
+        if options.insert(flag, value).is_some() {
+            return Err("an option is repeated");
+        }
+    }
+    let namespace = options.remove("-n");
+    if !namespace.is_none_or(is_label) {
+        return Err("the namespace is invalid");
+    }
+    if let Some(from) = options.remove("--from") {
+        let name = from.strip_prefix("cronjob/").filter(|it| is_name(it));
+        let job = (name.zip(namespace)).filter(|_| *resource == "job" && options.is_empty());
+        let (name, namespace) = job.ok_or("write `job --from cronjob/NAME -n NAMESPACE`")?;
+        return Ok(format!("job {namespace} {name}"));
+    }
+    let (kind, name) =
+        (resource.split_once('/')).map_or((*resource, None), |it| (it.0, Some(it.1)));
+    if !is_name(kind) || !name.is_none_or(is_name) {
+        return Err("it must start with TYPE or TYPE/NAME");
+    }
+    let singular = kind.split('.').next().unwrap_or_default().to_lowercase();
+    if singular.trim_end_matches('s') == "secret" {
+        return Err("the run would store and display the Secret's value");
+    }
+    let selector = options.remove("-l");
+    if selector.is_some_and(|it| it.is_empty() || it.parse::<LabelSelector>().is_err()) {
+        return Err("the label selector is invalid");
+    }
+    let (comparison, path, value) = (options.remove("--for").and_then(parse_condition))
+        .ok_or("it needs `--for condition=TYPE[=False]` or `--for jsonpath={.PATH}=VALUE`")?;
+    let [namespace, name, selector] = [namespace, name, selector].map(|it| it.unwrap_or("-"));
+    Ok(format!(
+        "{comparison} {namespace} {name} {kind} {selector} {path} {value}"
+    ))
+}
+
+impl FromStr for Gate {
+    type Err = Diagnostic;
+
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        let words: Vec<_> = text.split_whitespace().collect();
+        let text = words.join(" ");
+        let record = if text.len() > MAX_LENGTH || text.contains(char::is_control) {
+            Err("it is too long, or has control characters")
+        } else {
+            parse(&words)
+        };
+        let record = record.map_err(|reason| {
+            Diagnostic::invalid_input(
+                format!("invalid gate `{}`: {reason}", text.escape_debug()),
+                "write it like the arguments of `kubectl wait`, such as 'deployment/db -n shop --for condition=Available'",
+            )
+        })?;
+        Ok(Self { text, record })
+    }
+}
+
+impl TryFrom<String> for Gate {
+    type Error = Diagnostic;
+
+    fn try_from(text: String) -> Result<Self, Diagnostic> {
+        text.parse()
+    }
+}
+
+impl From<Gate> for String {
+    fn from(gate: Gate) -> Self {
+        gate.text
+    }
+}
+
+impl fmt::Display for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn converts_kubectl_syntax_to_records() {
+        for (text, record) in [
+            (
+                "cephcluster/main -n rook-ceph --for jsonpath={.status.ceph.health}=HEALTH_OK",
+                "is rook-ceph main cephcluster - {.status.ceph.health} HEALTH_OK",
+            ),
+            (
+                "volumes.longhorn.io --for=jsonpath={.status.robustness}!=degraded -l a=b",
+                "not - - volumes.longhorn.io a=b {.status.robustness} degraded",
+            ),
+            (
+                "node --for condition=DiskPressure=False",
+                r#"is - - node - {.status.conditions[?(@.type=="DiskPressure")].status} False"#,
+            ),
+            ("job --from cronjob/check -n shop", "job shop check"),
+        ] {
+            assert_eq!(text.parse::<Gate>().unwrap().record(), record);
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_gates() {
+        for text in [
+            "pod",
+            "--raw=/ --for condition=Ready",
+            "pod --for condition=Ready --kubeconfig /tmp/x",
+            "pod --for condition=Ready=Maybe",
+            "pod --for jsonpath={.a}",
+            "pod --for jsonpath={.a}{.b}=c",
+            "pod -n A --for condition=Ready",
+            "pod,secret --for jsonpath={.data.a}=b",
+            "Secrets.v1./db --for jsonpath={.data.password}=a",
+            "job --from cronjob/check",
+        ] {
+            assert!(text.parse::<Gate>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! What a member's package repositories offer, as reported by `assets/steps/check-packages.sh`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+};
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use semver::Version;
+use serde::{Deserialize, Serialize};
+
+use super::Diagnostic;
+
+/// How many pending updates are stored by name.
+const NAMED_UPDATES: usize = 8;
+/// How many versions of a component are stored.
+const MAX_OFFERS: usize = 40;
+/// The distribution's packages that `pool upgrade` can upgrade.
+pub const DISTRIBUTION_PACKAGES: [&str; 3] = ["runc", "haproxy", "keepalived"];
+
+/// The result of one check of a member's packages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PackageReport {
+    /// When the check started.
+    pub at: Timestamp,
+    /// The updates that `pool reboot --update-os` would install, or why they are unknown.
+    pub updates: Result<OsUpdates, String>,
+    /// Since when every conclusive check has found updates or a required reboot.
+    pub needed_since: Option<Timestamp>,
+    /// Those of [`DISTRIBUTION_PACKAGES`] that are installed.
+    pub installed: BTreeMap<String, InstalledPackage>,
+    /// The versions of kubeadm in the pool's repositories. Only control planes report them.
+    pub kubernetes: BTreeSet<Version>,
+    /// The versions of containerd.io. Only control planes report them.
+    pub containerd: BTreeSet<ContainerdVersion>,
+    /// Why one of the pool's repositories could not be read.
+    pub repository_error: Option<String>,
+}
+
+/// Pending updates from a server's own package sources.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OsUpdates {
+    pub count: usize,
+    /// The first few packages.
+    pub names: Vec<String>,
+}
+
+/// The installed version of a package, and the one that an upgrade would install.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct InstalledPackage {
+    pub version: String,
+    pub candidate: String,
+}
+
+impl PackageReport {
+    /// Returns the report of a check that could not run.
+    pub fn failed(at: Timestamp, reason: &str) -> Self {
+        Self {
+            at,
+            updates: Err(short(reason)),
+            needed_since: None,
+            installed: BTreeMap::new(),
+            kubernetes: BTreeSet::new(),
+            containerd: BTreeSet::new(),
+            repository_error: Some(short(reason)),
+        }
+    }
+
+    /// Parses the script's lines. The size of the result is bounded, whatever the server sends.
+    pub fn parse(output: &str, at: Timestamp) -> Self {
+        let mut report = Self {
+            repository_error: None,
+            ..Self::failed(at, "the check gave no result")
+        };
+        for (key, value) in output.lines().filter_map(|it| it.split_once(' ')) {
+            let words: Vec<_> = value.split(' ').collect();
+            match (key, &words[..]) {
+                ("updates", [count, names @ ..]) => {
+                    let names = names.iter().filter(|it| !it.is_empty()).take(NAMED_UPDATES);
+                    let names = names.map(|it| short(it)).collect();
+                    let updates = count.parse().map(|count| OsUpdates { count, names });
+                    report.updates = updates.map_err(|_| "invalid count".to_owned());
+                }
+                ("updates-error", _) => report.updates = Err(short(value)),
+                ("repository-error", _) => report.repository_error = Some(short(value)),
+                ("installed", [name, version, candidate])
+                    if DISTRIBUTION_PACKAGES.contains(name) =>
+                {
+                    let (version, candidate) = (short(version), short(candidate));
+                    let package = InstalledPackage { version, candidate };
+                    report.installed.insert((*name).to_owned(), package);
+                }
+                ("kubeadm", [version]) => report.kubernetes.extend(leading_version(version)),
+                ("containerd.io", [version]) => report.containerd.extend(version.parse()),
+                _ => (),
+            }
+        }
+        keep_newest(&mut report.kubernetes);
+        keep_newest(&mut report.containerd);
+        report
+    }
+
+    /// Returns whether the check found OS updates.
+    pub fn has_updates(&self) -> bool {
+        self.updates.as_ref().is_ok_and(|it| it.count > 0)
+    }
+
+    /// Sets [`Self::needed_since`], continuing the period of the `previous` report.
+    pub fn continue_from(&mut self, previous: Option<&Self>, reboot_required: bool) {
+        let since = previous.and_then(|it| it.needed_since);
+        self.needed_since = if self.has_updates() || reboot_required {
+            since.or(Some(self.at))
+        } else {
+            since.filter(|_| self.updates.is_err())
+        };
+    }
+}
+
+fn keep_newest<T: Ord>(versions: &mut BTreeSet<T>) {
+    while versions.len() > MAX_OFFERS {
+        versions.pop_first();
+    }
+}
+
+fn short(text: &str) -> String {
+    text.chars()
+        .filter(|it| !it.is_control())
+        .take(200)
+        .collect()
+}
+
+/// Parses the `X.Y.Z` at the start of a package's or runtime's version, such as `v2.3.7~ds1-1`.
+pub fn leading_version(text: &str) -> Option<Version> {
+    let text = text.strip_prefix('v').unwrap_or(text);
+    let numbers = text.split(|it: char| it != '.' && !it.is_ascii_digit());
+    Version::parse(numbers.into_iter().next()?).ok()
+}
+
+/// A containerd release and the revision of its package: `2.3.7-2`. A new revision of containerd.io
+/// usually contains a newer runc.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct ContainerdVersion {
+    pub release: Version,
+    /// `None` is older than any revision.
+    pub revision: Option<u32>,
+}
+
+impl FromStr for ContainerdVersion {
+    type Err = Diagnostic;
+
+    /// Ignores a distribution's suffix after the revision, as in `2.3.7-1~debian.12` or `2.3.7-1.el9`.
+    fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        let parse = || {
+            let (release, revision) = text
+                .split_once('-')
+                .map_or((text, None), |it| (it.0, Some(it.1)));
+            Some(Self {
+                release: Version::parse(release.trim_start_matches('v'))
+                    .ok()
+                    .filter(|it| it.build.is_empty())?,
+                revision: match revision {
+                    Some(text) => Some(text.split(['~', '.']).next()?.parse().ok()?),
+                    None => None,
+                },
+            })
+        };
+        parse().ok_or_else(|| {
+            Diagnostic::invalid_input(
+                format!("invalid containerd version `{}`", text.escape_debug()),
+                "use a version such as 2.3.7, or 2.3.7-2 with the package's revision",
+            )
+        })
+    }
+}
+
+impl TryFrom<String> for ContainerdVersion {
+    type Error = Diagnostic;
+
+    fn try_from(text: String) -> Result<Self, Diagnostic> {
+        text.parse()
+    }
+}
+
+impl From<ContainerdVersion> for String {
+    fn from(version: ContainerdVersion) -> Self {
+        version.to_string()
+    }
+}
+
+impl fmt::Display for ContainerdVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.release)?;
+        self.revision.map_or(Ok(()), |it| write!(f, "-{it}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_versions_of_both_package_formats() {
+        let output = "kubeadm 1.37.4-1.1\nkubeadm 1.37.3-150500.1.1\ncontainerd.io 2.3.7-2~debian.12~bookworm\n\
+            containerd.io 2.3.7-1.el9\ncontainerd.io 2.4.0~rc.1-1\ninstalled runc 1.1.5 1.1.6\ninstalled x 1 2\nupdates 2 a b";
+        let report = PackageReport::parse(output, Timestamp::UNIX_EPOCH);
+        let json = serde_json::json!(report);
+        assert_eq!(json["kubernetes"].to_string(), r#"["1.37.3","1.37.4"]"#);
+        assert_eq!(json["containerd"].to_string(), r#"["2.3.7-1","2.3.7-2"]"#);
+        assert!(report.installed.keys().eq(["runc"]));
+        assert_eq!(report.updates.unwrap().names, ["a", "b"]);
+    }
+
+    #[test]
+    fn failed_check_neither_starts_nor_ends_the_period_of_need() {
+        let (mut previous, mut periods) = (None, Vec::new());
+        let outputs = [
+            "",
+            "updates 1 a",
+            "updates-error 404",
+            "updates 2 a b",
+            "updates 0",
+        ];
+        for (second, output) in (0..).zip(outputs) {
+            let mut report = PackageReport::parse(output, Timestamp::from_second(second).unwrap());
+            report.continue_from(previous.as_ref(), false);
+            periods.push(report.needed_since.map(Timestamp::as_second));
+            previous = Some(report);
+        }
+        assert_eq!(periods, [None, Some(1), Some(1), Some(1), None]);
+    }
+}

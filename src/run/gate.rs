@@ -1,0 +1,119 @@
+//! Steps that hold back a batch, and the end of a run's maintenance window.
+
+use jiff::Timestamp;
+
+use super::{EventKind, Reply, Run, StepState, policy::revert};
+use crate::{
+    model::{Diagnostic, ErrorKind, ServerName},
+    plan::{Action, Step, gates::BATCH},
+    steps::NodeEffect,
+};
+
+/// A gate, or a wait for pods, that has reported what it waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HeldStep<'a> {
+    pub step: &'a Step,
+    /// The script's message, such as `waiting for shop/Deployment/web: 1 of 2 pods available`.
+    pub reason: &'a str,
+}
+
+impl HeldStep<'_> {
+    /// Returns the answer that ends the wait.
+    pub fn force(&self) -> Reply {
+        Reply::Force([self.step.override_key()].into())
+    }
+
+    /// Describes the effect of [`Self::force`] as an imperative.
+    pub fn describe_force(&self) -> String {
+        let server = &self.step.target;
+        match self.step.action {
+            Action::Gate => format!("skip the gate before {server}"),
+            _ => format!("evict the pods on {server} now"),
+        }
+    }
+}
+
+impl Run {
+    /// Returns the steps that wait now, including a gate at which the run has paused.
+    pub fn held_steps(&self) -> impl Iterator<Item = HeldStep<'_>> {
+        self.progress().filter_map(|(step, progress)| {
+            let reason = progress.waiting_for.as_deref()?;
+            let waits = step.effect() == NodeEffect::Holds
+                && progress.state != StepState::Verified
+                && self.is_open()
+                && self.rollback.is_none()
+                && !self.is_unneeded(step);
+            waits.then_some(HeldStep { step, reason })
+        })
+    }
+
+    pub fn held_step(&self, server: &ServerName) -> Option<HeldStep<'_>> {
+        self.held_steps().find(|it| it.step.target == *server)
+    }
+
+    /// Explains a wait, with the command that ends it.
+    pub fn explain_hold(&self, held: &HeldStep<'_>) -> Diagnostic {
+        let (id, server, effect) = (self.id(), &held.step.target, held.describe_force());
+        Diagnostic::new(ErrorKind::InProgress, held.reason).with_hint(format!(
+            "to {effect}, run `pooldeck run resolve {id} {server} force`"
+        ))
+    }
+
+    /// Returns whether every server that the step holds back has been skipped.
+    pub fn is_unneeded(&self, step: &Step) -> bool {
+        let batch = step
+            .env
+            .get(BATCH)
+            .map_or(step.target.as_str(), String::as_str);
+        batch.split(' ').all(|it| self.reverted.contains_key(it))
+    }
+
+    /// Returns whether the running attempt of a gate or a wait for pods should end now.
+    pub(super) fn should_end_hold(&self, step: &Step) -> bool {
+        let started = self
+            .progress_of(step.id)
+            .and_then(|it| it.attempt_times.last());
+        let is_forced = self.answers.iter().any(|it| {
+            matches!(&it.reply, Reply::Force(keys) if keys.contains(&step.override_key()))
+                && started.is_some_and(|at| *at <= it.at)
+        });
+        self.paused.is_some() || self.rollback.is_some() || self.is_unneeded(step) || is_forced
+    }
+
+    /// Schedules an open gate again if its batch has not started, because it may have closed during
+    /// the pause that ends `at`.
+    pub(super) fn repeat_gate(&mut self, at: Timestamp) {
+        let is_open = |(step, it): &(&Step, &super::StepProgress)| {
+            step.action == Action::Gate && it.state == StepState::Verified
+        };
+        let Some(gate) = self.progress().filter(is_open).last().map(|it| it.0.id) else {
+            return;
+        };
+        let mut batch = self.progress().filter(|(it, _)| it.needs.contains(&gate));
+        if self.rollback.is_none() && batch.all(|(_, it)| it.state == StepState::Pending) {
+            drop(batch);
+            let reason = Diagnostic::new(ErrorKind::InProgress, "checking the gate again");
+            self.steps[gate.0 as usize].reopen(reason, at);
+        }
+    }
+
+    /// Returns whether the run's maintenance window has closed.
+    pub fn is_past_window(&self, now: Timestamp) -> bool {
+        self.plan().policy.until.is_some_and(|until| until <= now)
+    }
+
+    /// Returns the events that skip, and uncordon, each server that was not drained before the window closed.
+    pub fn close_window(&self, now: Timestamp) -> Vec<EventKind> {
+        if !self.is_past_window(now) || !self.is_open() || self.rollback.is_some() {
+            return Vec::new();
+        }
+        let undrained = self.progress().filter(|(step, progress)| {
+            step.evicts()
+                && progress.state != StepState::Verified
+                && !self.is_excluded(&step.target)
+        });
+        undrained
+            .map(|(step, _)| revert(&step.target, "the maintenance window closed"))
+            .collect()
+    }
+}

@@ -1,0 +1,75 @@
+//! Models of the scripts that list and upgrade a node's packages.
+
+use super::{ScriptCall, ScriptExit, Shell, generic};
+use crate::{
+    sim::{host::SimHost, simulator::SimState},
+    steps::Action,
+};
+
+/// The versions of containerd.io in the simulated repository. New nodes get the first.
+pub const CONTAINERD_VERSIONS: [&str; 2] = ["2.3.7-1", "2.3.8-1"];
+
+/// Returns the report of `check-packages.sh`. The repository has one newer patch release of Kubernetes.
+pub fn report(world: &SimState, call: &ScriptCall) -> Result<Vec<u8>, ScriptExit> {
+    let host = world.machines.get(&call.server);
+    let disk = &host
+        .ok_or_else(|| ScriptExit::unknown("no such server"))?
+        .disk;
+    let mut lines = Vec::new();
+    if call.env("POOLDECK_CHECK").contains("containerd") {
+        let version = crate::model::release::parse_version(call.env("POOLDECK_VERSION"));
+        lines.extend(
+            version.map(|it| format!("kubeadm {}.{}.{}-1.1", it.major, it.minor, it.patch + 1)),
+        );
+        lines.extend(CONTAINERD_VERSIONS.map(|it| format!("containerd.io {it}")));
+    }
+    lines.push(format!(
+        "updates {} {}",
+        disk.os_updates.len(),
+        disk.os_updates.join(" ")
+    ));
+    Ok(lines.join("\n").into_bytes())
+}
+
+pub async fn update_os(shell: &Shell) -> Result<(), ScriptExit> {
+    generic::run(shell, Action::UpdateOs.spec()).await?;
+    shell.machine(|host| host.disk.os_updates.clear());
+    Ok(())
+}
+
+/// Returns the version that `POOLDECK_CONTAINERD` selects.
+fn selected(call: &ScriptCall) -> Result<&'static str, ScriptExit> {
+    let wanted = call.env("POOLDECK_CONTAINERD");
+    let mut offered = CONTAINERD_VERSIONS.into_iter();
+    offered
+        .rfind(|it| wanted == "default" || it.starts_with(wanted))
+        .ok_or_else(|| {
+            let message = format!("the package repository has no containerd.io {wanted}");
+            ScriptExit::fail(
+                &message,
+                "check `containerd_packages` in `pooldeck_kubernetes`",
+            )
+        })
+}
+
+pub async fn prepare_upgrade(shell: &Shell) -> Result<(), ScriptExit> {
+    selected(&shell.call)?;
+    generic::run(shell, Action::PrepareUpgrade.spec()).await
+}
+
+pub fn has_containerd(host: &SimHost, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let is_upgraded = selected(call).is_ok_and(|it| host.disk.containerd == Some(it));
+    ScriptExit::require(is_upgraded, "containerd is not upgraded")
+}
+
+pub async fn upgrade_containerd(shell: &Shell) -> Result<(), ScriptExit> {
+    let version = selected(&shell.call)?;
+    shell
+        .print_slowly(
+            4_000,
+            &["installing containerd.io", "restarting the kubelet"],
+        )
+        .await;
+    shell.machine(|host| host.disk.containerd = Some(version));
+    Ok(())
+}
