@@ -1,8 +1,12 @@
 name: prometheus
 version: v3.13.5
-description: Prometheus with node-exporter and kube-state-metrics
+description: Prometheus with node-exporter, kube-state-metrics and alert rules
 requires: ['{% if settings.storage_size and not settings.storage_class %}storage{% endif %}']
 settings:
+  alertmanager:
+    description: comma-separated Alertmanager URLs without credentials, such as http://alerts.example.com:9093
+    pattern: "(https?://[A-Za-z0-9.-]+(:[0-9]+)?(/[A-Za-z0-9._~/-]*)?(,|$))*"
+    default: ""
   retention:
     description: how long samples are kept, such as 12h, 15d or 1y
     pattern: "[1-9][0-9]*[hdwy]"
@@ -68,7 +72,19 @@ template: |
     prometheus.yml: |
       global:
         scrape_interval: 30s
+        evaluation_interval: 30s
         external_labels: {cluster: "{{ pool.name }}"}
+      rule_files: [rules.yml]
+      {% if settings.alertmanager %}
+      alerting:
+        alertmanagers:
+          {% for url in settings.alertmanager | split(",") if url %}
+          {% set parts = url | split("/") | list %}
+          - scheme: {{ parts[0] | replace(":", "") }}
+            static_configs: [{targets: [{{ parts[2] | tojson }}]}]
+            path_prefix: {{ ("/" ~ parts[3:] | join("/")) | tojson }}
+          {% endfor %}
+      {% endif %}
       scrape_configs:
         - job_name: prometheus
           static_configs: [{targets: ["localhost:9090"]}]
@@ -95,6 +111,71 @@ template: |
             - {source_labels: [__meta_kubernetes_pod_annotation_prometheus_io_path], regex: "(.+)", target_label: __metrics_path__}
             - {source_labels: [__meta_kubernetes_namespace], target_label: namespace}
             - {source_labels: [__meta_kubernetes_pod_name], target_label: pod}
+    {% raw %}
+    rules.yml: |
+      groups:
+        - name: pool
+          rules:
+            - alert: NodeNotReady
+              expr: kube_node_status_condition{condition="Ready", status="true"} == 0
+              for: 5m
+              labels: {severity: critical}
+              annotations: {summary: "Node {{ $labels.node }} is not ready"}
+            - alert: NodeUnderPressure
+              expr: kube_node_status_condition{condition=~"(Memory|Disk|PID)Pressure", status="true"} == 1
+              for: 2m
+              labels: {severity: warning}
+              annotations: {summary: "Node {{ $labels.node }} has {{ $labels.condition }} and may evict pods"}
+            - alert: NodeMemoryLow
+              expr: node_memory_MemAvailable_bytes / node_memory_MemTotal_bytes < 0.1
+              for: 15m
+              labels: {severity: warning}
+              annotations: {summary: "Node {{ $labels.instance }} has {{ $value | humanizePercentage }} of its memory available"}
+            - alert: NodeDiskAlmostFull
+              expr: node_filesystem_avail_bytes{fstype!~"tmpfs|ramfs"} / node_filesystem_size_bytes < 0.15 and node_filesystem_readonly == 0
+              for: 15m
+              labels: {severity: warning}
+              annotations: {summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} free"}
+            - alert: TargetDown
+              expr: up == 0
+              for: 10m
+              labels: {severity: warning}
+              annotations: {summary: "Prometheus cannot scrape {{ $labels.job }} at {{ $labels.instance }}"}
+            - alert: PodCrashLooping
+              expr: max_over_time(kube_pod_container_status_waiting_reason{reason="CrashLoopBackOff"}[5m]) == 1
+              for: 15m
+              labels: {severity: warning}
+              annotations: {summary: "Container {{ $labels.container }} of {{ $labels.namespace }}/{{ $labels.pod }} keeps crashing"}
+            - alert: PodPending
+              expr: kube_pod_status_phase{phase="Pending"} == 1
+              for: 15m
+              labels: {severity: warning}
+              annotations: {summary: "Pod {{ $labels.namespace }}/{{ $labels.pod }} is Pending"}
+            - alert: DeploymentReplicasMissing
+              expr: kube_deployment_spec_replicas - kube_deployment_status_replicas_available > 0
+              for: 15m
+              labels: {severity: warning}
+              annotations: {summary: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} lacks {{ $value }} of its replicas"}
+            - alert: StatefulSetReplicasMissing
+              expr: kube_statefulset_replicas - kube_statefulset_status_replicas_ready > 0
+              for: 15m
+              labels: {severity: warning}
+              annotations: {summary: "StatefulSet {{ $labels.namespace }}/{{ $labels.statefulset }} lacks {{ $value }} of its replicas"}
+            - alert: DaemonSetPodsMissing
+              expr: kube_daemonset_status_number_unavailable > 0
+              for: 15m
+              labels: {severity: warning}
+              annotations: {summary: "DaemonSet {{ $labels.namespace }}/{{ $labels.daemonset }} lacks {{ $value }} of its pods"}
+            - alert: JobFailed
+              expr: kube_job_failed{condition="true"} == 1
+              labels: {severity: warning}
+              annotations: {summary: "Job {{ $labels.namespace }}/{{ $labels.job_name }} failed"}
+            - alert: VolumeAlmostFull
+              expr: kubelet_volume_stats_available_bytes / kubelet_volume_stats_capacity_bytes < 0.1 and kubelet_volume_stats_used_bytes > 0
+              for: 5m
+              labels: {severity: warning}
+              annotations: {summary: "PersistentVolumeClaim {{ $labels.namespace }}/{{ $labels.persistentvolumeclaim }} has {{ $value | humanizePercentage }} free"}
+    {% endraw %}
   {% if settings.storage_size %}
   ---
   apiVersion: v1
@@ -126,8 +207,10 @@ template: |
     template:
       metadata:
         labels: {app.kubernetes.io/name: prometheus}
-        # Restarts the pod when an upgrade changes the configuration.
-        annotations: {pooldeck/definition: "{{ digest }}"}
+        # Restarts the pod when an upgrade or a setting changes the configuration.
+        annotations:
+          pooldeck/definition: "{{ digest }}"
+          pooldeck/settings: {{ settings | tojson | tojson }}
       spec:
         serviceAccountName: prometheus
         securityContext:

@@ -16,6 +16,7 @@ static BUILT_IN: LazyLock<Vec<AddonDefinition>> = LazyLock::new(|| {
         include_str!("../../../assets/addons/local-path.yaml"),
         include_str!("../../../assets/addons/metrics-server.yaml"),
         include_str!("../../../assets/addons/prometheus.yaml"),
+        include_str!("../../../assets/addons/logs.yaml"),
         include_str!("../../../assets/addons/network-policy.yaml"),
         include_str!("../../../assets/addons/nvidia-device-plugin.yaml"),
         include_str!("../../../assets/addons/calico.yaml"),
