@@ -3,20 +3,21 @@
 
 import json
 import pathlib
+import re
 import unittest
 
 import yaml
 
 from harness.lab import IMAGES, LAB_SOURCE, Scenario, eventually, run
 
-PLANE, WORKER = "s01", "s02"
+PLANE, WORKER = "s01", "s90"  # Debian 12 and 13, whose journalctl differs
 HOST = IMAGES.split(":")[0]
 ENDPOINT, TOKEN = f"https://{HOST}:4318/v1/logs", "swordfish"
 ALERTMANAGERS = {9093: "", 9095: "/site/alerts"}  # port and path prefix
 
 
 class Observability(Scenario):
-    servers = 2
+    servers, named_servers = 1, (WORKER,)
 
     def kubectl(self, command: str, *args, **options) -> str:
         return self.lab.kubectl(PLANE, *command.split(), *args, **options)
@@ -118,19 +119,33 @@ class Observability(Scenario):
         self.assertEqual(self.received("Started kubelet", service_name="kubelet", k8s_node_name=WORKER), kubelet_start)
         self.assertEqual(self.received(k8s_namespace_name="log-collector"), [])
 
-    def test_5_sources_can_be_turned_off(self):
+    def test_5_shipping_resumes_after_a_reboot(self):
+        started = lambda: self.received("Started kubelet", service_name="kubelet", k8s_node_name=WORKER)
+        before = len(started())
+        self.lab.ctl("off", WORKER)
+        self.lab.ctl("on", WORKER)
+        eventually("the new boot's journal arrives", lambda: len(started()) > before, 180, 3)
+        self.print_line("rebooted")
+        self.await_record("hello from rebooted", k8s_pod_name="rebooted")
+
+    def test_6_sources_can_be_turned_off(self):
         self.change("addon", "enable", "web", "logs", "--set=kubelet=false", "--set=audit=false")
         self.print_line("quiet")
         self.await_record("hello from quiet", k8s_pod_name="quiet")
         self.assertEqual([it for source in ("kubelet", "kube-apiserver-audit") for it in self.received("quiet", service_name=source)], [])
 
-    def test_6_rules_pass_their_unit_tests(self):
+    def test_7_rules_pass_their_unit_tests_and_use_real_metrics(self):
         rules = self.kubectl(r"-n monitoring get configmap prometheus -o jsonpath={.data.rules\.yml}")
         (self.lab.work / "rules.yml").write_text(rules)
         run("cp", LAB_SOURCE / "addons/prometheus/rules-test.yaml", self.lab.work)
         run(self.extract("prometheus") / "promtool", "test", "rules", self.lab.work / "rules-test.yaml")
+        # These exist only with a StatefulSet, a CSI volume, a waiting container or a Job.
+        absent = ("kube_statefulset_", "kubelet_volume_", "kube_pod_container_status_waiting_", "kube_job_")
+        used = {it for it in re.findall(r"\b(?:kube|kubelet|node)_\w+", rules) if not it.startswith(absent)}
+        path = "/api/v1/namespaces/monitoring/services/prometheus:9090/proxy/api/v1/label/__name__/values"
+        eventually(f"Prometheus has {used}", lambda: used <= {*json.loads(self.kubectl("get --raw", path))["data"]}, 120, 3)
 
-    def test_7_failed_job_fires_into_every_alertmanager(self):
+    def test_8_failed_job_fires_into_every_alertmanager(self):
         program, config = self.extract("prometheus-alertmanager") / "prometheus-alertmanager", self.lab.work / "alertmanager.yaml"
         config.write_text("{route: {receiver: none}, receivers: [{name: none}]}")
         urls = [f"http://{HOST}:{port}{prefix}" for port, prefix in ALERTMANAGERS.items()]
@@ -146,7 +161,7 @@ class Observability(Scenario):
             [alert] = eventually(f"{url} has the alert", alerts, 180, 3)
             self.assertEqual((alert["labels"]["cluster"], alert["annotations"]["summary"]), ("web", "Job default/report failed"))
 
-    def test_8_destroy_removes_the_queue(self):
+    def test_9_destroy_removes_the_queue(self):
         self.change("pool", "destroy", "web")
         for server in (PLANE, WORKER):
             self.assertEqual(self.lab.leftovers(server), [])
