@@ -3,6 +3,7 @@
 #
 # POOLDECK_DRILL_NODE is rebooted later, and has one of the two replicas. POOLDECK_NODE has the other replica and the
 # generator, and takes the evicted replica. The generator stops by itself after POOLDECK_LOAD_SECONDS.
+# POOLDECK_URL replaces the sample service. The planner allows no character in it that is special in YAML or a pod's command.
 #
 # Facts: the official httpd image has `httpd` and `ab` in PATH and its files in /usr/local/apache2. With
 # `nodeTaintsPolicy: Honor`, a cordoned node does not count as a topology domain. `matchFields` accepts one value per term.
@@ -12,16 +13,20 @@ check() {
     else
         found=$(k get namespace "$(drill_namespace)" --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/drill-started}' 2>&1) || inconclusive "$found"
     fi
-    [ -n "$found" ] || unsatisfied 'the sample service is not under load'
+    [ -n "$found" ] || unsatisfied 'the service is not under load'
 }
 
 apply() {
-    say "deploying the sample service on $POOLDECK_DRILL_NODE and $POOLDECK_NODE"
-    create service_objects
-    expect replicas_are_ready 'the sample service did not start' 'check that both nodes have room for it and can pull `drill_image`'
+    create shared_objects
+    if [ -z "${POOLDECK_URL:-}" ]; then
+        say "deploying the sample service on $POOLDECK_DRILL_NODE and $POOLDECK_NODE"
+        create service_objects
+        expect replicas_are_ready 'the sample service did not start' 'check that both nodes have room for it and can pull `drill_image`'
+    fi
     say "starting the load generator on $POOLDECK_NODE"
     create generator_pod
-    expect load_succeeds 'the sample service does not answer reliably' 'check cluster DNS, kube-proxy and NetworkPolicies; nothing was rebooted'
+    expect load_succeeds "${POOLDECK_URL:-the sample service} does not answer reliably" \
+        'check the service, cluster DNS, kube-proxy and NetworkPolicies; no server was interrupted'
     k_write 'record the start of the drill' annotate namespace "$(drill_namespace)" --overwrite pooldeck/drill-started=true
 }
 
@@ -50,7 +55,7 @@ replicas_are_ready() {
     nodes=$(k_drill get pods -l app=sample -o 'jsonpath={range .items[*]}{.spec.nodeName} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}') &&
         say "$nodes" | grep -qxF "$POOLDECK_DRILL_NODE True" && say "$nodes" | grep -qxF "$POOLDECK_NODE True"
 }
-load_succeeds() { [ "$(k_drill logs load --tail=5 2>/dev/null | grep -cE '^window [0-9]+ [0-9]+ 0( |$)')" = 5 ]; }
+load_succeeds() { [ "$(k_drill logs load --tail=5 2>/dev/null | grep -cE '^window [0-9]+ [1-9][0-9]* 0( |$)')" = 5 ]; }
 
 httpd_conf() {
     cat <<'EOT'
@@ -69,39 +74,56 @@ DocumentRoot /usr/local/apache2/htdocs
 EOT
 }
 
-# Prints the generator, which takes a URL and a number of seconds. It logs one line per second for
-# measure-drill.sh: `window SECOND SUCCEEDED FAILED MILLISECONDS...`.
+# Prints the generator, which takes a URL, a number of seconds, a rate and a concurrency. It logs one line per second for
+# measure-drill.sh: `window SECOND SUCCEEDED FAILED MILLISECONDS:COUNT...`. Any 2xx or 3xx status is a success.
 #
-# Windows run in the background, so a slow service does not lower the request rate. ab exits at the first connection
-# error without its statistics, so responses are counted from its log, and it is restarted for the remaining requests.
-# Requests that could not be sent within three seconds count as failed.
+# Windows run in the background, so a slow one does not delay the next. A window stops sending after three seconds.
+# ab exits at the first connection error without its statistics, so responses are counted from its log, and it is
+# restarted for the remaining requests. It exits with 119 (APR_TIMEUP) when all open connections have timed out.
+# Until its first response, it has only one.
 generator_script() {
     cat <<'EOT'
-url=$1 requests=20
-now() { read -r up _ </proc/uptime && echo "${up%.*}"; }
+url=$1 seconds=$2 rate=$3 concurrency=$4
+# Hundredths of a second since boot. The leading 1 keeps 08 from being read as octal.
+now() { read -r up _ </proc/uptime && echo $((${up%.*} * 100 + 1${up#*.} - 100)); }
+# send COUNT CONCURRENCY FILE: prints the numbers of successful and failed requests.
+send() {
+    { timeout 6 ab -v 3 -s 2 -t 3 -n "$1" -c "$2" -g "$3" "$url" 2>/dev/null; printf '\nexit %s\n' "$?"; } | awk -v count="$1" -v open="$2" '
+        /^LOG: Response code = 2|^WARNING: Response code not 2xx \(3/ { good++; next }
+        /^WARNING: Response code not 2xx/ { bad++ }
+        /^Complete requests:/ { complete = $3 }
+        { code = $2 }
+        END {
+            failed = code == 0 ? complete - good : bad + (code == 119 && good + bad ? open : 1)
+            if (failed > count - good) failed = count - good
+            print good + 0, (failed > 0 ? failed : 0)
+        }'
+}
 window() {
-    left=$requests succeeded=0 latencies= times=${TMPDIR:-/tmp}/window.$1 limit=$(($(now) + 3))
-    while [ "$left" -gt 0 ] && [ "$(now)" -lt "$limit" ]; do
-        if log=$(timeout 5 ab -v 3 -s 2 -n "$left" -g "$times" "$url" 2>&1); then finished=yes; else finished=; fi
-        count=$(echo "$log" | grep -c '^LOG: Response code = 200')
-        succeeded=$((succeeded + count)) left=$((left - count - 1))
-        [ -z "$finished" ] || { latencies=$(awk -F '\t' 'NR > 1 { printf " %d", $5 }' "$times"); break; }
+    left=$rate succeeded=0 failed=0 latencies= times=${TMPDIR:-/tmp}/window.$1 limit=$(($(now) + 300))
+    # ab writes the file only if it did not abort.
+    while [ "$left" -gt 0 ] && [ "$(now)" -lt "$limit" ] && [ ! -e "$times" ]; do
+        counts=$(send "$left" $((left < concurrency ? left : concurrency)) "$times")
+        succeeded=$((succeeded + ${counts% *})) failed=$((failed + ${counts#* }))
+        left=$((rate - succeeded - failed))
     done
+    [ ! -e "$times" ] || latencies=$(awk -F '\t' 'NR > 1 { n[$5]++ } END { for (ms in n) printf " %d:%d", ms, n[ms] }' "$times")
     rm -f "$times"
-    echo "window $2 $succeeded $((requests - succeeded))$latencies"
+    echo "window $1 $succeeded $failed$latencies"
 }
 # kube-proxy needs a moment for a new Service. That must not count against the drill.
 started=$(now)
 until log=$(timeout 5 ab -s 2 -n 1 "$url" 2>&1); do
     echo "$log" | tail -n 1
-    [ $(($(now) - started)) -lt 90 ] || exit 1
+    [ $(($(now) - started)) -lt 9000 ] || exit 1
     sleep 1
 done
-started=$(now) number=0
-while second=$(($(now) - started)) && [ "$second" -lt "$2" ]; do
-    number=$((number + 1))
-    window "$number" "$second" &
-    sleep 1
+started=$(now) second=0
+while [ "$second" -lt "$seconds" ]; do
+    window "$second" &
+    second=$((second + 1))
+    delay=$((started + second * 100 - $(now)))
+    [ "$delay" -le 0 ] || sleep "$((delay / 100)).$((delay / 10 % 10))$((delay % 10))"
 done
 wait
 EOT
@@ -115,8 +137,7 @@ container_defaults="image: \"${POOLDECK_DRILL_IMAGE:-}\", imagePullPolicy: IfNot
   securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}"
 on_node() { say "{matchFields: [{key: metadata.name, operator: In, values: [\"$1\"]}]}"; }
 
-# The preStop delay lets kube-proxy remove an evicted replica first, so errors point to the cluster and not to the sample.
-service_objects() {
+shared_objects() {
     cat <<EOT
 apiVersion: v1
 kind: Namespace
@@ -132,7 +153,12 @@ data:
 $(httpd_conf | sed 's/^/    /')
   load.sh: |
 $(generator_script | sed 's/^/    /')
----
+EOT
+}
+
+# The preStop delay lets kube-proxy remove an evicted replica first, so errors point to the cluster and not to the sample.
+service_objects() {
+    cat <<EOT
 apiVersion: v1
 kind: Service
 metadata: {name: sample, namespace: $(drill_namespace)}
@@ -160,6 +186,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: load, namespace: $(drill_namespace)}
 spec: {nodeName: "$POOLDECK_NODE", restartPolicy: Never, terminationGracePeriodSeconds: 1, $pod_defaults,
-  containers: [{name: ab, command: [sh, /drill/load.sh, "http://sample/index.html", "$POOLDECK_LOAD_SECONDS"], $container_defaults}]}
+  containers: [{name: ab, command: [sh, /drill/load.sh, "${POOLDECK_URL:-http://sample/index.html}",
+    "$POOLDECK_LOAD_SECONDS", "$POOLDECK_RATE", "$POOLDECK_CONCURRENCY"], $container_defaults}]}
 EOT
 }

@@ -431,12 +431,14 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             _ => None,
         });
         starting.is_none_or(|starting| {
-            let ready = run.ready(now);
-            self.state
-                .conditions()
-                .hold(JobKind::of_step(run))
-                .is_none()
-                && ready.iter().any(|job| (job.step, job.verb) == starting)
+            let is_held = |kind| self.state.conditions().hold(kind).is_some();
+            let step = run.plan().step(starting.0);
+            let cuts_power = step.is_some_and(|it| it.policy.power_off_s.is_some());
+            !is_held(JobKind::of_step(run))
+                && run.ready(now).iter().any(|job| {
+                    (job.step, job.verb) == starting
+                        && !(cuts_power && job.attempt == 1 && is_held(JobKind::PowerChange))
+                })
         })
     }
 

@@ -17,13 +17,14 @@ use tokio::{
 use super::{
     channel::{ControllerInput, StepReporter},
     options::{Clock, ControllerOptions},
+    power_cut::PowerCut,
     retention,
     state::ControllerState,
     step_task::StepTask,
     transfer,
 };
 use crate::{
-    external::{download::Downloader, ssh::Transport},
+    external::{download::Downloader, power::BmcConnector, ssh::Transport},
     model::{
         RunId, Script, ScriptVerb, Server, ServerName,
         control_plane::ControlPlaneStatus,
@@ -44,6 +45,7 @@ pub struct Engine<T> {
     running: BTreeMap<(RunId, StepId), watch::Sender<bool>>,
     clock: Clock,
     downloader: Arc<dyn Downloader>,
+    bmcs: Arc<dyn BmcConnector>,
     unreachable_timeout: Duration,
     journal_limit: usize,
     last_scan: Option<CompletedScan>,
@@ -64,6 +66,7 @@ impl<T: Transport> Engine<T> {
             running: BTreeMap::new(),
             clock: Arc::clone(&options.clock),
             downloader: Arc::clone(&options.downloader),
+            bmcs: Arc::clone(&options.bmcs),
             unreachable_timeout: options.unreachable_timeout,
             journal_limit: options.retention.journal,
             last_scan: None,
@@ -334,8 +337,12 @@ impl<T: Transport> Engine<T> {
                 Some(Transfer::Load(source)) => transfer::holder(state, &source.location),
                 _ => None,
             },
+            power_cut: PowerCut::new(&self.bmcs, state, &step, &progress, now)
+                .filter(|_| job.attempt == 1),
             quorum_check: (run.plan().pool.as_ref())
                 .filter(|_| step.policy.requires_quorum)
+                // After its power cut, the member is down already.
+                .filter(|_| step.policy.power_off_s.is_none() || job.attempt == 1)
                 .map(|pool| {
                     (
                         pool.clone(),

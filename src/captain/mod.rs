@@ -25,6 +25,7 @@ mod manual_upload;
 pub mod options;
 mod partition;
 mod power;
+mod power_cut;
 mod prober;
 mod reconcile;
 mod retention;

@@ -21,12 +21,14 @@ use super::{
     channel::{Aborted, StepReporter},
     inspections,
     options::Clock,
+    power_cut::PowerCut,
     state::ControllerState,
     transfer,
 };
 use crate::{
     external::{
         download::Downloader,
+        power::BmcSession,
         ssh::{
             OutputTail, ScriptOutput, Transport, TransportError, UnitName, UnitState, probe,
             secrets, unit_name,
@@ -34,6 +36,7 @@ use crate::{
     },
     model::{
         ConnectErrorKind, Diagnostic, ErrorKind, Pool, Script, ScriptVerb, Server, ServerName,
+        power::PowerAction,
         script::exit,
         script_output::{self, RecordTag, diagnose},
     },
@@ -84,6 +87,8 @@ pub struct StepTask<T> {
     /// Set if the step loads a backup that a server keeps.
     pub backup_holder: Option<transfer::Holder>,
     pub downloader: Arc<dyn Downloader>,
+    /// Set if this attempt cuts the target's power.
+    pub power_cut: Option<PowerCut>,
     /// Set if the step stops an etcd member: the pool, and the script that inspects its control plane.
     pub quorum_check: Option<(Pool, Script)>,
     pub env: RunEnv,
@@ -146,6 +151,7 @@ impl<T: Transport> StepTask<T> {
 
     async fn apply(&mut self) -> Result<(), Aborted> {
         let step = self.step.id;
+        let mut bmc = None;
         if !self.resumed {
             let first = self.job.attempt == 1;
             let outcome = match self.initial_check().await? {
@@ -162,6 +168,10 @@ impl<T: Transport> StepTask<T> {
                 }
             };
             let changes = matches!(outcome, CheckOutcome::Unsatisfied(_));
+            bmc = match self.verify_power_cut(changes).await {
+                Ok(bmc) => bmc,
+                Err(event) => return self.reporter.record(vec![event]).await,
+            };
             let started = EventKind::Started {
                 step,
                 attempt: self.job.attempt,
@@ -178,6 +188,9 @@ impl<T: Transport> StepTask<T> {
             if let Err(reason) = self.transfer().await {
                 return self.reporter.record(vec![self.retry_or_fail(reason)]).await;
             }
+        }
+        if let Err(event) = self.cut_power(bmc).await {
+            return self.reporter.record(vec![event]).await;
         }
         let unit = self.unit();
         let before = self.disconnected_ms.load(Ordering::Relaxed);
@@ -202,6 +215,48 @@ impl<T: Transport> StepTask<T> {
         self.reporter.record(events.collect()).await?;
         self.clean_up(&unit).await;
         Ok(())
+    }
+
+    /// Returns the verified BMC session if this attempt cuts the power, or the event that fails the
+    /// step. `changes` tells whether the first check was unsatisfied.
+    async fn verify_power_cut(&self, changes: bool) -> Result<Option<BmcSession>, EventKind> {
+        let Some(cut) = &self.power_cut else {
+            return Ok(None);
+        };
+        let session = if changes {
+            cut.verify().await
+        } else {
+            let error = Diagnostic::new(ErrorKind::Conflict, "it has rebooted since the preview");
+            Err(error.with_hint("check whether someone is working on it"))
+        };
+        let step = self.step.id;
+        session
+            .map(Some)
+            .map_err(|reason| EventKind::Failed { step, reason })
+    }
+
+    /// Cuts the power through `bmc`, waits, and turns it on again. A resumed attempt has no session,
+    /// so it never cuts the power a second time.
+    async fn cut_power(&self, bmc: Option<BmcSession>) -> Result<(), EventKind> {
+        let Some(cut) = &self.power_cut else {
+            return Ok(());
+        };
+        let off = match bmc {
+            Some(mut session) => session.apply(PowerAction::Off).await,
+            None => Ok(()),
+        };
+        if off.is_ok() {
+            let (name, seconds) = (&self.target.name, cut.remaining.as_secs());
+            self.reporter
+                .line(&format!("powering on {name} in {seconds}s"));
+            let mut interrupt = self.interrupt.subscribe();
+            drop(timeout(cut.remaining, interrupt.wait_for(|is_set| *is_set)).await);
+        }
+        // A request that failed may still have cut the power.
+        let on = cut.restore(&self.reporter, self.unreachable_timeout).await;
+        let step = self.step.id;
+        on.and(off)
+            .map_err(|reason| EventKind::Failed { step, reason })
     }
 
     /// Moves the step's files, if it has any. After a crash, the resumed attempt finds no unit, so
@@ -838,8 +893,13 @@ impl<T: Transport> StepTask<T> {
     }
 
     /// Fails the attempt without contacting the server, where an older unit may still be running.
-    pub async fn fail_unfenced(self, reason: Diagnostic) {
+    pub async fn fail_unfenced(self, mut reason: Diagnostic) {
         let (step, attempt) = (self.step.id, self.job.attempt);
+        if let Some(cut) = self.power_cut.as_ref().filter(|_| self.resumed)
+            && let Err(error) = cut.restore(&self.reporter, self.unreachable_timeout).await
+        {
+            reason = error;
+        }
 
         let started = EventKind::UndoStarted {
             step,

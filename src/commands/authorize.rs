@@ -62,6 +62,7 @@ impl Authorizer<'_> {
             Request::Backup(it) if it.to.is_some() || !it.recipients.is_empty() => {
                 self.admin("choose a backup destination")
             }
+            Request::Drill(it) if it.power_off.is_some() => self.admin("cut a server's power"),
             _ if request.role() == TokenRole::Admin => self.admin("run this operation"),
             _ => Ok(()),
         }

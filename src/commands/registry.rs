@@ -58,7 +58,7 @@ fn commands() -> Vec<Spec> {
         operation::<ops::SetScheduling>("pool set-scheduling", "Apply the inventory's labels and taints to a pool's nodes, or change whether its control planes run workloads", "web --schedule-on-control-planes").menu("Set labels and taints of"),
         operation::<ops::Reconfigure>("pool reconfigure", "Roll the inventory's kubeadm, kubelet, kube-proxy and containerd settings through a pool", "web --plan-only").menu("Reconfigure"),
         operation::<ops::Upgrade>("pool upgrade", "Upgrade Kubernetes on the control planes, a canary worker and then the other workers", "web --version 1.37.4 --plan-only").menu("Upgrade").current(version),
-        operation::<ops::Drill>("pool drill", "Reboot a server under sample load, and report errors, latency and recovery time", "web --server s03 --wait").menu("Run a drill on"),
+        operation::<ops::Drill>("pool drill", "Reboot a server or cut its power under load, and report errors, latency and recovery time", "web --server s03 --wait").menu("Run a drill on"),
         operation::<ops::Destroy>("pool destroy", "Delete a pool's cluster and return its servers to the spares", "web --confirm web").menu("Destroy"),
 
         operation::<ops::EnableAddons>("addon enable", "Install add-ons in a pool, or change their settings", "web metallb traefik --set metallb.addresses=10.0.0.200-10.0.0.220"),

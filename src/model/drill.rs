@@ -12,12 +12,16 @@ pub struct DrillReport {
     /// Includes the failed requests.
     pub requests: u32,
     pub failed_requests: u32,
+    /// Requests that the rate called for but that were not sent in time, because earlier ones hung or
+    /// the load generator was too slow. Not part of `requests`.
+    #[serde(default)]
+    pub unsent_requests: u32,
     /// `null` if no request was timed.
     pub latency_ms: Option<Latency>,
     /// From the first failed request to the last, or 0 if none failed. `null` if the load ended too
     /// early, or requests still failed in its last five seconds.
     pub service_recovery_seconds: Option<u32>,
-    /// From the start of the reboot until the node was Ready. `null` if it was not rebooted, or if a
+    /// From the start of the reboot or power cut until the node was Ready. `null` if it was not rebooted, or if a
     /// pause or a change of captain delayed the observation.
     pub node_recovery_seconds: Option<u32>,
 }

@@ -105,6 +105,9 @@ pub struct StepPolicy {
     /// The step fails unless etcd reports, just before it starts, that it keeps quorum without the target.
     #[serde(skip_serializing_if = "is_default")]
     pub requires_quorum: bool,
+    /// Before the first `apply`, the captain keeps the target powered off for this many seconds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub power_off_s: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
     pub transfer: Option<Box<Transfer>>,
     #[serde(skip_serializing_if = "is_default")]

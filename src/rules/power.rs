@@ -7,6 +7,7 @@ use crate::{
         Diagnostic, ErrorKind, ServerName,
         power::{Bmc, PowerAction},
     },
+    run::Run,
     store::{command::CommandKind, record::key, snapshot::Snapshot},
 };
 
@@ -47,7 +48,7 @@ impl Snapshot {
         self.revisions.contains_key(&key::started(command_key))
     }
 
-    /// Returns the servers whose power a command is cutting now.
+    /// Returns the servers whose power a command or a step is cutting now.
     pub fn losing_power(&self) -> Vec<&ServerName> {
         let started = self
             .commands
@@ -57,6 +58,10 @@ impl Snapshot {
             CommandKind::Power { server, action } if action.cuts_power() => Some(server),
             _ => None,
         });
-        servers.collect()
+        let open = self.runs.values().filter(|run| run.is_open());
+        let cuts = open
+            .flat_map(Run::progress)
+            .filter(|(step, progress)| step.policy.power_off_s.is_some() && progress.is_active());
+        servers.chain(cuts.map(|(step, _)| &step.target)).collect()
     }
 }

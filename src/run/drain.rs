@@ -202,8 +202,12 @@ impl Run {
     }
 
     /// Returns whether the running attempt of a drain should be stopped instead of awaited, because the
-    /// drain was skipped, cancelled or given new instructions.
+    /// drain was skipped, cancelled or given new instructions. A rollback also ends a power cut early.
     pub fn should_interrupt(&self, step: &Step) -> bool {
+        if step.policy.power_off_s.is_some() {
+            return self.rollback.is_some()
+                && self.progress_of(step.id).is_some_and(|it| it.attempt == 1);
+        }
         step.evicts() && (self.step_direction(step) != Direction::Forward || self.is_outdated(step))
     }
 

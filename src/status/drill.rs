@@ -15,6 +15,12 @@ pub fn fields(report: &DrillReport) -> [(&'static str, String); 4] {
         report.requests,
         duration(report.load_seconds)
     );
+    if report.unsent_requests > 0 {
+        load = format!(
+            "{load}; {} not sent (slow responses or load generator)",
+            report.unsent_requests
+        );
+    }
     if !report.complete {
         load.push_str("; ended before the drill, so errors may be missing");
     }
@@ -82,6 +88,7 @@ mod tests {
             load_seconds: 1200,
             requests: 24_000,
             failed_requests: 1,
+            unsent_requests: 7,
             latency_ms: Some(Latency {
                 p50: 0,
                 p99: 3,
@@ -93,7 +100,7 @@ mod tests {
         assert_eq!(
             fields(&report).map(|(_, value)| value),
             [
-                "24000 requests in 20m00s",
+                "24000 requests in 20m00s; 7 not sent (slow responses or load generator)",
                 "<0.01% (1 failed)",
                 "p50 <1 ms, p99 3 ms, max 40 ms",
                 "node 1m15s, service 1s"

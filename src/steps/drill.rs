@@ -1,18 +1,42 @@
-//! The steps around a drill's reboot. Their target is the node of the load generator.
+//! The steps of a drill. Except for the power cut, their target is the node of the load generator.
 
-use super::{Action, Phase, RunsOn, StepSpec, Undo};
+use super::{Action, NodeEffect, Outage, Phase, RunsOn, StepSpec, Undo};
 
 pub(super) const START_DRILL: StepSpec = StepSpec {
-    description: "Deploy a sample service and start its load generator",
+    description: "Start the load generator, and a sample service unless a URL is given",
     label: "deploying",
     hint: "check that the nodes can pull `drill_image`",
     timeout_s: 600,
-    variables: &["NODE", "DRILL_NODE", "DRILL_IMAGE", "LOAD_SECONDS"],
+    variables: &[
+        "NODE",
+        "DRILL_NODE",
+        "DRILL_IMAGE",
+        "LOAD_SECONDS",
+        "RATE",
+        "CONCURRENCY",
+    ],
     ..StepSpec::new(
         script!("start-drill"),
         RunsOn::ControlPlane,
         Undo::Reversible,
         Phase::Deploy,
+    )
+};
+
+pub(super) const CUT_POWER: StepSpec = StepSpec {
+    description: "Turn the power off and on through the BMC, and wait until the node is Ready",
+    label: "power-cycling",
+    hint: "check the server's console and `pooldeck server power SERVER status`",
+    effect: NodeEffect::Reboots,
+    outage: Outage::Etcd,
+    // The planner adds the time during which the server is off.
+    timeout_s: 1200,
+    variables: &["NODE", "BOOT_ID"],
+    ..StepSpec::new(
+        script!("cut-power"),
+        RunsOn::ControlPlane,
+        Undo::Irreversible,
+        Phase::Reboot,
     )
 };
 
@@ -22,6 +46,7 @@ pub(super) const MEASURE_DRILL: StepSpec = StepSpec {
     hint: "allow TCP port 10250 from the control planes, which `kubectl logs` needs",
     timeout_s: 300,
     after: &[Action::StartDrill],
+    variables: &["RATE"],
     ..StepSpec::new(
         script!("measure-drill"),
         RunsOn::ControlPlane,
@@ -31,7 +56,7 @@ pub(super) const MEASURE_DRILL: StepSpec = StepSpec {
 };
 
 pub(super) const REMOVE_DRILL: StepSpec = StepSpec {
-    description: "Delete the sample service and its load generator",
+    description: "Delete the load generator and any sample service",
     label: "cleaning",
     hint: "see `kubectl describe namespace pooldeck-drill-RUN` for what delays the deletion",
     timeout_s: 600,

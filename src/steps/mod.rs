@@ -97,6 +97,7 @@ registry! {
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
     StartDrill => drill::START_DRILL,
+    CutPower => drill::CUT_POWER,
     MeasureDrill => drill::MEASURE_DRILL,
     RemoveDrill => drill::REMOVE_DRILL,
     StopKubelet => teardown::STOP_KUBELET,

@@ -21,11 +21,11 @@ fn summarize(phase: &str, seconds: u32, outage: &[u32]) -> DrillReport {
         if outage.contains(&second) {
             format!("window {second} 0 2\n")
         } else {
-            format!("window {second} 2 0 1 {second}\n")
+            format!("window {second} 2 0 1:1 {second}:1\n")
         }
     };
     let log: String = (0..seconds).rev().map(window).collect();
-    let command = format!("printf '{log}' | summarize {phase}");
+    let command = format!("printf '{log}' | summarize {phase} 3");
     serde_json::from_str(&sh("measure-drill", &command)).unwrap()
 }
 
@@ -36,6 +36,7 @@ fn summary_has_errors_percentiles_and_outage() {
         load_seconds: 102,
         requests: 204,
         failed_requests: 4,
+        unsent_requests: 102,
         latency_ms: Some(Latency {
             p50: 1,
             p99: 99,
@@ -63,20 +64,30 @@ fn recovery_is_unknown_unless_it_was_observed() {
     assert_eq!(summarize("Running", 1, &[0]).latency_ms, None);
 }
 
-#[test]
-fn generator_counts_one_failure_when_ab_aborts() {
-    // Stands in for `timeout 5 ab -v 3 -s 2 -n COUNT -g FILE`, which aborts after 17 of 20 requests.
-    let fake = r#"timeout() {
-        case $8 in
-            20) yes 'LOG: Response code = 200' | head -n 17; return 1 ;;
-            2) yes 'LOG: Response code = 200' | head -n 2; printf 'heading\n\t\t\t\t3\n\t\t\t\t4\n' >"${10}" ;;
-        esac
-    }"#;
-    let command =
-        format!("{fake}\nsleep() {{ wait; exit; }}\nset -- url 9; eval \"$(generator_script)\"");
-    let log = sh("start-drill", &command);
-    assert!(
-        log.starts_with("window ") && log.ends_with(" 19 1 3 4\n"),
-        "{log}"
+/// Runs one window of 20 requests, 4 at a time. `cases` stands in for ab: it matches the number of
+/// requests, and can call `ok COUNT` and `finish COUNT`.
+fn window(cases: &str) -> String {
+    let fake = format!(
+        r#"ok() {{ yes 'LOG: Response code = 200' | head -n "$1"; }}
+        finish() {{ echo "Complete requests: $1"; printf 'heading\n\t\t\t\t3\n\t\t\t\t3\n' >"$file"; }}
+        timeout() {{ file=${{14:-}}; case ${{10:-}} in {cases} esac; }}
+        sleep() {{ :; }}"#
     );
+    let command = format!("{fake}\nset -- url 1 20 4; eval \"$(generator_script)\"");
+    sh("start-drill", &command)
+}
+
+#[test]
+fn generator_counts_only_the_requests_that_an_abort_affects() {
+    let refused = "20) ok 17; return 111 ;; 2) ok 2; finish 2 ;;";
+    assert_eq!(window(refused), "window 0 19 1 3:2\n");
+    let timed_out = "20) ok 14; return 119 ;; 2) ok 2; finish 2 ;;";
+    assert_eq!(window(timed_out), "window 0 16 4 3:2\n");
+}
+
+#[test]
+fn generator_accepts_redirects_and_does_not_fail_unsent_requests() {
+    let cases =
+        "20) ok 5; printf 'WARNING: Response code not 2xx (%s)\\n' 302 404 503; finish 8 ;;";
+    assert_eq!(window(cases), "window 0 6 2 3:2\n");
 }

@@ -21,7 +21,6 @@ use crate::{
     },
 };
 
-const REQUESTS_PER_SECOND: u32 = 20;
 /// How long the service must be free of errors to count as working.
 const STABLE_SECONDS: usize = 5;
 
@@ -39,7 +38,43 @@ fn drill<'a>(
 pub fn is_started(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     let is_undone = call.env("POOLDECK_UNDONE") == "1";
     let is_started = drill(world, call)?.is_some_and(|it| is_undone || it.is_started);
-    ScriptExit::require(is_started, "the sample service is not under load")
+    ScriptExit::require(is_started, "the service is not under load")
+}
+
+fn rate(call: &ScriptCall) -> u32 {
+    call.env("POOLDECK_RATE").parse().unwrap_or_default()
+}
+
+pub fn has_rebooted(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    let name = call.env("POOLDECK_NODE");
+    let is_ready = cluster(world, call)?
+        .nodes
+        .get(name)
+        .is_some_and(|it| it.ready);
+    // A Node stays Ready for a while after its host goes down.
+    let host = world.machines.get(name).zip(world.api_on(&call.server));
+    let has_booted = host.is_some_and(|(host, id)| {
+        host.is_alive_in(id, world.now()) && host.boot.id.0 != call.env("POOLDECK_BOOT_ID")
+    });
+    ScriptExit::require(has_booted, "the node has not reported a new boot ID")?;
+    let mut addresses = call.env("POOLDECK_ETCD").split_whitespace();
+    let serves = addresses.all(|address| world.api_at(address).is_some());
+    ScriptExit::require(is_ready && serves, "the node is NotReady")
+}
+
+pub async fn await_boot(shell: &Shell) -> Result<(), ScriptExit> {
+    for _ in 0..60 {
+        if shell
+            .world(|world| has_rebooted(world, &shell.call))
+            .is_ok()
+        {
+            return Ok(());
+        }
+        shell.sim.clock.sleep(Duration::from_secs(1)).await;
+    }
+    Err(ScriptExit::in_progress(
+        "the node is not Ready with a new boot ID",
+    ))
 }
 
 pub fn is_measured(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
@@ -59,7 +94,7 @@ pub fn report_record(world: &mut SimState, call: &ScriptCall) -> Option<String> 
 
 pub async fn start(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
-    shell.print("deploying the sample service and the load generator");
+    shell.print("starting the load generator");
     shell.sleep(3_000).await;
     shell.world(|world| {
         let (id, now) = (world.api_on(&call.server), world.now());
@@ -84,8 +119,8 @@ pub async fn start(shell: &Shell) -> Result<(), ScriptExit> {
         }
     }
     Err(ScriptExit::fail(
-        "the sample service does not answer reliably",
-        "check cluster DNS, kube-proxy and NetworkPolicies; nothing was rebooted",
+        "the service does not answer reliably",
+        "check the service, cluster DNS, kube-proxy and NetworkPolicies; no server was interrupted",
     ))
 }
 
@@ -95,7 +130,7 @@ pub async fn measure(shell: &Shell) -> Result<(), ScriptExit> {
     shell.world(|world| {
         let drill = drill(world, &shell.call).map_err(retryable)?;
         let drill = drill.ok_or_else(|| ScriptExit::retry("the load generator is gone"))?;
-        drill.report = Some(summarize(drill));
+        drill.report = Some(summarize(drill, rate(&shell.call)));
         Ok(())
     })
 }
@@ -121,6 +156,9 @@ fn deploy(cluster: &mut SimCluster, call: &ScriptCall, now: Timestamp) {
         ("sample", PodController::Deployment, "POOLDECK_NODE"),
         ("load", PodController::None, "POOLDECK_NODE"),
     ] {
+        if workload == "sample" && !call.env("POOLDECK_URL").is_empty() {
+            continue;
+        }
         let pod = cluster.add_pod(&format!("{name}/{workload}"), owner, 50, Bytes(32 << 20));
         (pod.node, pod.ready_at) = (Some(call.env(node).to_owned()), now);
     }
@@ -146,7 +184,18 @@ async fn generate_load(sim: Simulator, id: u64, call: ScriptCall) {
     });
 }
 
-/// Requests go to every replica whose Node is Ready, and fail if its host is in fact down.
+/// Returns the workload behind the URL `http://NAME.NAMESPACE`, or else the sample service.
+fn loaded_workload(call: &ScriptCall) -> String {
+    let Some((_, address)) = call.env("POOLDECK_URL").split_once("://") else {
+        return format!("{}/sample", namespace(call));
+    };
+    let mut labels = address.split(['.', ':', '/']);
+    let name = labels.next().unwrap_or_default();
+    format!("{}/{name}", labels.next().unwrap_or_default())
+}
+
+/// Requests go to every replica whose Node is Ready, and fail if its host is in fact down. A URL that
+/// names no workload is outside the cluster, and always answers.
 fn send_window(world: &mut SimState, id: u64, call: &ScriptCall) -> Option<()> {
     world.advance();
     let (now, name) = (world.now(), namespace(call));
@@ -157,8 +206,8 @@ fn send_window(world: &mut SimState, id: u64, call: &ScriptCall) -> Option<()> {
     let generator = world.machines.get(call.env("POOLDECK_NODE"));
     generator.filter(|it| it.is_up(now))?;
     let cluster = world.clusters.get_mut(&id)?;
-    let workload = format!("{name}/sample");
-    let endpoints: Vec<bool> = cluster
+    let workload = loaded_workload(call);
+    let mut endpoints: Vec<bool> = cluster
         .pods
         .iter()
         .filter(|pod| {
@@ -168,9 +217,14 @@ fn send_window(world: &mut SimState, id: u64, call: &ScriptCall) -> Option<()> {
         .filter(|node| cluster.nodes.get(*node).is_some_and(|it| it.ready))
         .map(answers)
         .collect();
+    if !call.env("POOLDECK_URL").is_empty()
+        && cluster.pods.iter().all(|pod| pod.workload != workload)
+    {
+        endpoints.push(true);
+    }
     let drill = cluster.drills.get_mut(&name)?;
-    let mut failed = REQUESTS_PER_SECOND;
-    let requests = endpoints.iter().cycle().take(REQUESTS_PER_SECOND as usize);
+    let mut failed = rate(call);
+    let requests = endpoints.iter().cycle().take(failed as usize);
     for _ in requests.filter(|answers| **answers) {
         // Most responses are fast, and fewer replicas lengthen the tail.
         let slowest = world.prng.between(1, 12 / endpoints.len() as u64 + 1);
@@ -187,7 +241,7 @@ fn is_stable(failures: &[u32]) -> bool {
 }
 
 /// The model of `summarize` in measure-drill.sh.
-fn summarize(drill: &SimDrill) -> DrillReport {
+fn summarize(drill: &SimDrill, rate: u32) -> DrillReport {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let (failures, mut latencies) = (&drill.failures, drill.latencies.clone());
     latencies.sort_unstable();
@@ -198,7 +252,8 @@ fn summarize(drill: &SimDrill) -> DrillReport {
     DrillReport {
         complete: !drill.has_stopped,
         load_seconds: count(failures.len()),
-        requests: count(failures.len()) * REQUESTS_PER_SECOND,
+        requests: count(failures.len()) * rate,
+        unsent_requests: 0,
         failed_requests: failures.iter().sum(),
         latency_ms: (!latencies.is_empty()).then(|| Latency {
             p50: percentile(50),

@@ -2,15 +2,18 @@
 
 use pooldeck::{
     model::{
-        Bytes, NodeStatus,
+        BootId, Bytes, NodeStatus,
+        hardware_id::Ownership,
         pods::{EvictablePods, NamedPod},
+        power::{BmcReading, BmcStatus, PowerState},
     },
     ops::{Drill, Plan, Request},
-    plan::{Action, lint::lint},
+    plan::{Action, Confirmation, lint::lint},
+    sim::bmc,
 };
 
 use super::{
-    fixtures::{name, pool},
+    fixtures::{TestFleet, name, pool},
     reboot::{node, web},
 };
 
@@ -105,4 +108,101 @@ fn another_worker_must_be_able_to_carry_the_service() {
         let error = fixture.plan(&drill(Some("w5"))).unwrap_err().to_string();
         assert!(error.contains("no other worker"), "{error}");
     }
+}
+
+fn changed(server: &str, change: impl FnOnce(&mut Drill)) -> Request {
+    let mut drill = Drill::new(pool("web"));
+    drill.server = Some(name(server));
+    change(&mut drill);
+    drill.into()
+}
+
+#[test]
+fn url_needs_no_room_on_the_target_and_gets_a_path() {
+    let mut fixture = web(1);
+    node(&mut fixture, "w4").tainted = true;
+    for (given, used) in [
+        ("http://page.shop", "http://page.shop/"),
+        ("https://a:8443?b=c&d", "https://a:8443/?b=c&d"),
+        ("http://a/b@c", "http://a/b@c"),
+    ] {
+        let request = changed("w4", |it| it.url = Some(given.to_owned()));
+        let plan = fixture.plan(&request).unwrap();
+        assert_eq!(plan.steps[0].env["POOLDECK_URL"], used);
+        assert!(request.to_string().ends_with(&format!("--url '{given}'")));
+    }
+}
+
+#[test]
+fn unsafe_urls_and_numbers_out_of_range_are_rejected() {
+    let fixture = web(1);
+    let urls = [
+        "page.shop",
+        "ftp://a/",
+        "http:///a",
+        "http://ann:secret@a/",
+        "http://a/$(HOME)",
+        "http://a/\"",
+        "http://a/\\",
+        "http://a/\nb",
+        "http://a/ b",
+        "http://a/`b`",
+    ];
+    for url in urls {
+        let request = changed("w4", |it| it.url = Some(url.to_owned()));
+        let error = fixture.plan(&request).unwrap_err().to_string();
+        assert!(
+            error.contains("the URL") && !error.contains("secret"),
+            "{error}"
+        );
+    }
+    let changes: [fn(&mut Drill); 6] = [
+        |it| it.rate = 0,
+        |it| it.rate = 1001,
+        |it| it.concurrency = 0,
+        |it| it.concurrency = it.rate + 1,
+        |it| it.power_off = "9s".parse().ok(),
+        |it| it.power_off = Some(it.max_duration),
+    ];
+    for change in changes {
+        let error = fixture.plan(&changed("w4", change)).unwrap_err();
+        assert!(error.to_string().contains("out of range"), "{error}");
+    }
+}
+
+fn add_bmc(fixture: &mut TestFleet, server: &str, ownership: Ownership) {
+    let settings = bmc::settings(&name(server));
+    let status = BmcStatus {
+        address: settings.address.clone(),
+        at: jiff::Timestamp::UNIX_EPOCH,
+        reading: Ok(BmcReading {
+            power: PowerState::On,
+            ownership,
+        }),
+        failures: 0,
+    };
+    fixture.observed.bmcs.insert(name(server), status);
+    fixture.fleet.servers.get_mut(server).unwrap().bmc = Some(settings.into());
+    let facts = &mut fixture.observed.servers.get_mut(server).unwrap().facts;
+    facts.as_mut().unwrap().boot = Some(BootId("boot".to_owned()));
+}
+
+#[test]
+fn power_cut_needs_a_verified_bmc_and_typed_confirmation() {
+    let mut fixture = web(1);
+    let request = changed("w4", |it| it.power_off = "2m".parse().ok());
+    let error = fixture.plan(&request).unwrap_err().to_string();
+    assert!(error.contains("no BMC"), "{error}");
+    add_bmc(&mut fixture, "w4", Ownership::Unverified);
+    let error = fixture.plan(&request).unwrap_err().to_string();
+    assert!(error.contains("cannot verify"), "{error}");
+
+    add_bmc(&mut fixture, "w4", Ownership::Verified);
+    let plan = fixture.plan(&request).unwrap();
+    assert_eq!(
+        steps(&plan),
+        "start-drill@w5 cut-power@w4 measure-drill@w5 remove-drill@w5"
+    );
+    assert_ne!(plan.summary.confirm, Confirmation::Yes);
+    assert_eq!(lint(&plan), Vec::<String>::new());
 }

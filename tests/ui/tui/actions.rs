@@ -165,7 +165,7 @@ fn reboot_is_reviewed_first() {
 fn drill_is_reviewed_first() {
     let mut ui = Driver::at("jj");
     ui.choose("Run a drill on web")
-        .press("Enter Enter")
+        .press("Enter Enter Enter Enter Enter Enter")
         .shows("under load")
         .wrote_nothing();
     let request = ui.press("web Y").submitted_plan().request;

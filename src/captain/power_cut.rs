@@ -1,0 +1,124 @@
+//! Cuts a server's power for a step, and turns it on again.
+//!
+//! Both happen in the step's first attempt, before its script. No pause or hold stops a running attempt, and a new
+//! captain resumes it, so only the absence of a captain or a failed BMC leaves the server off.
+
+use std::{sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use tokio::time::{Instant, sleep};
+
+use super::{channel::StepReporter, state::ControllerState};
+use crate::{
+    external::power::{BmcConnector, BmcSession},
+    model::{
+        Diagnostic, ErrorKind, ServerName,
+        hardware_id::HardwareId,
+        power::{Bmc, BmcReading, BmcStatus, PowerAction},
+    },
+    plan::Step,
+    rules::hold::JobKind,
+    run::StepProgress,
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The power cut of one step. See [`crate::plan::StepPolicy::power_off_s`].
+pub struct PowerCut {
+    connector: Arc<dyn BmcConnector>,
+    server: ServerName,
+    bmc: Option<Arc<Bmc>>,
+    /// Whether the holds and the rules of `server power` allow the cut.
+    permission: Result<(), Diagnostic>,
+    /// The identities with which the BMC's is compared.
+    hardware: Vec<(ServerName, HardwareId)>,
+    created_at: Timestamp,
+    /// How long the server has yet to stay off.
+    pub remaining: Duration,
+}
+
+impl PowerCut {
+    /// Returns `None` if the step does not cut the power.
+    pub fn new(
+        connector: &Arc<dyn BmcConnector>,
+        state: &ControllerState,
+        step: &Step,
+        progress: &StepProgress,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let duration = Duration::from_secs(step.policy.power_off_s?.into());
+        let (snapshot, server) = (&state.snapshot, &step.target);
+        let elapsed = progress.attempt_times.first();
+        let elapsed = elapsed.and_then(|at| now.duration_since(*at).try_into().ok());
+        let permission = snapshot.bmc_for(server, PowerAction::Off);
+        let records = snapshot.records.iter();
+        Some(Self {
+            connector: Arc::clone(connector),
+            server: server.clone(),
+            bmc: snapshot.bmc_for(server, PowerAction::Status).ok().cloned(),
+            permission: permission.and_then(|_| state.conditions().gate(JobKind::PowerChange)),
+            hardware: records
+                .filter(|(name, _)| snapshot.fleet.servers.contains_key(*name))
+                .map(|(name, record)| (name.clone(), record.hardware.clone()))
+                .collect(),
+            created_at: now,
+            remaining: duration.saturating_sub(elapsed.unwrap_or_default()),
+        })
+    }
+
+    /// Returns a session through which the power may be cut. Changes nothing.
+    pub async fn verify(&self) -> Result<BmcSession, Diagnostic> {
+        self.permission.clone()?;
+        self.open(PowerAction::Off).await
+    }
+
+    /// Turns the server on unless it is on already, and keeps trying for `limit`.
+    pub async fn restore(
+        &self,
+        reporter: &StepReporter,
+        limit: Duration,
+    ) -> Result<(), Diagnostic> {
+        let (server, deadline) = (&self.server, Instant::now() + limit);
+        loop {
+            let attempt = async {
+                self.open(PowerAction::On)
+                    .await?
+                    .apply(PowerAction::On)
+                    .await
+            };
+            let Err(error) = attempt.await else {
+                reporter.line(&format!("the power of {server} is on"));
+                return Ok(());
+            };
+            // BMCs lock an account after repeated login failures.
+            if error.kind == ErrorKind::PermissionDenied || deadline <= Instant::now() {
+                let error = error.context(format!("{server} may still be powered off"));
+                return Err(error.with_hint(format!(
+                    "repair the BMC, then run `pooldeck server power {server} on`"
+                )));
+            }
+            reporter.line(&format!("failed to power on {server}: {}", error.summary()));
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Connects to the BMC, and fails unless its identity permits `action`.
+    async fn open(&self, action: PowerAction) -> Result<BmcSession, Diagnostic> {
+        let bmc = self.bmc.as_ref().ok_or_else(|| {
+            Diagnostic::new(ErrorKind::FailedPrecondition, "no BMC is configured")
+        })?;
+        let session = BmcSession::open(&*self.connector, bmc).await?;
+        let fleet: Vec<_> = self.hardware.iter().map(|it| (&it.0, &it.1)).collect();
+        let status = BmcStatus {
+            address: bmc.address.clone(),
+            at: self.created_at,
+            reading: Ok(BmcReading {
+                power: session.power,
+                ownership: session.hardware.ownership(&self.server, &fleet),
+            }),
+            failures: 0,
+        };
+        status.permit(&self.server, action)?;
+        Ok(session)
+    }
+}
