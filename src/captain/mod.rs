@@ -26,6 +26,7 @@ pub mod options;
 mod package_checks;
 mod partition;
 mod power;
+mod power_cut;
 mod prober;
 mod reconcile;
 mod retention;
