@@ -95,8 +95,9 @@ dnf_read_sources() {
     dnf_private 300 "fetching the distribution's package lists" --setopt='*.skip_if_unavailable=0' makecache ||
         retry_later "$(packages_error 'some package sources are unavailable:')" 'run `dnf makecache` on the server, and fix its repositories or proxy'
 }
+# Like dnf_upgrade, this honours the site's excludes and version locks.
 dnf_outdated() {
-    dnf_private 300 'listing upgrades' -q --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" repoquery --upgrades --latest-limit=1 --qf 'package %{name}' >/dev/null &&
+    run_logged 300 'listing upgrades' "$PACKAGE_LOG" dnf -y -q --setopt=cachedir="$PACKAGE_DIR/lists" --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" repoquery --upgrades --latest-limit=1 --qf 'package %{name}' >/dev/null &&
         sed -n 's/^package //p' "$PACKAGE_LOG" | sort -u
 }
 dnf_candidate() {

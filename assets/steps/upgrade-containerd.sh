@@ -39,6 +39,10 @@ upgrade() {
     packages hold
     packages_end
     if [ -e "$saved" ]; then cp -a "$saved" "$config"; else rm -f "$config"; fi
+    # A later attempt must keep what the operator changes if containerd rejects the file.
+    sync -f "$config" 2>/dev/null || :
+    clear_marker containerd-upgrade
+    rm -f "$saved"
     systemctl daemon-reload
     set_marker containerd-restart
     containerd_start "$work"
@@ -46,6 +50,5 @@ upgrade() {
     say "running containerd $(containerd_version) with $(runc --version | head -n 1)"
     clear_marker 'containerd-upgraded-.*'
     set_marker "containerd-upgraded-$POOLDECK_RUN"
-    clear_marker containerd-upgrade
-    rm -rf "$work" "$saved"
+    rm -rf "$work"
 }

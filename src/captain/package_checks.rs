@@ -22,6 +22,8 @@ const INTERVAL: SignedDuration = SignedDuration::from_hours(12);
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
 /// How long after a run the routine check of its servers waits, so that it does not slow their pods' start.
 const SETTLE_TIME: SignedDuration = SignedDuration::from_mins(30);
+/// Keeps one pool's slow servers from taking every slot.
+const MAX_CHECKS_PER_POOL: usize = 3;
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 
 /// The checks in flight, and those that an operator has requested.
@@ -86,6 +88,10 @@ impl PackageChecks {
                 {
                     if state.room_for(JobKind::PackageCheck) == 0 {
                         return;
+                    }
+                    let running = self.jobs.keys().filter(|it| pool.members.contains_key(*it));
+                    if running.count() >= MAX_CHECKS_PER_POOL {
+                        break;
                     }
                     let scripts = scripts(state, pool, name, now);
                     let work = check(Arc::clone(transport), server.clone(), scripts, now);

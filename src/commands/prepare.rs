@@ -120,6 +120,11 @@ pub(super) fn prepare(
             if update.patching.auto_patch == Some(AutomationMode::Auto) {
                 let warning = "automatic drains delete emptyDir data and pods without a controller; protect them with `--wait-for` or a PodDisruptionBudget";
                 preview.warnings.push(warning.to_owned());
+                if pool.with_role(Role::ControlPlane).count() < 3 {
+                    let warning =
+                        "the Kubernetes API is down while a control plane of this pool reboots";
+                    preview.warnings.push(warning.to_owned());
+                }
             }
             writer.set_pool(update)?
         }

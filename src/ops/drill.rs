@@ -94,14 +94,20 @@ impl Operation for Drill {
                     let boot = require_bmc(context, target)?;
                     vec![cut_power(builder, pool, (target, boot), start, duration)]
                 }
-                None => builder::roll(
-                    builder,
-                    pool,
-                    std::slice::from_ref(&targets),
-                    &[start],
-                    &pods.accepted_losses(),
-                    |name| reboot_of(pool, name).steps_for(pool, name),
-                ),
+                None => {
+                    // No batch precedes this one, so only the pool's own gates apply.
+                    let mut pool = pool.clone();
+                    pool.patching.workload_gate = false;
+                    let (batches, losses) =
+                        (std::slice::from_ref(&targets), pods.accepted_losses());
+                    let reboot = |name: &_| reboot_of(&pool, name).steps_for(&pool, name);
+                    let done = builder::roll(builder, &pool, batches, &[start], &losses, reboot);
+                    for gate in builder.steps.iter_mut().filter(|it| it.is_gate()) {
+                        gate.policy.on_failure = OnFailure::RollBack;
+                        gate.policy.pauses_on_timeout = false;
+                    }
+                    done
+                }
             })
         })?;
 

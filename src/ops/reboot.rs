@@ -55,6 +55,15 @@ impl Operation for Reboot {
             draft.summary.title = format!("no server of {} is known to need a reboot", pool.name);
             return Ok(draft);
         }
+        if self.if_needed {
+            // Otherwise a short window would never reach the last servers.
+            let report = |name: &ServerName| context.observed.servers.get(name)?.packages.as_ref();
+            targets.sort_by_key(|it| {
+                report(it)
+                    .and_then(|it| it.needed_since)
+                    .unwrap_or(Timestamp::MAX)
+            });
+        }
         gates::idle_first(context, pool, &mut targets);
         let (control_planes, workers): (Vec<_>, Vec<_>) = targets
             .iter()
@@ -275,8 +284,9 @@ impl Reboot {
 fn confine_to_window(draft: &mut Draft, until: Timestamp) {
     (draft.policy.until, draft.policy.if_blocked) = (Some(until), IfBlocked::Revert);
     for step in &mut draft.steps {
+        step.policy.pauses_on_timeout = false;
         step.policy.on_failure = match step.action {
-            Action::Gate => continue,
+            Action::Gate => OnFailure::RollBack,
             Action::Drain => OnFailure::RevertServer,
             _ => OnFailure::Abort,
         };

@@ -299,6 +299,7 @@ impl Upgrade {
         );
         let is_target = |it: &ServerName| self.flannel || pool.is_control_plane(it);
         let everyone = rollout.select(self.max_unavailable, is_target);
+        let drained_steps = builder.steps.len();
         if self.load_balancer {
             let work = |name: &_| vec![upgrade_packages(&everyone, name, "haproxy keepalived")];
             done =
@@ -306,6 +307,11 @@ impl Upgrade {
         }
         if let Some(repos) = &targets.flannel {
             upgrade_flannel(&mut builder, &everyone, repos, &done);
+        }
+
+        // A cancelled run finishes the servers that it has drained, but must not start these passes on them.
+        for step in &mut builder.steps[drained_steps..] {
+            step.policy.scope = StepScope::Pool;
         }
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
@@ -516,9 +522,7 @@ fn upgrade_flannel(
 ) {
     let apply = |builder: &mut StepBuilder, needs: &[StepId], strategy: &str| {
         let variables = [(flannel::STRATEGY.to_owned(), strategy.to_owned())].into();
-        let step = builder.add(Action::Network, &rollout.coordinator, needs, variables);
-        builder.policy(step).scope = StepScope::Pool;
-        step
+        builder.add(Action::Network, &rollout.coordinator, needs, variables)
     };
     let staged = apply(builder, needs, "OnDelete");
     let work = |name: &ServerName| {

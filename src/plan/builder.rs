@@ -122,7 +122,7 @@ pub(crate) fn change(change: &MembershipChange<'_>) -> Vec<Step> {
     before_verify.extend(&removed);
     verify_pool(&mut builder, change, &before_verify);
     for step in &mut builder.steps {
-        if change.outgoing.contains(&step.target) && step.action != Action::Gate {
+        if change.outgoing.contains(&step.target) && !step.is_gate() {
             step.policy.on_failure = OnFailure::RevertServer;
         }
     }

@@ -564,10 +564,7 @@ fn remove(
     let variables = super::env::leave_etcd(change.pool, name, &voters, &[]);
     let left = builder.add(Action::RemoveEtcdMember, name, &[drained], variables);
     let released = builder::retire(builder, change.pool, name, &[left]);
-    for step in builder.steps[first..]
-        .iter_mut()
-        .filter(|it| it.action != Action::Gate)
-    {
+    for step in builder.steps[first..].iter_mut().filter(|it| !it.is_gate()) {
         step.policy.on_failure = OnFailure::RevertServer;
     }
     builder.policy(left).on_failure = OnFailure::Pause;

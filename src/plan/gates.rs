@@ -35,7 +35,7 @@ pub(crate) fn gate(
         return needs.to_vec();
     };
     // The steps of a skipped server count as done, so only this keeps later batches in order.
-    let previous = builder.steps.iter().rfind(|it| it.action == Action::Gate);
+    let previous = builder.steps.iter().rfind(|it| it.is_gate());
     let mut needs = needs.to_vec();
     needs.extend(previous.map(|it| it.id).filter(|it| !needs.contains(it)));
     let variables = [(BATCH.to_owned(), env::space_separated(batch))].into();

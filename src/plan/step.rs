@@ -44,6 +44,11 @@ impl Step {
         format!("{}:{}", self.action.name(), self.id.0)
     }
 
+    /// Returns whether the step is the gate of a batch.
+    pub fn is_gate(&self) -> bool {
+        self.action == Action::Gate
+    }
+
     /// Returns whether the step drains its node.
     pub fn evicts(&self) -> bool {
         self.effect() == NodeEffect::Evicts

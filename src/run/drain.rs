@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Direction, EventKind, Reply, Run, StepState};
 use crate::{
     model::{ClusterStatus, ServerName, blocked_pod::BlockedPod},
-    plan::{Action, IfBlocked, OnFailure, Step, StepId, format},
+    plan::{IfBlocked, OnFailure, Step, StepId, format},
     steps::NodeEffect,
 };
 
@@ -222,7 +222,7 @@ impl Run {
     pub(super) fn draining(&self) -> impl Iterator<Item = &ServerName> {
         self.progress()
             .filter(|(step, progress)| {
-                (step.evicts() || step.action == Action::AwaitPods)
+                (step.evicts() || step.effect() == NodeEffect::Holds && !step.is_gate())
                     && matches!(
                         progress.state,
                         StepState::Running | StepState::Retrying { .. }

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use super::{EventKind, Reply, Run, StepState, policy::revert};
 use crate::{
     model::{Diagnostic, ErrorKind, ServerName},
-    plan::{Action, Step, gates::BATCH},
+    plan::{Step, gates::BATCH},
     steps::NodeEffect,
 };
 
@@ -26,9 +26,10 @@ impl HeldStep<'_> {
     /// Describes the effect of [`Self::force`] as an imperative.
     pub fn describe_force(&self) -> String {
         let server = &self.step.target;
-        match self.step.action {
-            Action::Gate => format!("skip the gate before {server}"),
-            _ => format!("evict the pods on {server} now"),
+        if self.step.is_gate() {
+            format!("skip the gate before {server}")
+        } else {
+            format!("evict the pods on {server} now")
         }
     }
 }
@@ -84,7 +85,7 @@ impl Run {
     /// the pause that ends `at`.
     pub(super) fn repeat_gate(&mut self, at: Timestamp) {
         let is_open = |(step, it): &(&Step, &super::StepProgress)| {
-            step.action == Action::Gate && it.state == StepState::Verified
+            step.is_gate() && it.state == StepState::Verified
         };
         let Some(gate) = self.progress().filter(is_open).last().map(|it| it.0.id) else {
             return;

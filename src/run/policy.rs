@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::{
     model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, Quarantine, ServerName},
-    plan::{Action, IfBlocked, OnCancel, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
+    plan::{IfBlocked, OnCancel, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
     steps::{AppliesTo, NodeEffect},
 };
 
@@ -111,7 +111,7 @@ impl Run {
         let message = step_failure(step, reason).message;
         let on_failure = if self.pauses_for_timeout(step, reason) {
             OnFailure::Pause
-        } else if step.action == Action::Gate && self.automation().is_some() {
+        } else if step.is_gate() && self.automation().is_some() {
             // A paused run would keep auto-heal from repairing the node that closed the gate.
             OnFailure::RollBack
         } else {

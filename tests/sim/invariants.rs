@@ -73,6 +73,10 @@ pub enum Invariant {
     /// within `max_repairs_per_hour`. Autoscale stays within the pool's minimum and maximum,
     /// leaves `reserve_spares` free and evicts no pod that would lose data.
     AutomationLimits,
+    /// An automatic patch starts, and takes a node out of service, only within the pool's window.
+    InWindow,
+    /// No node is cordoned behind a closed gate, unless an operator has forced it.
+    GateOpen,
     /// A scale-down respects the cooldown, and is not reversed while the load is constant.
     NoOscillation,
     /// Auto-heal deletes a Node only after its server has been powered off.
@@ -464,6 +468,12 @@ impl InvariantChecker {
             self.require(invariant, view.violations, holds, describe);
         };
         let now = view.sim.clock.now();
+        if let EventKind::Started {
+            step, attempt: 1, ..
+        } = &event.kind
+        {
+            self.check_batch_start(view, run, run.plan().step(*step).unwrap());
+        }
         match &event.kind {
             EventKind::Started { step, executor, .. }
             | EventKind::UndoStarted { step, executor, .. } => {
@@ -545,6 +555,39 @@ impl InvariantChecker {
         }
     }
 
+    /// Checks the window and the pool's own gates when a step starts to take a node out of service.
+    fn check_batch_start(&self, view: &CheckContext<'_>, run: &Run, step: &Step) {
+        let (plan, now) = (run.plan(), view.sim.clock.now());
+        let Some(pool) = plan.pool.as_ref().filter(|_| step.action == Action::Cordon) else {
+            return;
+        };
+        if let Some(until) = plan.policy.until {
+            self.require(Invariant::InWindow, view.violations, now < until, || {
+                format!("{} is cordoned after the window", step.target)
+            });
+        }
+        if !pool.patching.gates.is_empty() && !plan.destroys_pool() {
+            let closed_at = view.sim.cluster(pool.name.as_str(), |it| {
+                it.closed_gates.values().min().copied()
+            });
+            // A gate can close just after it was checked.
+            let is_open = closed_at
+                .flatten()
+                .is_none_or(|at| now.duration_since(at) <= MAX_COMMIT_DELAY);
+            let is_forced = run
+                .overrides()
+                .values()
+                .flatten()
+                .any(|it| it.starts_with("gate:"));
+            self.require(
+                Invariant::GateOpen,
+                view.violations,
+                is_open || is_forced,
+                || format!("{} is cordoned behind a closed gate", step.target),
+            );
+        }
+    }
+
     fn check_automatic_run(&self, view: &CheckContext<'_>, run: &Run, automation: Automation) {
         let (fleet, plan, now) = (&view.snapshot.fleet, run.plan(), run.record.accepted);
         let settings = fleet.pools[plan.request.pool().unwrap()].automation;
@@ -561,6 +604,14 @@ impl InvariantChecker {
                 .filter(move |it| now.duration_since(it.last_event_at) < age)
         };
         limit(view.snapshot.stop.is_none(), "started despite the stop");
+        if automation == Automation::AutoPatch {
+            let patching = &fleet.pools[plan.request.pool().unwrap()].patching;
+            limit(patching.auto_patch == AutomationMode::Auto, "wrong mode");
+            let window = patching.window.as_ref().map(|it| it.next(now).unwrap());
+            let is_open =
+                window.is_some_and(|it| it.start <= now && Some(it.end) == plan.policy.until);
+            return require(Invariant::InWindow, is_open, "the window is closed");
+        }
         if automation == Automation::AutoRenew {
             limit(settings.renew_certs == AutomationMode::Auto, "wrong mode");
             return;

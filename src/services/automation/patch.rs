@@ -3,7 +3,7 @@
 use super::scan::Scan;
 use crate::{
     model::{Automation, AutomationMode, Pool, Role},
-    ops::Reboot,
+    ops::{self, Reboot},
     plan::format,
     store::decision::Verdict,
 };
@@ -74,6 +74,20 @@ fn verdict<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> {
         return Ok(Verdict::blocked(
             format!("{reason}, but {name} is NotReady"),
             format!("repair or replace {name}; patching then starts"),
+        ));
+    }
+    // Nobody reads the preview of an automatic run.
+    let plan = ops::plan(
+        context.fleet,
+        context.observed,
+        &request(true).into(),
+        scan.now,
+        context.site,
+    );
+    if plan.is_ok_and(|it| it.summary.pods_may_not_start) {
+        return Ok(Verdict::blocked(
+            format!("{reason}, but evicted pods might not start again"),
+            format!("repair the faults in `pooldeck pool show {}`", pool.name),
         ));
     }
     Ok(Verdict::run(true, reason, request(true)))

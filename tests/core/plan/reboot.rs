@@ -46,7 +46,9 @@ fn order(plan: &Plan) -> Vec<String> {
         .filter(|step| step.action == Action::Cordon);
     cordons
         .map(|cordon| {
-            let needs = cordon.needs.iter().map(|id| plan.step(*id).unwrap());
+            let gate = plan.step(cordon.needs[0]).unwrap();
+            assert!(gate.is_gate());
+            let needs = gate.needs.iter().map(|id| plan.step(*id).unwrap());
             let uncordons = needs.filter(|step| step.action == Action::Uncordon);
             let names: Vec<_> = uncordons.map(|step| step.target.as_str()).collect();
             format!("{}<{}", cordon.target, names.join(","))

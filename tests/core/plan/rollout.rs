@@ -143,7 +143,7 @@ fn repeated_upgrade_plans_only_the_outdated_nodes() {
 #[test]
 fn unsafe_upgrades_are_rejected() {
     type Change = fn(&mut TestFleet);
-    let cases: [(&str, Change, &str); 9] = [
+    let cases: [(&str, Change, &str); 8] = [
         ("1.36.7", |_| (), "downgrades are not supported"),
         ("1.38.0", |_| (), "1.38 is not supported"),
         ("1.37.4-rc.1", |_| (), "not a stable release"),
@@ -163,14 +163,6 @@ fn unsafe_upgrades_are_rejected() {
             "1.37",
             |it| it.fleet.servers.get_mut("w5").unwrap().enabled = false,
             "not enabled",
-        ),
-        (
-            "1.37",
-            |it| {
-                let status = it.observed.servers.get_mut("w5").unwrap();
-                status.facts.as_mut().unwrap().containerd = Some("2.1.5".to_owned());
-            },
-            "needs containerd 2.2.0",
         ),
     ];
     for (version, change, expected) in cases {
@@ -276,4 +268,45 @@ fn removed_override_restores_pooldecks_default_unless_the_pool_is_adopted() {
         assert_eq!(variable(&plan, Action::UpdateConfigMap, "PATCH"), "{}");
         assert_eq!(waves(&plan, &[Action::UpdateSources]).is_empty(), adopted);
     }
+}
+
+#[test]
+fn containerd_is_upgraded_first_where_it_is_too_old() {
+    let it = &mut web(3);
+    let status = it.observed.servers.get_mut("w5").unwrap();
+    status.facts.as_mut().unwrap().containerd = Some("2.1.5".to_owned());
+
+    let plan = it.plan(&upgrade("1.37").into()).unwrap();
+    let steps = plan
+        .steps
+        .iter()
+        .filter(|it| it.action == pooldeck::plan::Action::UpgradeContainerd);
+    assert_eq!(
+        steps.map(|it| it.target.as_str()).collect::<Vec<_>>(),
+        ["w5"]
+    );
+}
+
+#[test]
+fn inventory_adds_an_untested_release() {
+    let mut fixture = web(3);
+    let request = Request::from(upgrade("1.38"));
+    assert!(fixture.plan(&request).is_err());
+    let release =
+        "[{version: 1.38.2, end_of_life: 2099-01-01, containerd: 2.2.0, containerd_series: '2.3'}]";
+    for server in fixture.fleet.servers.values_mut() {
+        server.repos.releases = serde_yaml::from_str(release).unwrap();
+    }
+    for node in fixture
+        .observed
+        .pools
+        .get_mut("web")
+        .unwrap()
+        .nodes
+        .values_mut()
+    {
+        node.version = "v1.37.3".to_owned();
+    }
+    let unknown = fixture.plan(&request).unwrap().summary.unknown.join("\n");
+    assert!(unknown.contains("v1.38.2 is untested"), "{unknown}");
 }

@@ -241,7 +241,9 @@ fn end_of_life_follows_the_release_table() {
         let now = format!("{day}T23:00:00Z").parse().unwrap();
         let version = release::parse_version(version).unwrap();
         assert_eq!(
-            release::end_of_life(&version, now, notice_days).as_deref(),
+            release::Releases::default()
+                .end_of_life(&version, now, notice_days)
+                .as_deref(),
             expected
         );
     }

@@ -135,6 +135,13 @@ fn failure_at_any_step_loses_no_server() {
                         step,
                         reason: Diagnostic::new(ErrorKind::StepFailed, "broken"),
                     }]),
+                    // Resuming would repeat the failure forever.
+                    _ if driver.run.paused.is_some() => {
+                        driver.record(vec![EventKind::RollingBack {
+                            by: "ops1".to_owned(),
+                            cause: RollbackCause::Cancel,
+                        }])
+                    }
                     Next::Events(events) => driver.record(events),
                     Next::Wait(until) => driver.now = until,
                 }

@@ -60,8 +60,8 @@ fn only_an_error_makes_a_drain_retrying() {
     let mut driver = RunDriver::new(plans().remove(2));
     let step = advance_to(&mut driver, Action::Drain);
     for (kind, expected) in [
-        (ErrorKind::Unavailable, "✓▲···"),
-        (ErrorKind::InProgress, "✓◐···"),
+        (ErrorKind::Unavailable, "✓✓▲···"),
+        (ErrorKind::InProgress, "✓✓◐···"),
     ] {
         driver.record(vec![EventKind::retrying(
             step,

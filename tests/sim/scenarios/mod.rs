@@ -25,6 +25,7 @@ mod manual;
 mod network;
 mod notifications;
 mod partition;
+mod patching;
 mod power;
 mod preflight;
 mod probes;

@@ -1,0 +1,248 @@
+//! Gates, waits for pods, maintenance windows and upgrades of a node's other components.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck::{
+    model::{
+        Automation, AutomationMode, Bytes, PoolUpdate, Role, RunId, ServerName,
+        patching::PatchingUpdate,
+    },
+    ops::{Reboot, Request, Resize, Upgrade},
+    plan::Action,
+    run::{AnswerRequest, Outcome},
+    sim::cluster::{PodController, SimCluster},
+    status::upgrades::AvailableUpgrades,
+    store::command::{CommandKind, CommandResult},
+};
+
+use crate::support::site::{TestSite, describe_run};
+
+const POOL: &str = "web";
+const GATE: &str = "cephcluster/storage --for jsonpath={.status.health}=ok";
+
+async fn configure(site: &TestSite, change: impl FnOnce(&mut PatchingUpdate)) {
+    let mut update = PoolUpdate::new(POOL.parse().unwrap());
+    change(&mut update.patching);
+    let result = site.submit(CommandKind::SetPool(Box::new(update))).await;
+    assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
+}
+
+fn workers(site: &TestSite) -> Vec<ServerName> {
+    let pool = site.pool(POOL).unwrap();
+    pool.with_role(Role::Worker)
+        .map(|it| it.0.clone())
+        .collect()
+}
+
+fn cluster<R>(site: &TestSite, change: impl FnOnce(&mut SimCluster) -> R) -> R {
+    site.sim.cluster(POOL, change).unwrap()
+}
+
+fn cordoned(site: &TestSite) -> Vec<String> {
+    cluster(site, |it| {
+        let nodes = it.nodes.iter().filter(|it| it.1.cordoned.is_some());
+        nodes.map(|it| it.0.clone()).collect()
+    })
+}
+
+fn close_gate(site: &TestSite) {
+    let now = site.sim.clock.now();
+    cluster(site, |it| it.closed_gates.insert("storage".to_owned(), now));
+}
+
+/// Starts a Deployment's only pod on `server`.
+fn add_pod(site: &TestSite, workload: &str, server: &ServerName) {
+    cluster(site, |it| {
+        let pod = it.add_pod(workload, PodController::Deployment, 10, Bytes(1 << 20));
+        (pod.node, pod.ready_at) = (Some(server.to_string()), Timestamp::MIN);
+    });
+}
+
+fn reboot(servers: &[ServerName]) -> Request {
+    Request::Reboot(Reboot {
+        servers: servers.to_vec(),
+        ..Reboot::new(POOL.parse().unwrap())
+    })
+}
+
+fn started(site: &TestSite, run: RunId, action: Action) -> Vec<ServerName> {
+    let run = site.run(run);
+    let steps = run
+        .progress()
+        .filter(|(step, it)| step.action == action && it.attempt > 0);
+    steps.map(|it| it.0.target.clone()).collect()
+}
+
+async fn wait_for_hold(site: &TestSite, run: RunId, text: &str) {
+    site.wait_until(text, |snapshot| {
+        let mut held = snapshot.runs[&run].held_steps();
+        held.any(|it| it.reason.contains(text)).then_some(())
+    })
+    .await;
+}
+
+async fn assert_ends(site: &TestSite, run: RunId, expected: Outcome) {
+    let outcome = site.wait_for_outcome(run).await;
+    assert_eq!(outcome, expected, "{}", describe_run(&site.run(run)));
+    assert_eq!(cordoned(site), [""; 0]);
+    site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_batch_waits_for_a_workload_until_it_is_forced() {
+    let site = TestSite::new(24, 7);
+    let _captain = site.captain();
+    let servers = &workers(&site)[..2];
+    add_pod(&site, "shop/db", &servers[0]);
+    cluster(&site, |it| it.awaiting_volume.push("shop/db"));
+    let run = site.start(reboot(servers)).await;
+    wait_for_hold(&site, run, "shop/Deployment/db (0 of 1").await;
+    site.wait_until("paused", |it| it.runs[&run].paused.clone())
+        .await;
+    assert_eq!(started(&site, run, Action::Cordon), servers[..1]);
+
+    let server = servers[1].clone();
+    let reply = site.run(run).held_step(&server).unwrap().force();
+    let typed = site
+        .run(run)
+        .force_confirmation(&server, site.pool(POOL).unwrap().protected);
+    site.submit(CommandKind::Decide(AnswerRequest { run, server, reply }).typed(Some(typed)))
+        .await;
+    site.submit(CommandKind::Resume(run)).await;
+    assert_ends(&site, run, Outcome::Succeeded).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn shrink_waits_at_the_pools_gate_between_removals() {
+    let site = TestSite::new(24, 7);
+    let _captain = site.captain();
+    configure(&site, |it| it.gates = Some(vec![GATE.to_owned()])).await;
+    let request = Resize {
+        remove: workers(&site).into_iter().take(2).collect(),
+        ..Resize::unchanged(POOL.parse().unwrap())
+    };
+    let run = site.start(request.into()).await;
+    site.wait_until("a drain", |_| started(&site, run, Action::Drain).pop())
+        .await;
+    close_gate(&site);
+    wait_for_hold(&site, run, "storage").await;
+    tokio::time::sleep(Duration::from_mins(10)).await;
+    assert_eq!(started(&site, run, Action::Drain).len(), 1);
+    cluster(&site, |it| it.closed_gates.clear());
+    assert_ends(&site, run, Outcome::Succeeded).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelling_at_a_closed_gate_ends_the_run_at_once() {
+    let site = TestSite::new(24, 7);
+    let _captain = site.captain();
+    configure(&site, |it| it.gates = Some(vec![GATE.to_owned()])).await;
+    close_gate(&site);
+    let run = site.start(reboot(&workers(&site))).await;
+    wait_for_hold(&site, run, "storage").await;
+    let cancelled_at = site.sim.clock.now();
+    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
+        .await;
+    assert_ends(&site, run, Outcome::Cancelled).await;
+    assert!(site.run(run).last_event_at < cancelled_at + SignedDuration::from_secs(30));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_awaited_pods_goes_last_and_is_drained_at_the_limit() {
+    let site = TestSite::new(24, 7);
+    configure(&site, |it| {
+        it.wait_for = Some(vec!["app=train".to_owned()]);
+        it.wait_limit = "10m".parse().ok();
+    })
+    .await;
+    let servers = &workers(&site)[..2];
+    add_pod(&site, "ml/train", &servers[0]);
+    let _captain = site.captain();
+    let run = site.start(reboot(servers)).await;
+    let cautions = site.run(run).plan().summary.cautions.join("\n");
+    assert!(cautions.contains("ml/train-"), "{cautions}");
+    wait_for_hold(&site, run, "pod ml/train-").await;
+    assert_eq!(started(&site, run, Action::Reboot), servers[1..]);
+    tokio::time::sleep(Duration::from_mins(9)).await;
+    assert_eq!(started(&site, run, Action::Drain), servers[1..]);
+    assert_ends(&site, run, Outcome::Succeeded).await;
+}
+
+async fn automatic_run(site: &TestSite, after: Option<RunId>) -> RunId {
+    site.wait_until("auto-patch", |snapshot| {
+        let mut runs = snapshot.runs.values().filter(|it| Some(it.id()) > after);
+        Some(
+            runs.find(|it| it.automation() == Some(Automation::AutoPatch))?
+                .id(),
+        )
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_uncordons_unfinished_servers_and_the_next_one_patches_them() {
+    let site = TestSite::new(24, 7);
+    let servers = &workers(&site)[..2];
+    for server in servers {
+        site.sim
+            .machine(server, |it| it.disk.os_updates.push("openssl"));
+    }
+    add_pod(&site, "ml/train", &servers[0]);
+    let open_window = async || {
+        let [start, end] = [3, 10].map(|it| site.sim.clock.now() + SignedDuration::from_mins(it));
+        let (opens, closes) = (start.strftime("%a %H:%M"), end.strftime("%H:%M"));
+        configure(&site, |it| {
+            it.window = Some(format!("{opens}-{closes} UTC"));
+            it.auto_patch = Some(AutomationMode::Auto);
+            it.wait_for = Some(vec!["app=train".to_owned()]);
+        })
+        .await;
+    };
+    open_window().await;
+    let _captain = site.captain();
+    let first = automatic_run(&site, None).await;
+    assert_ends(
+        &site,
+        first,
+        Outcome::SucceededWithout(servers[..1].to_vec()),
+    )
+    .await;
+    assert_eq!(started(&site, first, Action::Reboot), servers[1..]);
+
+    cluster(&site, |it| it.scale_down("ml/train", 0));
+    open_window().await;
+    let second = automatic_run(&site, Some(first)).await;
+    assert_ends(&site, second, Outcome::Succeeded).await;
+    assert_eq!(started(&site, second, Action::Reboot), servers[..1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn listed_containerd_is_installed_together_with_flannel() {
+    let site = TestSite::new(24, 7);
+    let _captain = site.captain();
+    let choices = || {
+        let upgrades = AvailableUpgrades::new(&site.snapshot(), &site.pool(POOL).unwrap());
+        upgrades
+            .components
+            .into_iter()
+            .find(|it| it.name == "containerd")?
+            .available
+    };
+    site.wait_until("probed", |it| {
+        it.observed.facts(&workers(&site)[0]).map(drop)
+    })
+    .await;
+    site.submit(CommandKind::CheckPackages(POOL.parse().unwrap()))
+        .await;
+    let request = Upgrade {
+        flannel: true,
+        ..choices().unwrap().remove(0).request
+    };
+    let run = site.start(request.into()).await;
+    assert_ends(&site, run, Outcome::Succeeded).await;
+    let members = site.pool(POOL).unwrap().members.len();
+    assert_eq!(started(&site, run, Action::UpgradeFlannel).len(), members);
+    site.wait_until("up to date", |_| choices().filter(Vec::is_empty))
+        .await;
+}
