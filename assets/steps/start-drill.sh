@@ -108,6 +108,8 @@ window() {
         left=$((rate - succeeded - failed))
     done
     [ ! -e "$times" ] || latencies=$(awk -F '\t' 'NR > 1 { n[$5]++ } END { for (ms in n) printf " %d:%d", ms, n[ms] }' "$times")
+    # Timeouts use up the window, and must not make an outage look like a slow generator.
+    [ -e "$times" ] || [ "$failed" = 0 ] || failed=$((rate - succeeded))
     rm -f "$times"
     echo "window $1 $succeeded $failed$latencies"
 }

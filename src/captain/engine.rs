@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::FutureExt;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
@@ -285,20 +285,11 @@ impl<T: Transport> Engine<T> {
             let seconds: i64 = deadline.parse().unwrap_or_default();
             *deadline = (seconds + progress.grace.as_secs()).to_string();
         }
-        if step.effect() == NodeEffect::Holds {
-            let waited = now.duration_since(started_at.unwrap_or(now)).as_secs();
-            step.env.extend(plan::env::env([
-                (
-                    "REMAINING",
-                    (i64::from(step.timeout_s) - waited).to_string(),
-                ),
-                ("REPORTED", progress.waiting_for.clone().unwrap_or_default()),
-                (
-                    "UNNEEDED",
-                    if run.is_unneeded(&step) { "1" } else { "" }.to_owned(),
-                ),
-            ]));
-        }
+        add_hold_env(
+            &mut step,
+            run,
+            now.duration_since(started_at.unwrap_or(now)),
+        );
         // A control plane that denied access to one step would deny it to all.
         let is_waiting = |it: &Server| run.waiting.contains_key(&it.name);
         if control_plane.as_ref().is_some_and(is_waiting) {
@@ -378,6 +369,23 @@ impl<T: Transport> Engine<T> {
             step,
         })
     }
+}
+
+/// Tells a step that holds back a batch how long it may still wait, and what it has reported.
+fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
+    if step.effect() != NodeEffect::Holds {
+        return;
+    }
+    let remaining = i64::from(step.timeout_s) - waited.as_secs();
+    let reported = run
+        .progress_of(step.id)
+        .and_then(|it| it.waiting_for.clone());
+    let unneeded = if run.is_unneeded(step) { "1" } else { "" };
+    step.env.extend(plan::env::env([
+        ("REMAINING", remaining.to_string()),
+        ("REPORTED", reported.unwrap_or_default()),
+        ("UNNEEDED", unneeded.to_owned()),
+    ]));
 }
 
 /// Returns `previous` if given, otherwise the healthiest control plane. If none is healthy, the

@@ -23,13 +23,11 @@ const fn limits(kind: JobKind) -> (usize, Duration) {
         Kind::LogCollection => (2, 6 * 60),
         Kind::BackupListing | Kind::DownloadCheck => (8, 45 * 60),
         // These must not compete with steps for connections.
-        Kind::ManualUpload | Kind::CertificateApproval => (8, 10 * 60),
+        Kind::ManualUpload | Kind::CertificateApproval | Kind::PackageCheck => (8, 10 * 60),
         // Each pool has at most two.
         Kind::StateBackup => (Semaphore::MAX_PERMITS, 10 * 60),
         // Each pool has at most one, and the schedule staggers them.
         Kind::ScheduledBackup => (Semaphore::MAX_PERMITS, 6 * 3600),
-        // Each downloads package lists, usually from one mirror.
-        Kind::PackageCheck => (8, 10 * 60),
         Kind::BmcQuery => (64, 10 * 60),
         // This expires before a command's client stops waiting.
         Kind::ProxmoxQuery => (16, 35),

@@ -37,7 +37,7 @@ fn is_name(text: &str) -> bool {
             .all(|it| it.is_ascii_alphanumeric() || ".-_:".contains(it))
 }
 
-/// Converts the value of `--for` to a comparison, a JSONPath and a value.
+/// Converts the value of `--for` to a comparison, a path and a value.
 fn parse_condition(text: &str) -> Option<(&'static str, String, &str)> {
     if let Some(condition) = text.strip_prefix("condition=") {
         let (kind, status) = condition.split_once('=').unwrap_or((condition, "True"));

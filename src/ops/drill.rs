@@ -89,26 +89,27 @@ impl Operation for Drill {
         let targets = vec![target.clone()];
         let pods = PodImpact::temporary(context, pool, std::slice::from_ref(&targets));
         let steps = self.steps(pool, (target, generator), url, |builder, start| {
-            Ok(match self.power_off {
-                Some(duration) => {
-                    let boot = require_bmc(context, target)?;
-                    vec![cut_power(builder, pool, (target, boot), start, duration)]
-                }
-                None => {
-                    // No batch precedes this one, so only the pool's own gates apply.
-                    let mut pool = pool.clone();
-                    pool.patching.workload_gate = false;
-                    let (batches, losses) =
-                        (std::slice::from_ref(&targets), pods.accepted_losses());
-                    let reboot = |name: &_| reboot_of(&pool, name).steps_for(&pool, name);
-                    let done = builder::roll(builder, &pool, batches, &[start], &losses, reboot);
-                    for gate in builder.steps.iter_mut().filter(|it| it.is_gate()) {
-                        gate.policy.on_failure = OnFailure::RollBack;
-                        gate.policy.pauses_on_timeout = false;
-                    }
-                    done
-                }
-            })
+            if let Some(duration) = self.power_off {
+                let boot = require_bmc(context, target)?;
+                return Ok(vec![cut_power(
+                    builder,
+                    pool,
+                    (target, boot),
+                    start,
+                    duration,
+                )]);
+            }
+            // No batch precedes this one, so only the pool's own gates apply.
+            let mut pool = pool.clone();
+            pool.patching.workload_gate = false;
+            let (batches, losses) = (std::slice::from_ref(&targets), pods.accepted_losses());
+            let reboot = |name: &_| reboot_of(&pool, name).steps_for(&pool, name);
+            let done = builder::roll(builder, &pool, batches, &[start], &losses, reboot);
+            for gate in builder.steps.iter_mut().filter(|it| it.is_gate()) {
+                gate.policy.on_failure = OnFailure::RollBack;
+                gate.policy.pauses_on_timeout = false;
+            }
+            Ok(done)
         })?;
 
         // The captain plans this request again at confirmation, and must not select another server.

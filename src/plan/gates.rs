@@ -80,9 +80,11 @@ pub(crate) fn pool_env(pool: &Pool, summary: &PlanSummary) -> Env {
     let settings = &pool.patching;
     let gates: Vec<_> = settings.gates.iter().map(Gate::record).collect();
     let selectors: Vec<_> = settings.wait_for.iter().map(ToString::to_string).collect();
-    // The operator has confirmed that these do not recover from the removal.
+    // The operator has confirmed that these may not recover from the removal.
+    let rescheduling = summary.pods.rescheduling.as_ref();
+    let is_short = rescheduling.is_some_and(|it| it.pending > 0 && !summary.pods.temporary);
     let lost = summary.pods.workloads().iter();
-    let lost = lost.filter(|it| !summary.pods.temporary && it.unschedulable > 0);
+    let lost = lost.filter(|it| is_short && it.unschedulable + it.uncertain > 0);
     let lost = lost.map(|it| &it.workload);
     env::env([
         (

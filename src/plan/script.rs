@@ -163,7 +163,6 @@ fn add_pool_env<R: PlanRequest>(
         script.insert("POOLDECK_SINGLE_NODE".to_owned(), "1".to_owned());
     }
     let pool_env = match step.action {
-        Action::ConfigureEndpoint => sources(pool, &step.target).unwrap_or_default(),
         Action::Preflight
         | Action::Prepare
         | Action::PrepareAddons
@@ -183,7 +182,8 @@ fn add_pool_env<R: PlanRequest>(
                 ),
             ])
         }
-        Action::PrepareUpgrade
+        Action::ConfigureEndpoint
+        | Action::PrepareUpgrade
         | Action::UpgradeContainerd
         | Action::UpgradePackages
         | Action::UpgradeControlPlane

@@ -41,7 +41,9 @@ impl Run {
         self.runnable()
             .filter(|(step, job)| {
                 let takes_out = matches!(step.effect(), NodeEffect::Cordons | NodeEffect::Evicts);
-                !(takes_out && job.verb == ScriptVerb::Apply && self.is_past_window(now))
+                let is_too_late =
+                    takes_out && job.verb == ScriptVerb::Apply && self.is_past_window(now);
+                !is_too_late
                     && !self.waiting.contains_key(&step.target)
                     && self
                         .progress_of(job.step)

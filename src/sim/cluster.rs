@@ -110,7 +110,7 @@ pub enum SimCni {
     Other,
 }
 
-/// The ConfigMap in which the last gate recorded its opening.
+/// The `ConfigMap` in which the last gate recorded its opening.
 #[derive(Debug, Clone)]
 pub struct SimGate {
     pub run: String,

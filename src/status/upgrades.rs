@@ -189,7 +189,7 @@ fn distribution_package(
     let is_known = !newer.is_empty() || reports.iter().all(|it| it.updates.is_ok());
     let choice = |version| {
         UpgradeChoice::new(pool, version, |it| {
-            (it.runc, it.load_balancer) = (is_runc, !is_runc)
+            (it.runc, it.load_balancer) = (is_runc, !is_runc);
         })
     };
     (!installed.is_empty()).then(|| ComponentUpgrades {

@@ -217,6 +217,7 @@ fn resolve(ctx: &Context, spec: &Spec, values: &Values) -> Result<Intent, Invali
 fn label(id: &str) -> String {
     let words = id.split('_').map(|word| match word {
         "cidr" | "cni" | "id" | "os" | "pdb" | "vip" | "vrrp" => word.to_uppercase(),
+        "apis" => "APIs".to_owned(),
         _ => word.to_owned(),
     });
     let text = words.collect::<Vec<_>>().join(" ");

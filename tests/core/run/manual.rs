@@ -60,7 +60,7 @@ fn every_kind() -> Vec<Plan> {
     let mut three = create("web", 8, 32);
     three.control_planes = 3;
     let clean = Request::Clean(Clean::new(name("s01")));
-    all.extend([
+    all.extend(vec![
         web().plan(&Request::Maintain(maintain)).unwrap(),
         in_maintenance
             .plan(&Request::Return(Return { pool, server }))

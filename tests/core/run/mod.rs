@@ -140,7 +140,7 @@ fn failure_at_any_step_loses_no_server() {
                         driver.record(vec![EventKind::RollingBack {
                             by: "ops1".to_owned(),
                             cause: RollbackCause::Cancel,
-                        }])
+                        }]);
                     }
                     Next::Events(events) => driver.record(events),
                     Next::Wait(until) => driver.now = until,

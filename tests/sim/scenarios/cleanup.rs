@@ -326,6 +326,9 @@ async fn finished_run_does_not_release_server_taken_by_another_run() {
     };
     site.sim
         .inject_fault(late, "reset", ScriptVerb::Apply, ScriptFault::Hangs, 9);
+    // Its pods may not fit on the remaining workers, which would close the gate.
+    site.sim
+        .cluster("web", |it| it.pods.retain(|pod| pod.workload != "db/pg"));
     let shrinks = site.start(resize_by_name("web", &[early, late], &[])).await;
     site.wait_until("the first is spare", |snapshot| {
         let observed = snapshot.observed.servers.get(early);

@@ -199,7 +199,10 @@ async fn run_with_a_full_journal_stops_retrying() {
         site.sim
             .inject_fault(server, "drain", ScriptVerb::Apply, fault, u32::MAX);
     }
-    let (run, limit) = (site.start(request).await, plan.steps.len() * 8 * 1024);
+    let gates = plan.steps.iter().filter(|it| it.is_gate());
+    let limit =
+        plan.steps.len() * 8 * 1024 + gates.map(|it| it.timeout_s as usize * 4).sum::<usize>();
+    let run = site.start(request).await;
     let reason = loop {
         let failure = site.wait_until("failure", |it| {
             let run = &it.runs[&run];

@@ -151,6 +151,7 @@ async fn cancelling_at_a_closed_gate_ends_the_run_at_once() {
 #[tokio::test(start_paused = true)]
 async fn node_with_awaited_pods_goes_last_and_is_drained_at_the_limit() {
     let site = TestSite::new(24, 7);
+    let _captain = site.captain();
     configure(&site, |it| {
         it.wait_for = Some(vec!["app=train".to_owned()]);
         it.wait_limit = "10m".parse().ok();
@@ -158,7 +159,16 @@ async fn node_with_awaited_pods_goes_last_and_is_drained_at_the_limit() {
     .await;
     let servers = &workers(&site)[..2];
     add_pod(&site, "ml/train", &servers[0]);
-    let _captain = site.captain();
+    site.wait_until("the pod is observed", |it| {
+        let node = it
+            .observed
+            .pools
+            .get(POOL)?
+            .nodes
+            .get(servers[0].as_str())?;
+        node.evictable.as_ref()?.awaited.first().cloned()
+    })
+    .await;
     let run = site.start(reboot(servers)).await;
     let cautions = site.run(run).plan().summary.cautions.join("\n");
     assert!(cautions.contains("ml/train-"), "{cautions}");
@@ -199,8 +209,8 @@ async fn window_uncordons_unfinished_servers_and_the_next_one_patches_them() {
         })
         .await;
     };
-    open_window().await;
     let _captain = site.captain();
+    open_window().await;
     let first = automatic_run(&site, None).await;
     assert_ends(
         &site,

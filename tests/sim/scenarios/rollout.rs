@@ -149,6 +149,11 @@ async fn cancelled_upgrade_is_finished_by_repeating_it() {
     );
     assert_eq!(site.pool("fast").unwrap().version, OLD);
     assert!(site.has_alert("fast/version-skew"));
+    site.wait_until("the watch shows the uncordon", |it| {
+        let mut nodes = it.observed.pools.get("fast")?.nodes.values();
+        nodes.all(|it| !it.cordoned).then_some(())
+    })
+    .await;
 
     let run = site.start(upgrade("fast", false)).await;
     assert_outcome(&site, run, Outcome::Succeeded).await;
