@@ -281,7 +281,8 @@ impl<R> Draft<R> {
                 step.timeout_s = timeout.seconds();
             }
         }
-        if self.steps.iter().any(|it| it.policy.pauses_on_timeout) {
+        let mut steps = self.steps.iter();
+        if steps.any(|it| it.policy.pauses_on_timeout && !it.is_gate()) {
             self.note_rollback(format!(
                 "the run pauses if a new node stalls, or is not Ready after {timeout}"
             ));

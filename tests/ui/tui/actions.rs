@@ -132,13 +132,13 @@ fn reboot_is_reviewed_first() {
         (
             "jj",
             "Reboot web",
-            "2 Enter Enter Enter",
+            "2 Enter Enter Enter Enter Enter",
             (2, false, vec![]),
         ),
         (
             ":s05 Enter",
             "Reboot s05",
-            "Tab yes Enter",
+            "Tab yes Enter Enter Enter",
             (1, true, vec![name("s05")]),
         ),
     ] {
@@ -346,7 +346,7 @@ fn upgrade_and_reconfigure_are_reviewed_first() {
     for (label, input, command) in [
         (
             "Upgrade web",
-            "1.37.99 Tab 2 Tab Tab Enter",
+            "1.37.99 Tab Tab Tab Tab Tab 2 Tab Tab Tab Enter",
             "upgrade web --version 1.37.99 --max-unavailable 2",
         ),
         ("Reconfigure web", "Enter", "reconfigure web"),
@@ -389,9 +389,10 @@ fn autoscale_dialog_rejects_a_minimum_above_the_maximum() {
 fn invalid_field_gets_the_focus() {
     let mut ui = Driver::at("jj");
     ui.choose("Reboot web")
-        .press("x Enter Enter Enter")
+        .press("x Enter Enter Enter Enter Enter")
         .shows("at least 1");
-    ui.press("Backspace 2 Enter Enter Enter").shows("Review");
+    ui.press("Backspace 2 Enter Enter Enter Enter Enter")
+        .shows("Review");
 }
 
 #[test]
