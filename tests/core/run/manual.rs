@@ -121,7 +121,8 @@ fn expected(run: &Run) -> BTreeSet<(StepId, ScriptVerb)> {
     for (step, progress) in run.progress() {
         let server = &step.target;
         let back = run.direction(server) == Direction::Back;
-        let still_needed = run.rollback.is_none() && step.action == Action::VerifyPool;
+        let is_for_pool = matches!(step.action, Action::VerifyPool | Action::Gate);
+        let still_needed = run.rollback.is_none() && is_for_pool;
         if progress.state != StepState::Verified && (!back || still_needed) {
             all.insert((step.id, ScriptVerb::Apply));
         }
