@@ -41,7 +41,7 @@ impl PackageChecks {
             .extend(pool.members.keys().map(|it| (it.clone(), now)));
     }
 
-    /// Returns whether a requested check of a member has yet to finish.
+    /// Returns whether any server in `pool` has an unfinished package check that an operator requested.
     pub fn is_pending(&self, pool: &Pool) -> bool {
         pool.members
             .keys()

@@ -1,7 +1,8 @@
 //! Cuts a server's power for a step, and turns it on again.
 //!
-//! Both happen in the step's first attempt, before its script. No pause or hold stops a running attempt, and a new
-//! captain resumes it, so only the absence of a captain or a failed BMC leaves the server off.
+//! Both BMC calls happen in the step's first attempt, before its script runs. Pausing the run does not interrupt
+//! that attempt, and a restarted captain resumes it. The server stays off only if no captain is running or the
+//! BMC does not turn it on.
 
 use std::{sync::Arc, time::Duration};
 

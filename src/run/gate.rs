@@ -1,4 +1,5 @@
-//! Steps that hold back a batch, and the end of a run's maintenance window.
+//! Tracks the steps that delay a batch of nodes (gates and waits for pods), and stops a run when its
+//! maintenance window closes.
 
 use jiff::Timestamp;
 

@@ -495,8 +495,8 @@ impl SimCluster {
         found
     }
 
-    /// Returns the evictable pods that match any selector. A pod has one label, `app`, with the name
-    /// of its workload.
+    /// Returns the evictable pods that match any of `selectors`. Each simulated pod has a single label,
+    /// `app=<workload name>`.
     pub fn awaited_pods<'a>(
         &'a self,
         selectors: &'a [LabelSelector],

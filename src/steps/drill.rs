@@ -1,4 +1,5 @@
-//! The steps of a drill. Except for the power cut, their target is the node of the load generator.
+//! Defines the steps of `pool drill`. The power cut targets the server under test. The other steps target the
+//! node that runs the load generator.
 
 use super::{Action, NodeEffect, Outage, Phase, RunsOn, StepSpec, Undo};
 
