@@ -30,7 +30,7 @@ const OVER_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
 /// Size limit for a watch error, which may quote a whole response.
 const MAX_REASON_BYTES: usize = 1024;
 
-/// The usage label, and the selectors of the pods that drains wait for.
+/// The pool settings that a watch depends on: the usage label and the `--wait-for` selectors.
 type WatchSettings = (String, Vec<LabelSelector>);
 
 fn settings(pool: &Pool) -> WatchSettings {

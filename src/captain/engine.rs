@@ -371,7 +371,7 @@ impl<T: Transport> Engine<T> {
     }
 }
 
-/// Tells a step that holds back a batch how long it may still wait, and what it has reported.
+/// Passes the remaining timeout and the last progress message to a gate or a wait for pods.
 fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
     if step.effect() != NodeEffect::Holds {
         return;

@@ -24,22 +24,22 @@ use crate::{
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The power cut of one step. See [`crate::plan::StepPolicy::power_off_s`].
+/// Powers a server off and on through its BMC during one step. See [`crate::plan::StepPolicy::power_off_s`].
 pub struct PowerCut {
     connector: Arc<dyn BmcConnector>,
     server: ServerName,
     bmc: Option<Arc<Bmc>>,
-    /// Whether the holds and the rules of `server power` allow the cut.
+    /// An error if a hold, or a safety rule of `server power`, forbids the cut.
     permission: Result<(), Diagnostic>,
-    /// The identities with which the BMC's is compared.
+    /// The hardware IDs of the fleet's servers, used to verify that the BMC belongs to the target.
     hardware: Vec<(ServerName, HardwareId)>,
     created_at: Timestamp,
-    /// How long the server has yet to stay off.
+    /// The time left until the server is powered on again.
     pub remaining: Duration,
 }
 
 impl PowerCut {
-    /// Returns `None` if the step does not cut the power.
+    /// Creates the power cut for a step, or returns `None` if the step has none.
     pub fn new(
         connector: &Arc<dyn BmcConnector>,
         state: &ControllerState,
@@ -67,7 +67,7 @@ impl PowerCut {
         })
     }
 
-    /// Returns a session through which the power may be cut. Changes nothing.
+    /// Connects to the BMC and checks that the cut is allowed, without changing the power state.
     pub async fn verify(&self) -> Result<BmcSession, Diagnostic> {
         self.permission.clone()?;
         self.open(PowerAction::Off).await

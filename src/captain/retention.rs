@@ -24,7 +24,8 @@ use crate::{
 
 /// What each step adds to [`Retention::journal`]: enough for about 20 attempts.
 const JOURNAL_BYTES_PER_STEP: usize = 8 * 1024;
-/// What a gate or a wait for pods adds for each second of its timeout: one attempt in five minutes.
+/// Journal space reserved per second of the timeout of a gate or a wait for pods. Such a step logs
+/// one attempt every five minutes.
 const JOURNAL_BYTES_PER_SECOND: usize = 4;
 /// A summary counts as one run for each started block of this size.
 const SUMMARY_BYTES: usize = 2 * 1024;

@@ -123,7 +123,7 @@ pub struct RunDetailJson {
     summary: RunJson,
     steps: Vec<StepJson>,
     blocked: Vec<BlockedDrainJson>,
-    /// What each closed gate, or wait for pods, waits for, by the server that it holds back.
+    /// Why each server is waiting at a gate or for pods, by server name.
     waiting_for: std::collections::BTreeMap<String, String>,
     decisions: Vec<DecisionJson>,
     /// Workloads with evicted pods. Empty unless the run has succeeded.

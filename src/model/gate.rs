@@ -8,7 +8,8 @@ use super::{Diagnostic, labels::LabelSelector, name::is_label};
 
 const MAX_LENGTH: usize = 500;
 
-/// A check in the syntax of `kubectl wait`, or a Job in that of `kubectl create job`:
+/// A condition that must hold before a batch starts, written like the arguments of `kubectl wait` or
+/// `kubectl create job`:
 ///
 /// ```text
 /// TYPE[/NAME] [-n NAMESPACE] [-l SELECTOR] --for condition=TYPE[=STATUS]

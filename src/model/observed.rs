@@ -520,7 +520,7 @@ pub struct NodeStatus {
     pub cordoned: bool,
     /// kubelet version.
     pub version: String,
-    /// The version of the containerd that runs.
+    /// The version of the running containerd.
     #[serde(skip_serializing_if = "is_default")]
     pub containerd: Option<semver::Version>,
     /// `status.nodeInfo.machineID`.

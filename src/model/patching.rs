@@ -11,10 +11,10 @@ use super::{
     AutomationMode, Diagnostic, gate::Gate, labels::LabelSelector, units::Interval, window::Window,
 };
 
-/// Limit on gates and on selectors, which are part of every plan of the pool.
+/// Maximum number of gates, and of selectors. Both are copied into every plan of the pool.
 const MAX_ITEMS: usize = 16;
 
-/// How runs take a pool's nodes out of service, and when OS updates are installed.
+/// A pool's gates, `--wait-for` selectors, maintenance window and auto-patch mode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PatchingSettings {
@@ -22,7 +22,7 @@ pub struct PatchingSettings {
     pub workload_gate: bool,
     pub gates: Vec<Gate>,
     pub gate_timeout: SignedDuration,
-    /// A drain waits for the pods that match any of these.
+    /// Selectors of the pods that may finish before their node is drained.
     pub wait_for: Vec<LabelSelector>,
     pub wait_limit: SignedDuration,
     pub window: Option<Window>,
@@ -47,12 +47,12 @@ impl Default for PatchingSettings {
 }
 
 impl PatchingSettings {
-    /// Returns whether anything can hold back a batch.
+    /// Returns whether the workload gate or any custom gate is enabled.
     pub const fn has_gates(&self) -> bool {
         self.workload_gate || !self.gates.is_empty()
     }
 
-    /// Returns whether a drain waits for a pod whose labels `value` looks up.
+    /// Returns whether a pod matches a `wait_for` selector. `value` returns the pod's label for a key.
     pub fn awaits_pod<'a>(&self, value: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.wait_for.iter().any(|it| it.matches_with(&value))
     }
@@ -206,7 +206,7 @@ impl PatchingUpdate {
     }
 }
 
-/// Parses the texts that are not blank.
+/// Parses each string, skipping blank ones.
 fn parse_all<T: FromStr<Err = Diagnostic>>(texts: &[String]) -> Result<Vec<T>, Diagnostic> {
     let texts = texts.iter().filter(|it| !it.trim().is_empty());
     texts.map(|it| it.parse()).collect()

@@ -23,7 +23,7 @@ pub struct Release {
     pub version: Version,
     /// The last day of upstream support, in UTC.
     pub end_of_life: Date,
-    /// The oldest containerd that a server may keep.
+    /// The minimum containerd version for this Kubernetes release.
     pub containerd: Version,
     /// The containerd minor version to install if the repository has it, such as `2.3`.
     pub containerd_series: String,
@@ -39,7 +39,7 @@ impl Release {
     }
 }
 
-/// The release table. Holds only the releases that a site adds; a built-in one takes precedence.
+/// Looks up Kubernetes releases in the built-in table, then in the list that the inventory adds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Releases(pub Vec<Release>);

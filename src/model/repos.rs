@@ -18,7 +18,7 @@ pub struct Repos {
     /// Kubernetes version for new pools, such as `v1.37.3`.
     #[serde(skip_serializing_if = "is_default")]
     pub version: Option<String>,
-    /// Minor versions besides those that pooldeck knows.
+    /// Kubernetes minor versions that the site adds to the built-in release table.
     #[serde(skip_serializing_if = "is_default")]
     pub releases: Releases,
     /// Kubernetes repository: `URL`, or `URL SUITE COMPONENT` for apt. May contain placeholders.

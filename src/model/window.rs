@@ -21,11 +21,11 @@ const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 #[serde(try_from = "String", into = "String")]
 pub struct Window {
     text: String,
-    /// The days on which it opens, from Monday.
+    /// Whether the window opens on each weekday, starting with Monday.
     days: [bool; 7],
     start: Time,
     end: Time,
-    /// Looked up on use, so that a client without this zone can still read the store.
+    /// The IANA time zone name. It is resolved on use, so that a client that lacks the zone can read the store.
     zone: String,
 }
 

@@ -40,7 +40,7 @@ const MAX_RATE: u32 = 1000;
 const DEFAULT_CONCURRENCY: u32 = 1;
 const MAX_CONCURRENCY: u32 = 100;
 const MAX_URL_BYTES: usize = 1024;
-/// None of these is special in a quoted shell word, a YAML string or a pod's `command`.
+/// The punctuation allowed in a URL. It needs no escaping in a quoted shell word, YAML or a pod's `command`.
 const URL_PUNCTUATION: &str = "-._~:/?=&%+,;@[]";
 
 /// Measures the effect of a reboot or a power cut on a service.
@@ -311,7 +311,8 @@ impl Drill {
         })
     }
 
-    /// Returns the steps. `interrupt` adds those of the target after the given one, and returns its last.
+    /// Builds the drill's steps. `interrupt` adds the reboot or power cut after a given step, and returns
+    /// the last step that it added.
     fn steps(
         &self,
         pool: &Pool,

@@ -280,7 +280,8 @@ impl Reboot {
     }
 }
 
-/// Makes the run end at `until`. Nobody may be watching, so a failure never leaves a node cordoned.
+/// Limits the run to the window that ends at `until`. The run is unattended, so a failure uncordons
+/// the node instead of pausing.
 fn confine_to_window(draft: &mut Draft, until: Timestamp) {
     (draft.policy.until, draft.policy.if_blocked) = (Some(until), IfBlocked::Revert);
     for step in &mut draft.steps {

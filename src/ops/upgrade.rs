@@ -33,7 +33,7 @@ use crate::{
 /// <https://kubernetes.io/releases/version-skew-policy/>.
 const MAX_KUBELET_SKEW: u64 = 3;
 
-/// An older package report may predate the fix that the operator wants, so it exempts no node.
+/// Maximum age of a package report that lets the upgrade skip a node. An older one may miss a new package.
 const MAX_REPORT_AGE: SignedDuration = SignedDuration::from_mins(15);
 
 /// Upgrades Kubernetes to a newer patch release or the next minor version, and the other components.
@@ -69,7 +69,7 @@ pub struct Upgrade {
     pub allow_removed_apis: bool,
 }
 
-/// What is upgraded on one node while it is drained.
+/// The components to upgrade on one drained node.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct NodeWork {
     containerd: bool,
@@ -77,11 +77,11 @@ struct NodeWork {
     kubernetes: bool,
 }
 
-/// The validated request.
+/// The target versions and per-node work of a validated request.
 struct Targets<'a> {
-    /// For the Kubernetes version that the pool runs afterwards.
+    /// The repositories of the target Kubernetes version.
     repos: ResolvedRepos,
-    /// The oldest kubelet, if Kubernetes is upgraded.
+    /// The oldest kubelet version before the upgrade. `None` if Kubernetes is not upgraded.
     from: Option<Version>,
     nodes: BTreeMap<&'a ServerName, NodeWork>,
     /// The pool's sources with the new images, if Flannel is upgraded.

@@ -1,4 +1,4 @@
-//! The steps that hold back a batch: its gate, and the wait for pods that may finish first.
+//! Builds the steps that delay a batch: gates, and waits for the pods that match `--wait-for`.
 
 use jiff::SignedDuration;
 
@@ -64,7 +64,7 @@ pub(crate) fn await_pods(
     id
 }
 
-/// Moves the servers that run pods to wait for to the end.
+/// Sorts the servers without `--wait-for` pods first, keeping the order otherwise.
 pub(crate) fn idle_first(context: &PlanContext<'_>, pool: &Pool, servers: &mut [ServerName]) {
     servers.sort_by_cached_key(|it| !awaited_pods(context, pool, it).is_empty());
 }

@@ -66,7 +66,7 @@ impl<'a> Rollout<'a> {
         Ok(empty.select(max_unavailable, is_target))
     }
 
-    /// Returns the order for another set of members. Those with pods that a drain waits for come last.
+    /// Returns a rollout of the selected members. Those with `--wait-for` pods come last.
     pub fn select(
         &self,
         max_unavailable: NonZeroUsize,

@@ -39,7 +39,7 @@ impl Step {
         self.action.spec().effect
     }
 
-    /// Returns the key with which an operator ends the wait of a step that holds back a batch.
+    /// Returns the key that identifies this gate or wait for pods in `run resolve ... force`.
     pub fn override_key(&self) -> String {
         format!("{}:{}", self.action.name(), self.id.0)
     }

@@ -10,7 +10,7 @@ use crate::{
     steps::NodeEffect,
 };
 
-/// A gate, or a wait for pods, that has reported what it waits for.
+/// A gate or a wait for pods that is blocking its batch, with the reported reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeldStep<'a> {
     pub step: &'a Step,
@@ -19,7 +19,7 @@ pub struct HeldStep<'a> {
 }
 
 impl HeldStep<'_> {
-    /// Returns the answer that ends the wait.
+    /// Returns the `force` reply that makes the run continue without waiting.
     pub fn force(&self) -> Reply {
         Reply::Force([self.step.override_key()].into())
     }
@@ -36,7 +36,7 @@ impl HeldStep<'_> {
 }
 
 impl Run {
-    /// Returns the steps that wait now, including a gate at which the run has paused.
+    /// Returns the gates and waits for pods that block the run, including a gate that has timed out.
     pub fn held_steps(&self) -> impl Iterator<Item = HeldStep<'_>> {
         self.progress().filter_map(|(step, progress)| {
             let reason = progress.waiting_for.as_deref()?;
@@ -53,7 +53,7 @@ impl Run {
         self.held_steps().find(|it| it.step.target == *server)
     }
 
-    /// Explains a wait, with the command that ends it.
+    /// Returns a diagnostic that says what the step waits for, with the command that skips it as the hint.
     pub fn explain_hold(&self, held: &HeldStep<'_>) -> Diagnostic {
         let (id, server, effect) = (self.id(), &held.step.target, held.describe_force());
         Diagnostic::new(ErrorKind::InProgress, held.reason).with_hint(format!(
@@ -61,7 +61,7 @@ impl Run {
         ))
     }
 
-    /// Returns whether every server that the step holds back has been skipped.
+    /// Returns whether all servers in the step's batch have been skipped, so that it need not wait.
     pub fn is_unneeded(&self, step: &Step) -> bool {
         let batch = step
             .env

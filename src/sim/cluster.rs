@@ -110,7 +110,7 @@ pub enum SimCni {
     Other,
 }
 
-/// The `ConfigMap` in which the last gate recorded its opening.
+/// Models the `ConfigMap` in which `gate.sh` records the state of the workloads when a gate opens.
 #[derive(Debug, Clone)]
 pub struct SimGate {
     pub run: String,

@@ -29,14 +29,14 @@ pub struct AvailableUpgrades {
     pub components: Vec<ComponentUpgrades>,
 }
 
-/// One component of a pool.
+/// The installed and available versions of one upgradable component.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 pub struct ComponentUpgrades {
     /// `Kubernetes`, `containerd`, `Flannel`, `runc`, `haproxy` or `keepalived`.
     pub name: &'static str,
     /// The distinct versions on the members.
     pub installed: Vec<String>,
-    /// Oldest first. `null` if unknown.
+    /// The versions that can be installed, oldest first. `null` if unknown.
     pub available: Option<Vec<UpgradeChoice>>,
 }
 
@@ -171,7 +171,7 @@ fn flannel(snapshot: &Snapshot, pool: &Pool) -> ComponentUpgrades {
     }
 }
 
-/// Returns `None` if no member uses the package.
+/// Returns the versions of a distribution package, or `None` if no member has it installed.
 fn distribution_package(
     snapshot: &Snapshot,
     pool: &Pool,

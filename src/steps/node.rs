@@ -92,7 +92,7 @@ pub(super) const LABEL_NODE: StepSpec = StepSpec {
     )
 };
 
-/// The pool's gate timeout replaces `timeout_s`.
+/// Waits until the pool's gates are open. The pool's gate timeout replaces `timeout_s`.
 pub(super) const GATE: StepSpec = StepSpec {
     description: "Wait until the workloads are available again and the pool's gates are open",
     label: "at gate",
@@ -108,7 +108,7 @@ pub(super) const GATE: StepSpec = StepSpec {
     )
 };
 
-/// The pool's wait limit replaces `timeout_s`.
+/// Waits for the `--wait-for` pods on a cordoned node. The pool's wait limit replaces `timeout_s`.
 pub(super) const AWAIT_PODS: StepSpec = StepSpec {
     description: "Wait for the pods that may finish before the drain",
     label: "waiting",

@@ -102,7 +102,7 @@ pub enum NodeEffect {
     None,
     /// Creates the node. A control plane is not used for kubectl until the step is verified.
     Starts,
-    /// Holds back the steps that follow until a condition is met, and reports what it waits for.
+    /// Delays later steps until a condition is met, and reports the unmet condition as progress.
     Holds,
     /// Marks the node unschedulable. Runs before other ready steps.
     Cordons,

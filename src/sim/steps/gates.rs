@@ -118,7 +118,7 @@ fn has_time(call: &ScriptCall, held: u32) -> bool {
     remaining.is_ok_and(|it| i64::from(held + HOLD_MARGIN_SECONDS) < it)
 }
 
-/// The model of `hold_until`. Returns the message if the time is up.
+/// Simulates `hold_until` from `rollout-lib.sh`. Returns the last progress message on timeout.
 async fn hold(
     shell: &Shell,
     reasons: fn(&SimCluster, &ScriptCall, Timestamp) -> Vec<String>,
