@@ -22,20 +22,20 @@ const INTERVAL: SignedDuration = SignedDuration::from_hours(12);
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
 /// How long after a run the routine check of its servers waits, so that it does not slow their pods' start.
 const SETTLE_TIME: SignedDuration = SignedDuration::from_mins(30);
-/// Keeps one pool's slow servers from taking every slot.
+/// Limits concurrent checks per pool, so that slow servers in one pool cannot delay the others.
 const MAX_CHECKS_PER_POOL: usize = 3;
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 
-/// The checks in flight, and those that an operator has requested.
+/// Tracks running package checks and those that an operator has requested.
 #[derive(Default)]
 pub struct PackageChecks {
     jobs: BTreeMap<ServerName, Job<PackageReport>>,
-    /// When each was requested. Only a later check ends a request.
+    /// The time of each request. A check that started before it does not satisfy the request.
     requested: BTreeMap<ServerName, Timestamp>,
 }
 
 impl PackageChecks {
-    /// Makes a check of every member due.
+    /// Schedules an immediate package check on every member of `pool`.
     pub fn request(&mut self, pool: &Pool, now: Timestamp) {
         self.requested
             .extend(pool.members.keys().map(|it| (it.clone(), now)));
@@ -70,6 +70,12 @@ impl PackageChecks {
                 report.continue_from(status.packages.as_deref(), reboot_required);
                 status.packages = Some(Arc::new(report));
                 cache.server(&name, status);
+            }
+        }
+        for (name, status) in &mut state.snapshot.observed.servers {
+            if let Some(expired) = status.packages.as_ref().and_then(|it| it.expired(now)) {
+                status.packages = Some(Arc::new(expired));
+                cache.server(name, status);
             }
         }
         let (snapshot, fleet) = (&state.snapshot, &state.snapshot.fleet);
@@ -133,7 +139,7 @@ fn is_due(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timestam
         || has_settled && (predates_run || now.duration_since(report.at).abs() >= interval)
 }
 
-/// Returns the check. On a control plane, a second script reads the repository of the next minor version.
+/// Returns the scripts of a package check. A control plane also lists the next Kubernetes minor version.
 fn scripts(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timestamp) -> Vec<Script> {
     const SCRIPT: &str = "check-packages";
     let script = |pool: &Pool, parts: &str| {

@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,8 @@ use super::Diagnostic;
 const NAMED_UPDATES: usize = 8;
 /// How many versions of a component are stored.
 const MAX_OFFERS: usize = 40;
+/// Age at which a report's updates count as unknown, for example because the server is unreachable.
+const MAX_AGE: SignedDuration = SignedDuration::from_hours(48);
 /// The distribution's packages that `pool upgrade` can upgrade.
 pub const DISTRIBUTION_PACKAGES: [&str; 3] = ["runc", "haproxy", "keepalived"];
 
@@ -27,9 +29,9 @@ pub struct PackageReport {
     pub at: Timestamp,
     /// The updates that `pool reboot --update-os` would install, or why they are unknown.
     pub updates: Result<OsUpdates, String>,
-    /// Since when every conclusive check has found updates or a required reboot.
+    /// When the server was first found to need updates or a reboot. Cleared once a check finds neither.
     pub needed_since: Option<Timestamp>,
-    /// Those of [`DISTRIBUTION_PACKAGES`] that are installed.
+    /// The versions of the installed [`DISTRIBUTION_PACKAGES`], by package name.
     pub installed: BTreeMap<String, InstalledPackage>,
     /// The versions of kubeadm in the pool's repositories. Only control planes report them.
     pub kubernetes: BTreeSet<Version>,
@@ -43,7 +45,7 @@ pub struct PackageReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OsUpdates {
     pub count: usize,
-    /// The first few packages.
+    /// The names of the first eight packages.
     pub names: Vec<String>,
 }
 
@@ -102,12 +104,21 @@ impl PackageReport {
         report
     }
 
+    /// Returns a copy whose updates are unknown, if the report lists updates and is over two days old.
+    pub fn expired(&self, now: Timestamp) -> Option<Self> {
+        (self.updates.is_ok() && now.duration_since(self.at) > MAX_AGE).then(|| Self {
+            updates: Err("not checked for two days".to_owned()),
+            ..self.clone()
+        })
+    }
+
     /// Returns whether the check found OS updates.
     pub fn has_updates(&self) -> bool {
         self.updates.as_ref().is_ok_and(|it| it.count > 0)
     }
 
-    /// Sets [`Self::needed_since`], continuing the period of the `previous` report.
+    /// Sets [`Self::needed_since`], keeping the value of the `previous` report if the server still needs
+    /// patching or this check failed.
     pub fn continue_from(&mut self, previous: Option<&Self>, reboot_required: bool) {
         let since = previous.and_then(|it| it.needed_since);
         self.needed_since = if self.has_updates() || reboot_required {
@@ -144,14 +155,14 @@ pub fn leading_version(text: &str) -> Option<Version> {
 #[serde(try_from = "String", into = "String")]
 pub struct ContainerdVersion {
     pub release: Version,
-    /// `None` is older than any revision.
+    /// The package revision, if known. `None` sorts before every revision.
     pub revision: Option<u32>,
 }
 
 impl FromStr for ContainerdVersion {
     type Err = Diagnostic;
 
-    /// Ignores a distribution's suffix after the revision, as in `2.3.7-1~debian.12` or `2.3.7-1.el9`.
+    /// Parses `X.Y.Z[-REVISION]`, ignoring a suffix as in `2.3.7-1~debian.12` or `2.3.7-1.el9`.
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
         let parse = || {
             let (release, revision) = text
@@ -211,6 +222,15 @@ mod tests {
         assert_eq!(json["containerd"].to_string(), r#"["2.3.7-1","2.3.7-2"]"#);
         assert!(report.installed.keys().eq(["runc"]));
         assert_eq!(report.updates.unwrap().names, ["a", "b"]);
+    }
+
+    #[test]
+    fn updates_become_unknown_once_after_two_days() {
+        let report = PackageReport::parse("updates 0", Timestamp::UNIX_EPOCH);
+        assert_eq!(report.expired(report.at + MAX_AGE), None);
+        let later = report.at + MAX_AGE * 2;
+        let expired = report.expired(later).unwrap();
+        assert!(expired.updates.is_err() && expired.expired(later).is_none());
     }
 
     #[test]
