@@ -28,6 +28,9 @@ settings:
 images:
   - docker.io/otel/opentelemetry-collector-k8s:0.160.0
 template: |
+  {% if not (settings.containers or settings.kubelet or settings.audit) %}
+  {{ fail("at least one of `containers`, `kubelet` and `audit` must be true") }}
+  {% endif %}
   apiVersion: v1
   kind: Namespace
   metadata:

@@ -185,6 +185,10 @@ fn environment<'a>() -> Environment<'a> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_auto_escape_callback(|_| minijinja::AutoEscape::None);
+    environment.add_function("fail", |message: String| -> Result<(), minijinja::Error> {
+        let error = minijinja::Error::new(minijinja::ErrorKind::InvalidOperation, "rejected");
+        Err(error.with_source(invalid(message)))
+    });
     environment
 }
 
@@ -192,9 +196,13 @@ fn invalid(message: impl Into<String>) -> Diagnostic {
     Diagnostic::invalid_input(message, "correct the add-on's definition or its settings")
 }
 
-/// The error names the field and the line within it.
+/// Returns the message of a template's `fail()`, or else an error with the field and line.
 fn template_error(error: &minijinja::Error) -> Diagnostic {
-    invalid("invalid template").with_cause(error)
+    let rejection = std::error::Error::source(error).and_then(|it| it.downcast_ref());
+    rejection.map_or_else(
+        || invalid("invalid template").with_cause(error),
+        Diagnostic::clone,
+    )
 }
 
 pub(super) fn check_syntax(definition: &AddonDefinition) -> Result<(), Diagnostic> {

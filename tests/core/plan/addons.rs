@@ -120,6 +120,15 @@ fn independent_addons_are_applied_before_any_wait() {
 }
 
 #[test]
+fn template_can_reject_a_combination_of_settings() {
+    let logs = "logs endpoint=http://logs.example/v1/logs containers=false kubelet=false";
+    plan(&fleet(), enable("web", logs));
+    let error = error(&fleet(), enable("web", &format!("{logs} audit=false")));
+    assert!(error.contains("at least one of `containers`"), "{error}");
+    assert!(!error.contains("invalid template"), "{error}");
+}
+
+#[test]
 fn enabling_twice_plans_nothing_until_a_setting_changes() {
     let fleet = after(
         fleet(),
