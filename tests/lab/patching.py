@@ -1,22 +1,21 @@
 #!/usr/bin/env python3
 """Component upgrades under load, gates, waiting for a Job, and a maintenance window.
 
-The second version of containerd is the first with a new package revision. That of Flannel is the same image under
-another name.
+Both components move to a later upstream patch release. `upgrades/` pins the versions that the mirror lacks.
 """
 
 import datetime
 import json
 import os
-import pathlib
 import signal
 import unittest
 
-from harness.lab import IMAGES, Scenario, eventually, run
+from harness.lab import IMAGES, LAB_SOURCE, Scenario, eventually, run
 from reboot import PUBLISH_UPDATES
 
 CONTROL_PLANE, WORKERS = "s01", ["s02", "s03"]
-NEXT_FLANNEL = "next.example/flannel:v0.28.11"
+PREVIOUS_FLANNEL, NEXT_FLANNEL = "previous.example/flannel:v0.28.4", f"{IMAGES}/flannel:v0.28.11"
+NEXT_CONTAINERD = "2.3.8"
 BUSYBOX = f"{IMAGES}/busybox:1"
 
 # The client runs on the control plane's node, which is drained too, so it belongs to a DaemonSet.
@@ -124,28 +123,39 @@ class Patching(Scenario):
     def boot_ids(self) -> dict[str, str]:
         return self.on_all("cat /proc/sys/kernel/random/boot_id")
 
-    def publish_containerd(self, revision: int):
-        """Adds containerd.io with this package revision to the pool's repository."""
-        (package,) = pathlib.Path(self.lab.dir / "www/containerd/pool").glob("*.deb")
-        repository, tree = self.lab.dir / "www/containerd-revisions", self.lab.dir / f"containerd-{revision}"
+    def publish_containerd(self, version: str | None = None):
+        """Adds the mirror's containerd.io to the pool's repository, or a package of the later `version`."""
+        (package,) = (self.lab.dir / "www/containerd/pool").glob("*.deb")
+        repository, tree = self.lab.dir / "www/containerd-releases", self.lab.dir / f"containerd-{version}"
         repository.mkdir(exist_ok=True)
         run("dpkg-deb", "-R", package, tree)
-        run("sed", "-i", rf"s/^\(Version: .*\)-1$/\1-{revision}/", tree / "DEBIAN/control")
+        if version:
+            programs = run(LAB_SOURCE / "compile", "containerd-next", timeout=1800)[0].strip()
+            run("cp", "-rT", programs, tree / "usr/bin")
+            run("sed", "-i", f"s/^Version: .*/Version: {version}-1/", tree / "DEBIAN/control")
         run("dpkg-deb", "-Znone", "--root-owner-group", "--build", tree, repository)
         run("sh", "-c", 'cd "$0" && apt-ftparchive packages . >Packages', repository)
+
+    def runtimes(self) -> set[str]:
+        return set(self.kubectl("get", "nodes", "-o", "jsonpath={.items[*].status.nodeInfo.containerRuntimeVersion}").split())
+
+    def flannel_programs(self) -> set[str]:
+        return set(self.on_all("sha256sum </proc/$(pgrep -xo flanneld)/exe").values())
 
     def set_storage_health(self, health: str):
         storage = {"apiVersion": "lab.example/v1", "kind": "StorageCluster", "metadata": {"name": "main"}}
         self.kubectl("apply", "-f", "-", stdin=json.dumps(storage | {"status": {"health": health}}))
 
     def test_1_create(self):
-        self.publish_containerd(1)
+        self.publish_containerd()
+        registry = run(LAB_SOURCE / "previous-flannel", env=self.lab.env, timeout=1800)[0].strip()
         self.lab.configure({
-            "containerd_packages": f"http://{IMAGES.split(':')[0]}:8080/containerd-revisions",
+            "containerd_packages": f"http://{IMAGES.split(':')[0]}:8080/containerd-releases",
             "containerd_packages_key": None,
             "containerd_packages_key_fingerprint": None,
             "allow_unsigned_packages": True,
-            "registry_mirrors": {"next.example": [f"http://{IMAGES}"]},
+            "flannel_image": PREVIOUS_FLANNEL,
+            "registry_mirrors": {"previous.example": [f"http://{registry}"]},
         })
         # The distribution's mirrors are unreachable from the lab.
         self.on_all("rm -f /etc/apt/sources.list.d/*; : >/etc/apt/sources.list")
@@ -156,7 +166,7 @@ class Patching(Scenario):
         self.kubectl("rollout", "status", "deployment/page", "--timeout=120s")
 
     def test_2_containerd_and_flannel_are_upgraded_without_a_failed_request(self):
-        self.publish_containerd(2)
+        self.publish_containerd(NEXT_CONTAINERD)
         self.lab.configure({"flannel_image": NEXT_FLANNEL})
 
         def offers():
@@ -166,7 +176,8 @@ class Patching(Scenario):
 
         offered = eventually("the upgrades are listed", offers, 120, 3)
         (containerd,) = offered["containerd"]
-        self.assertEqual((containerd[-2:], offered["Kubernetes"]), ("-2", []))
+        self.assertEqual((containerd, offered["Kubernetes"]), (f"{NEXT_CONTAINERD}-1", []))
+        runtimes, flannel_programs = self.runtimes(), self.flannel_programs()
         before = self.on_all("pgrep -xo containerd; pgrep -xo flanneld")
         eventually("the client is served", lambda: self.lab.sh(CONTROL_PLANE, "tail -n 3 /var/tmp/requests | grep -c hello") == "3")
         self.lab.sh(CONTROL_PLANE, ": >/var/tmp/requests")
@@ -184,6 +195,8 @@ class Patching(Scenario):
         self.assertEqual(set(self.on_all("dpkg-query -W -f '${Version} ${db:Status-Want}' containerd.io").values()), {f"{containerd} hold"})
         for name, pids in self.on_all("pgrep -xo containerd; pgrep -xo flanneld").items():
             self.assertEqual({*pids.split()} & {*before[name].split()}, set(), name)
+        self.assertEqual(self.runtimes() - runtimes, {f"containerd://{NEXT_CONTAINERD}"})
+        self.assertEqual(self.flannel_programs() & flannel_programs, set())
         flannel = ("-n", "kube-flannel", "get")
         self.assertEqual(self.kubectl(*flannel, "pods", "-o", "jsonpath={.items[*].spec.containers[0].image}").split(), [NEXT_FLANNEL] * 3)
         self.assertEqual(self.kubectl(*flannel, "daemonsets", "-o", "jsonpath={.items[*].spec.updateStrategy.type}"), "RollingUpdate")
