@@ -96,6 +96,11 @@ apt_install() {
     for name in $(dpkg-query -W -f '${db:Status-Status} ${binary:Package}\n' | sed -n 's/^half-installed //p'); do
         set -- --reinstall "$name" "$@"
     done
+    # apt removes a held package only by name. A hold that predates pooldeck's is the operator's, and stays.
+    case " $wanted: $(cat "$STATE/kept/holds") " in
+        *:*' containerd '*) ;;
+        *' containerd.io='*) [ -z "$(apt_version containerd)" ] || set -- "$@" containerd- ;;
+    esac
     set -- install --allow-downgrades --allow-change-held-packages "$@"
     until apt_private 120 'resolving dependencies' --simulate "$@"; do
         [ -d "$PACKAGE_DIR/host" ] || { apt_add_host_sources; continue; }
@@ -154,8 +159,10 @@ apt_read_sources() {
 }
 apt_outdated() {
     simulation=$(apt-get -q --simulate -c "$PACKAGE_DIR/apt.conf" --with-new-pkgs upgrade 2>/dev/null) || return
-    # Only an installed package has its version in brackets.
-    say "$simulation" | awk -v held=" $NOT_UPGRADED " '$1 == "Inst" && $3 ~ /^\[/ && !index(held, " " $2 " ") {print $2}'
+    # Only an installed package has its version in brackets. `Conf` without `Inst` finishes an update that failed.
+    say "$simulation" | awk -v held=" $NOT_UPGRADED " '
+        $1 == "Inst" { unpacks[$2] = 1 }
+        ($1 == "Inst" && $3 ~ /^\[/ || $1 == "Conf" && !unpacks[$2]) && !index(held, " " $2 " ") { print $2 }'
 }
 apt_candidate() { apt-cache -c "$PACKAGE_DIR/apt.conf" policy "$1" 2>/dev/null | sed -n 's/^ *Candidate: \([0-9].*\)/\1/p'; }
 apt_upgrade_named() {

@@ -26,8 +26,7 @@ apply() {
         say 'the operator has opened this gate'
         workloads >"$work/now" || keep_waiting 'waiting for the API server'
     else
-        hold_until closed_gates || time_out "timed out $waiting" '' \
-            "to wait again, run \`pooldeck run resume $POOLDECK_RUN\`; to skip this gate, first run \`pooldeck run resolve $POOLDECK_RUN $POOLDECK_SERVER force\`"
+        hold_until closed_gates || time_out "timed out $waiting" '' "repair what the gate waits for, or correct the pool's gates"
     fi
     delete_jobs
     awk '$3 > 0 { print $1, $3 }' "$work/now" >"$work/available"

@@ -61,6 +61,14 @@ pub fn explain_settings(
 ) -> CliResult<()> {
     let snapshot = &opened.snapshot()?;
     let pool = find(&snapshot.fleet, name)?;
+    let runs = snapshot
+        .runs
+        .values()
+        .filter(|it| it.is_open() && it.automation().is_some());
+    for run in runs.filter(|it| it.plan().request.pool() == Some(name)) {
+        let (id, title) = (run.id(), &run.plan().summary.title);
+        ctx.warn(format!("automatic run {id} continues with the old settings: {title}; to stop it, run `pooldeck run cancel {id}`"))?;
+    }
     if !pool.needs_captain() {
         return Ok(());
     }

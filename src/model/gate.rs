@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Diagnostic, labels::LabelSelector, name::is_label};
 
 const MAX_LENGTH: usize = 500;
+const QUOTES: [char; 2] = ['\'', '"'];
 
 /// A condition that must hold before a batch starts, written like the arguments of `kubectl wait` or
 /// `kubectl create job`:
@@ -38,26 +39,52 @@ fn is_name(text: &str) -> bool {
             .all(|it| it.is_ascii_alphanumeric() || ".-_:".contains(it))
 }
 
+/// Removes one pair of enclosing quotes, which a command copied from a shell may have.
+fn unquote(text: &str) -> &str {
+    let strip = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    strip('\'').or_else(|| strip('"')).unwrap_or(text)
+}
+
 /// Converts the value of `--for` to a comparison, a path and a value.
 fn parse_condition(text: &str) -> Option<(&'static str, String, &str)> {
     if let Some(condition) = text.strip_prefix("condition=") {
         let (kind, status) = condition.split_once('=').unwrap_or((condition, "True"));
+        let status = ["True", "False"]
+            .into_iter()
+            .find(|it| it.eq_ignore_ascii_case(status))?;
+        let mut kind = kind.split('/').all(is_name).then(|| kind.to_owned())?;
+        // kubectl ignores case, and a condition type without a domain starts with a capital.
+        if !kind.contains('/') {
+            kind[..1].make_ascii_uppercase();
+        }
         let path = format!("{{.status.conditions[?(@.type==\"{kind}\")].status}}");
-        let is_valid = kind.split('/').all(is_name) && ["True", "False"].contains(&status);
-        return is_valid.then_some(("is", path, status));
+        return Some(("is", path, status));
     }
-    let (path, rest) = text.strip_prefix("jsonpath={.")?.split_once('}')?;
+    let text = text.strip_prefix("jsonpath=")?.trim_start_matches(QUOTES);
+    let (path, rest) = text.strip_prefix("{.")?.split_once('}')?;
+    let rest = rest.trim_start_matches(QUOTES);
     let (comparison, value) = match rest.strip_prefix("!=") {
-        Some(value) => ("not", value),
-        None => ("is", rest.strip_prefix('=')?),
+        Some(value) => ("not", unquote(value)),
+        None => ("is", unquote(rest.strip_prefix('=')?)),
     };
-    (!path.is_empty() && !path.contains('{') && !value.is_empty())
+    // With a stray quote, `!=` would match every value.
+    (!path.is_empty() && !path.contains('{') && !value.is_empty() && !value.contains(QUOTES))
         .then(|| (comparison, format!("{{.{path}}}"), value))
 }
 
 /// Returns the [record](Gate::record) of a gate, or the reason why it is invalid.
 fn parse(words: &[&str]) -> Result<String, &'static str> {
-    let (resource, mut rest) = words.split_first().ok_or("it is empty")?;
+    // All namespaces are the default.
+    let words = words
+        .iter()
+        .copied()
+        .filter(|it| !["-A", "--all-namespaces", "--all"].contains(it));
+    let words: Vec<_> = words.collect();
+    let (resource, mut rest) = match &words[..] {
+        [kind, name, rest @ ..] if !name.starts_with('-') => (format!("{kind}/{name}"), rest),
+        [resource, rest @ ..] => ((*resource).to_owned(), rest),
+        [] => return Err("it is empty"),
+    };
     let mut options = BTreeMap::new();
     while let [word, tail @ ..] = rest {
         let (flag, value);
@@ -72,7 +99,7 @@ fn parse(words: &[&str]) -> Result<String, &'static str> {
             "--for" | "--from" => flag,
             _ => return Err("the options are -n, -l, --for and --from"),
         };
-        if options.insert(flag, value).is_some() {
+        if options.insert(flag, unquote(value)).is_some() {
             return Err("an option is repeated");
         }
     }
@@ -82,12 +109,12 @@ fn parse(words: &[&str]) -> Result<String, &'static str> {
     }
     if let Some(from) = options.remove("--from") {
         let name = from.strip_prefix("cronjob/").filter(|it| is_name(it));
-        let job = (name.zip(namespace)).filter(|_| *resource == "job" && options.is_empty());
+        let job = (name.zip(namespace)).filter(|_| resource == "job" && options.is_empty());
         let (name, namespace) = job.ok_or("write `job --from cronjob/NAME -n NAMESPACE`")?;
         return Ok(format!("job {namespace} {name}"));
     }
     let (kind, name) =
-        (resource.split_once('/')).map_or((*resource, None), |it| (it.0, Some(it.1)));
+        (resource.split_once('/')).map_or((&*resource, None), |it| (it.0, Some(it.1)));
     if !is_name(kind) || !name.is_none_or(is_name) {
         return Err("it must start with TYPE or TYPE/NAME");
     }
@@ -167,6 +194,14 @@ mod tests {
                 "node --for condition=DiskPressure=False",
                 r#"is - - node - {.status.conditions[?(@.type=="DiskPressure")].status} False"#,
             ),
+            (
+                "deploy page -A --for=jsonpath='{.a}'!='2'",
+                "not - page deploy - {.a} 2",
+            ),
+            (
+                "pod --for 'condition=ready=false'",
+                r#"is - - pod - {.status.conditions[?(@.type=="Ready")].status} False"#,
+            ),
             ("job --from cronjob/check -n shop", "job shop check"),
         ] {
             assert_eq!(text.parse::<Gate>().unwrap().record(), record);
@@ -181,6 +216,7 @@ mod tests {
             "pod --for condition=Ready --kubeconfig /tmp/x",
             "pod --for condition=Ready=Maybe",
             "pod --for jsonpath={.a}",
+            "pod --for jsonpath={.a}!='b",
             "pod --for jsonpath={.a}{.b}=c",
             "pod -n A --for condition=Ready",
             "pod,secret --for jsonpath={.data.a}=b",

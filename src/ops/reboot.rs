@@ -36,7 +36,7 @@ pub struct Reboot {
     /// Skip the servers that have no pending updates and need no reboot
     #[arg(long)]
     pub if_needed: bool,
-    /// Stop when the pool's maintenance window closes, and never leave a node cordoned
+    /// Stop when the pool's maintenance window closes, and uncordon the node after a failure
     #[arg(long)]
     pub in_window: bool,
     /// Reboot only this server (repeatable)
@@ -53,6 +53,7 @@ impl Operation for Reboot {
             let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), Vec::new());
             draft.baseline(context, pool);
             draft.summary.title = format!("no server of {} is known to need a reboot", pool.name);
+            draft.summary.unknown.extend(self.unchecked(context, pool));
             return Ok(draft);
         }
         if self.if_needed {
@@ -78,8 +79,19 @@ impl Operation for Reboot {
         let steps = builder::rolling(pool, &batches, &pods.accepted_losses(), |name| {
             self.steps_for(pool, name)
         });
+        let mut builder = builder::StepBuilder::after(steps);
+        if until.is_some() {
+            // Nobody is watching, so the run must not succeed before the last batch has recovered.
+            let last_first: Vec<_> = batches.concat().into_iter().rev().collect();
+            let uncordons = builder
+                .steps
+                .iter()
+                .filter(|it| it.action == Action::Uncordon);
+            let done: Vec<_> = uncordons.map(|it| it.id).collect();
+            gates::gate(&mut builder, pool, &last_first, &done);
+        }
 
-        let mut draft = Draft::for_pool(Request::Reboot(self.clone()), pool.clone(), steps);
+        let mut draft = Draft::for_pool(Request::Reboot(self.clone()), pool.clone(), builder.steps);
         draft.policy.must_be_enabled = targets.iter().cloned().collect();
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.baseline(context, pool);
@@ -99,6 +111,7 @@ impl Operation for Reboot {
         );
         summary.pods = pods;
         summary.unknown = pods::unknown(context, pool, &targets);
+        summary.unknown.extend(self.unchecked(context, pool));
         summary.notes = self.notes(&control_planes, &workers);
         if !skipped.is_empty() {
             let names = format::list(&skipped, LISTED_SERVERS);
@@ -246,6 +259,20 @@ impl Reboot {
             return Err(PlanError::precondition(message, show_pool));
         }
         Ok((targets, skipped))
+    }
+
+    /// Names the members that `--if-needed` skips because their updates are unknown.
+    fn unchecked(&self, context: &PlanContext<'_>, pool: &Pool) -> Option<String> {
+        let unknown = pool.members.keys().filter(|name| {
+            (self.servers.is_empty() || self.servers.contains(name))
+                && context.needs_patching(name).is_none()
+        });
+        let names = format::list(unknown, LISTED_SERVERS);
+        (self.if_needed && self.update_os && !names.is_empty()).then(|| {
+            format!(
+                "the OS updates of {names}, so they are skipped; see `pooldeck server show NAME`"
+            )
+        })
     }
 
     /// Returns the steps between a server's drain and its uncordon.

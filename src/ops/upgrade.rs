@@ -264,6 +264,22 @@ impl Upgrade {
         Err(PlanError::precondition(message, list))
     }
 
+    /// Describes a requested containerd that the last package check did not find. It may have been
+    /// published since.
+    fn unoffered_containerd(&self, context: &PlanContext<'_>, pool: &Pool) -> Option<String> {
+        let wanted = self.containerd.as_ref()?;
+        let report = |name| context.observed.servers.get(name)?.packages.as_ref();
+        let reports = pool.members.keys().filter_map(report);
+        let offered: Vec<_> = reports.flat_map(|it| &it.containerd).collect();
+        let is_wanted = |it: &&ContainerdVersion| it.release == wanted.release && *it >= wanted;
+        (!offered.is_empty() && !offered.iter().any(is_wanted)).then(|| {
+            format!(
+                "the repository had no containerd {wanted} at the last check; see `pooldeck pool upgrade {} --list`",
+                pool.name
+            )
+        })
+    }
+
     fn draft(&self, rollout: &Rollout<'_>, targets: &Targets<'_>, surge: Option<&Surge>) -> Draft {
         let (context, pool, batches) = (rollout.context, rollout.pool, rollout.batches());
         let own_pool = context.fleet.pools.get(&pool.name).unwrap_or(pool);
@@ -365,6 +381,9 @@ impl Upgrade {
                 "containerd.io {version} replaces containerd and runc on {names}; their configuration is kept"
             ));
             changes.push(format!("to containerd {version}"));
+            summary
+                .cautions
+                .extend(self.unoffered_containerd(rollout.context, pool));
         }
         changes.extend(
             (!targets.names(|it| it.runc).is_empty()).then(|| "to the newest runc".to_owned()),

@@ -110,7 +110,12 @@ pub(super) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let summary = &mut draft.summary;
     if steps(Action::Gate).count() > usize::from(settings.gates.is_empty()) {
         let note = format!("gates for each batch: {}", settings.describe_gates());
-        summary.notes.push(note);
+        // A mistyped gate fails only during the run, so the preview always shows the pool's own.
+        if settings.gates.is_empty() {
+            summary.notes.push(note);
+        } else {
+            summary.cautions.push(note);
+        }
     }
     let pods = steps(Action::AwaitPods).flat_map(|step| {
         let pods = awaited_pods(context, pool, &step.target).iter();

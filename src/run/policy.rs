@@ -168,7 +168,16 @@ impl Run {
     /// Lists the operator's choices for a paused run.
     pub fn resume_hint(&self) -> String {
         let id = self.id();
-        if self.has_timed_out() {
+        if let Some(gate) = self
+            .held_steps()
+            .find(|it| it.step.is_gate())
+            .filter(|_| self.has_timed_out())
+        {
+            let server = &gate.step.target;
+            format!(
+                "keep waiting with `pooldeck run resume {id}`; to skip the gate, first run `pooldeck run resolve {id} {server} force`"
+            )
+        } else if self.has_timed_out() {
             format!(
                 "keep waiting with `pooldeck run resume {id}`, or roll back with `pooldeck run cancel {id}`"
             )

@@ -14,15 +14,21 @@ VIP = f"{os.environ.get('LAB_NET', '10.77.0')}.211"
 CONTROL_PLANES, WORKER = ["s11", "s12", "s13"], "s14"
 REPOSITORY = f"http://{IMAGES.split(':')[0]}:8080"
 PACKAGES = ("runc", "haproxy", "keepalived")
-# containerd's own instructions: its programs from a tarball, and runc from elsewhere.
-INSTALL_CONTAINERD_BY_HAND = """
+# Debian's containerd is too old, so the mirror's is installed under that name, with Debian's runc.
+INSTALL_DISTRIBUTION_CONTAINERD = """
 set -e
-dpkg -i /var/lib/runc.deb
-dpkg-deb -x /var/lib/containerd.deb /var/lib/containerd-files
-rm /var/lib/containerd-files/usr/bin/runc
-cp /var/lib/containerd-files/usr/bin/* /usr/bin/
-cp /var/lib/containerd-files/lib/systemd/system/containerd.service /etc/systemd/system/
-systemctl enable --now containerd
+cd /var/lib
+dpkg-deb -R containerd.deb containerd-package
+rm containerd-package/usr/bin/runc
+sed -i -E 's/^Package: .*/Package: containerd/; s/^Depends: .*/&, runc/; /^(Conflicts|Provides|Replaces):/d' containerd-package/DEBIAN/control
+dpkg-deb -Znone -b containerd-package containerd.deb
+dpkg -i runc.deb containerd.deb
+"""
+FAIL_AN_UPDATE = r"""
+mkdir -p /tmp/broken/DEBIAN && cd /tmp
+printf 'Package: broken\nVersion: 1\nArchitecture: all\nMaintainer: lab\nDescription: test\n' >broken/DEBIAN/control
+printf '#!/bin/sh\nexit 1\n' >broken/DEBIAN/postinst && chmod +x broken/DEBIAN/postinst
+dpkg-deb -b broken && ! dpkg -i broken.deb
 """
 
 
@@ -44,7 +50,7 @@ class PackageUpgrades(Scenario):
         files = self.lab.dir / f"servers/{WORKER}/var-lib"
         run("cp", self.package("runc_*.deb"), files / "runc.deb")
         run("cp", self.package("containerd/pool/*.deb"), files / "containerd.deb")
-        self.lab.sh(WORKER, INSTALL_CONTAINERD_BY_HAND)
+        self.lab.sh(WORKER, INSTALL_DISTRIBUTION_CONTAINERD)
         planes = [word for name in CONTROL_PLANES for word in ("--control-plane-server", name)]
         request = ("pool", "create", "web", *planes, "--server", WORKER, "--vip", VIP)
         eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300)
@@ -83,6 +89,19 @@ class PackageUpgrades(Scenario):
         self.assertEqual(sum(bool(self.lab.sh(name, f"ip -o addr show to {VIP}")) for name in CONTROL_PLANES), 1)
         self.assertEqual(self.lab.nodes(CONTROL_PLANES[0]), dict.fromkeys(self.named_servers, True))
         eventually("nothing is left to upgrade", lambda: not any(self.offers().values()), 120, 3)
+
+    def test_4_containerd_io_replaces_the_held_distribution_package(self):
+        self.assertEqual(self.lab.sh(WORKER, "apt-mark showhold containerd"), "containerd")
+        version = run("dpkg-deb", "-f", self.package("containerd/pool/*.deb"), "Version")[0].strip()
+        self.lab.pooldeck("pool", "upgrade", "web", "--containerd", version, "--confirm", "web", "--wait")
+        self.assertEqual(self.lab.sh(WORKER, "apt-mark showhold containerd containerd.io"), "containerd.io")
+        self.assertEqual(self.lab.nodes(CONTROL_PLANES[0]), dict.fromkeys(self.named_servers, True))
+
+    def test_5_half_configured_package_counts_as_an_update(self):
+        updates = lambda: self.offers() and self.lab.json("server", "show", WORKER)["os_updates"]
+        self.assertEqual(updates(), 0)
+        self.lab.sh(WORKER, FAIL_AN_UPDATE)
+        self.assertEqual(updates(), 1)
 
 
 if __name__ == "__main__":

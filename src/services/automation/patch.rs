@@ -3,8 +3,9 @@
 use super::scan::Scan;
 use crate::{
     model::{Automation, AutomationMode, Pool, Role},
-    ops::{self, Reboot},
+    ops::{self, Reboot, Request},
     plan::format,
+    run::{Outcome, Run},
     store::decision::Verdict,
 };
 
@@ -51,6 +52,19 @@ fn verdict<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> {
     let Some(window) = window.filter(|_| settings.auto_patch == AutomationMode::Auto) else {
         return Ok(Verdict::run(false, reason, request(false)));
     };
+    // What the failed run disrupted may still be down, and a new run's gates would accept that state.
+    let mut reboots = scan
+        .runs(pool)
+        .filter(|it| matches!(it.plan().request, Request::Reboot(_)))
+        .filter(|it| !matches!(it.outcome, Some(Outcome::Cancelled | Outcome::RolledBack)));
+    let has_failed = |it: &&Run| matches!(it.outcome, Some(Outcome::Failed(_) | Outcome::Stuck(_)));
+    if let Some(run) = reboots.next().filter(has_failed) {
+        let reason = format!(
+            "{reason}; run {} failed, so the next one needs confirmation",
+            run.id()
+        );
+        return Ok(Verdict::run(false, reason, request(false)));
+    }
     let next = |after| {
         let found = window.next(after);
         found.map_err(|error| Verdict::blocked(error.message, error.hint.unwrap_or_default()))

@@ -71,7 +71,7 @@ pub async fn gate(shell: &Shell) -> Result<(), ScriptExit> {
     if call.env("POOLDECK_FORCED").is_empty()
         && let Some(waiting) = hold(shell, closed_gates).await?
     {
-        let hint = "resume the run, or skip this gate";
+        let hint = "repair what the gate waits for, or correct the pool's gates";
         return Err(ScriptExit::time_out(
             &format!("timed out {waiting}"),
             "",

@@ -259,18 +259,20 @@ fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<A
         *needs != Some(false) && age >= Some(settings.patch_within)
     });
     let names = crate::plan::format::list(overdue.map(|it| it.0), 3);
+    let failure = reports
+        .filter_map(|(name, report, _)| Some((name, report.updates.as_ref().err()?)))
+        .map(|(server, error)| format!("cannot list the OS updates of {server}: {error}"))
+        .next()
+        .filter(|_| settings.auto_patch != AutomationMode::Off);
     if !names.is_empty() {
         let limit = format::age(settings.patch_within);
-        let message = format!("OS updates or a reboot have been due for over {limit} on {names}");
+        let also = failure.map(|it| format!("; {it}")).unwrap_or_default();
+        let message =
+            format!("OS updates or a reboot have been due for over {limit} on {names}{also}");
         let hint = format!("run `pooldeck pool reboot {name} --update-os --if-needed`");
         return Some(alert(pool, AlertKind::PatchOverdue, message, &hint));
     }
-    let mut failures =
-        reports.filter_map(|(name, report, _)| Some((name, report.updates.as_ref().err()?)));
-    let (server, error) = failures
-        .next()
-        .filter(|_| settings.auto_patch != AutomationMode::Off)?;
-    let message = format!("cannot list the OS updates of {server}: {error}");
+    let message = failure?;
     let hint = format!("fix its package sources, then run `pooldeck pool upgrade {name} --list`");
     Some(alert(pool, AlertKind::PatchOverdue, message, &hint))
 }

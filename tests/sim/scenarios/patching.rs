@@ -13,7 +13,10 @@ use pooldeck::{
     run::{AnswerRequest, Outcome},
     sim::cluster::{PodController, SimCluster},
     status::upgrades::AvailableUpgrades,
-    store::command::{CommandKind, CommandResult},
+    store::{
+        command::{CommandKind, CommandResult},
+        decision::DecisionState,
+    },
 };
 
 use crate::support::site::{TestSite, describe_run};
@@ -225,6 +228,44 @@ async fn window_uncordons_unfinished_servers_and_the_next_one_patches_them() {
     let second = automatic_run(&site, Some(first)).await;
     assert_ends(&site, second, Outcome::Succeeded).await;
     assert_eq!(started(&site, second, Action::Reboot), servers[..1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_after_the_last_batch_stops_automatic_patching() {
+    let site = TestSite::new(24, 7);
+    let server = &workers(&site)[0];
+    let publish = || {
+        site.sim
+            .machine(server, |it| it.disk.os_updates.push("openssl"))
+    };
+    publish();
+    let _captain = site.captain();
+    configure(&site, |it| {
+        it.window = Some("Mon-Sun 00:00-23:59 UTC".to_owned());
+        it.auto_patch = Some(AutomationMode::Auto);
+        it.gates = Some(vec![GATE.to_owned()]);
+        it.gate_timeout = Some("1m".parse().unwrap());
+    })
+    .await;
+    let run = automatic_run(&site, None).await;
+    site.wait_until("reboot", |_| started(&site, run, Action::Reboot).pop())
+        .await;
+    close_gate(&site);
+    assert!(matches!(
+        site.wait_for_outcome(run).await,
+        Outcome::Failed(_)
+    ));
+    assert_eq!(cordoned(&site), Vec::<String>::new());
+
+    publish();
+    site.submit(CommandKind::CheckPackages("web".parse().unwrap()))
+        .await;
+    site.expect_decision(
+        Automation::AutoPatch,
+        DecisionState::Proposed,
+        "needs confirmation",
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
