@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AutomationMode, AutomationSettings, BackupLocation, BackupSettings, BackupTarget, Capacity,
-    Diagnostic, Pool, PoolName, Recipient,
+    Diagnostic, Pool, PoolName, Recipient, Role,
     automation::parse_duration,
     labels::LabelSelector,
     patching::{PatchingSettings, PatchingUpdate},
@@ -119,6 +119,41 @@ impl PoolUpdate {
         ];
         let risks: Vec<_> = risks.iter().filter(|it| it.0).map(|it| it.1).collect();
         (!risks.is_empty()).then(|| risks.join("; "))
+    }
+
+    /// Returns what the captain may newly do without confirmation, one warning each.
+    ///
+    /// The list is empty unless the update changes auto-heal, autoscaling or auto-patch of
+    /// `current` to `auto`.
+    pub fn automation_risks(&self, current: &Pool) -> Vec<String> {
+        let turns_on = |new, old| new == Some(AutomationMode::Auto) && old != AutomationMode::Auto;
+        let heal = turns_on(self.automation.auto_heal, current.automation.auto_heal);
+        let scale = turns_on(self.automation.autoscale, current.automation.autoscale);
+        let patch = turns_on(self.patching.auto_patch, current.patching.auto_patch);
+        let risks = [
+            (
+                heal,
+                "auto-heal may reboot, replace and power off NotReady workers, and replace control planes, without confirmation",
+            ),
+            (
+                scale,
+                "autoscaling may add spares, and drain and remove underused workers, without confirmation",
+            ),
+            (
+                patch,
+                "auto-patch may drain, update and reboot servers in the maintenance window, without confirmation",
+            ),
+            (
+                heal || patch,
+                "automatic drains delete emptyDir data and pods without a controller",
+            ),
+            (
+                patch && current.with_role(Role::ControlPlane).count() < 3,
+                "the Kubernetes API is down while a control plane of this pool reboots",
+            ),
+        ];
+        let risks = risks.into_iter().filter(|it| it.0);
+        risks.map(|it| it.1.to_owned()).collect()
     }
 }
 
