@@ -57,7 +57,7 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult 
         options.settings.read_only |= role == Some(TokenRole::Viewer);
     }
     if !options.settings.demo {
-        options.kubeconfig = pool_command(ctx, "kubeconfig")?;
+        options.pool_command = pool_command(ctx)?;
     }
     tui::dashboard(Arc::clone(&opened.store), options).map_err(terminal_error)?;
 
@@ -86,11 +86,11 @@ fn dashboard_options(
     Ok(options)
 }
 
-/// Returns a `pool` subcommand for the dashboard to run, since it opens no connections itself.
-fn pool_command(ctx: &CliContext<'_>, subcommand: &str) -> io::Result<Vec<OsString>> {
+/// Returns the `pool` command for the dashboard to run, since it opens no connections itself.
+fn pool_command(ctx: &CliContext<'_>) -> io::Result<Vec<OsString>> {
     let mut command = vec![env::current_exe()?.into_os_string()];
     command.extend(ctx.global.fleet_args());
-    command.extend(["pool", subcommand].map(OsString::from));
+    command.push("pool".into());
     Ok(command)
 }
 

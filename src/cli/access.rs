@@ -1,6 +1,6 @@
-//! `pooldeck pool kubeconfig`: prints the admin kubeconfig, and manages limited access.
+//! `pooldeck pool kubeconfig`, `list-grants` and `revoke-grant`: manage access to a pool's cluster.
 
-use clap::{ArgGroup, Args};
+use clap::{Args, builder::NonEmptyStringValueParser};
 use jiff::SignedDuration;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
@@ -11,18 +11,17 @@ use super::{
     table::{Align::Left, field, table},
 };
 use crate::{
-    client::access::{GrantListJson, KubeconfigJson, PoolAccess},
+    client::access::{GrantListJson, KubeconfigJson, PoolAccess, merge::UserKubeconfig},
     json::AccessPreviewJson,
     model::{
         Diagnostic, PoolName,
-        access::{AccessRequest, AccessRole, Grant, parse_subject},
+        access::{AccessRequest, AccessRole, Grant},
         automation::parse_duration,
     },
     store::actor::actor,
 };
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("mode").args(["user", "list", "revoke"]))]
 pub struct KubeconfigArgs {
     /// Pool name
     name: PoolName,
@@ -30,45 +29,57 @@ pub struct KubeconfigArgs {
     #[arg(long, requires = "role")]
     user: Option<String>,
     /// Built-in ClusterRole to grant
-    #[arg(long, requires = "user", conflicts_with_all = ["list", "revoke"])]
+    #[arg(long, requires = "user")]
     role: Option<AccessRole>,
     /// Limit the access to this namespace [default: all; edit and admin exclude system namespaces]
-    #[arg(long, requires = "user", conflicts_with_all = ["list", "revoke"])]
+    #[arg(long, requires = "user")]
     namespace: Option<String>,
-    /// Lifetime of the access, from 10m to 720h [default: 8h]
-    #[arg(long, requires = "user", conflicts_with_all = ["list", "revoke"])]
+    /// Time until the access expires, from 10m to 720h [default: 8h]
+    #[arg(long, requires = "user")]
     #[arg(value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<SignedDuration>,
-    /// List the access that was issued
+    /// Add a context to the first file in $KUBECONFIG, or to ~/.kube/config, instead of printing
     #[arg(long)]
-    list: bool,
-    /// Revoke one grant, or all grants of a user
-    #[arg(long, value_name = "USER|GRANT", value_parser = parse_subject)]
-    revoke: Option<String>,
+    merge: bool,
+    /// Name of the merged context and cluster; --user prefixes the context with USER@ [default: the pool name]
+    #[arg(long, value_name = "NAME", requires = "merge", value_parser = NonEmptyStringValueParser::new())]
+    context: Option<String>,
 }
 
-pub fn dispatch(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult {
+pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult {
     let name = &args.name;
-    if let Some((user, role)) = args.user.as_ref().zip(args.role) {
+    let request = args.user.as_ref().zip(args.role).map(|(user, role)| {
         let ttl = args.ttl.unwrap_or(AccessRequest::DEFAULT_TTL);
-        let request = AccessRequest::new(user, role, args.namespace.as_deref(), ttl)
-            .map_err(CliError::Usage)?;
-        return if ctx.flags.plan_only {
-            preview(ctx, name, &request)
-        } else {
-            issue(ctx, name, Some(&request))
-        };
+        AccessRequest::new(user, role, args.namespace.as_deref(), ttl)
+    });
+    let request = request.transpose().map_err(CliError::Usage)?;
+    if ctx.flags.plan_only {
+        let request = request.ok_or_else(|| {
+            CliError::usage(
+                "the admin kubeconfig has no preview",
+                "use `--plan-only` with `--user`",
+            )
+        })?;
+        return preview(ctx, name, &request);
     }
-    match &args.revoke {
-        Some(subject) if !ctx.flags.plan_only => revoke(ctx, name, subject),
-        Some(subject) => list(ctx, name, subject),
-        None if args.list => list(ctx, name, ""),
-        None if ctx.flags.plan_only => Err(CliError::usage(
-            "the admin kubeconfig has no preview",
-            "use `--plan-only` with `--user` or `--revoke`",
-        )),
-        None => issue(ctx, name, None),
+    let file = args.merge.then(UserKubeconfig::from_env).transpose()?;
+    let issued = issue(ctx, name, request.as_ref())?;
+    let Some(file) = file else {
+        if ctx.flags.json {
+            return ctx.print_json(&issued);
+        }
+        return ctx.print_all([issued.kubeconfig.trim_end()]);
+    };
+    let cluster = args.context.as_deref().unwrap_or(name.as_str());
+    let context = file.merge(&issued.kubeconfig, cluster, args.user.as_deref())?;
+    let (name, path) = (&context.name, file.path().display());
+    let exit = ctx.done(format!("merged context \"{name}\" into {path}"))?;
+    if !context.is_current {
+        ctx.hint(format!(
+            "switch to it with `kubectl config use-context {name}`"
+        ))?;
     }
+    Ok(exit)
 }
 
 fn preview(ctx: &mut CliContext<'_>, name: &PoolName, request: &AccessRequest) -> CliResult {
@@ -101,8 +112,12 @@ fn perform<T: DeserializeOwned>(
     })?)
 }
 
-/// Prints a kubeconfig for `request`, or else the admin kubeconfig.
-fn issue(ctx: &mut CliContext<'_>, name: &PoolName, request: Option<&AccessRequest>) -> CliResult {
+/// Returns a kubeconfig for `request`, or else the admin kubeconfig.
+fn issue(
+    ctx: &mut CliContext<'_>,
+    name: &PoolName,
+    request: Option<&AccessRequest>,
+) -> CliResult<KubeconfigJson> {
     let body = request.map(|it| {
         json!({
             "user": it.user,
@@ -121,14 +136,11 @@ fn issue(ctx: &mut CliContext<'_>, name: &PoolName, request: Option<&AccessReque
         ctx.note(format!("issued {grant}"))?;
     }
     issued.warnings.iter().try_for_each(|it| ctx.warn(it))?;
-    if ctx.flags.json {
-        return ctx.print_json(&issued);
-    }
-    ctx.print_all([issued.kubeconfig.trim_end()])
+    Ok(issued)
 }
 
 /// Prints the grants of `subject`, or all if it is empty.
-fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
+pub fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
     let path = format!("grants/{subject}");
     let call = (Method::GET, path.trim_end_matches('/'), None);
     let found: GrantListJson = perform(ctx, name, call, |access| access.list(subject))?;
@@ -157,7 +169,11 @@ fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
     ))
 }
 
-fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
+/// Revokes the grants of `subject`. With `--plan-only`, lists them instead.
+pub fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResult {
+    if ctx.flags.plan_only {
+        return list(ctx, name, subject);
+    }
     let call = (Method::DELETE, &*format!("grants/{subject}"), None);
     let revoked: GrantListJson = perform(ctx, name, call, |access| access.revoke(subject))?;
     revoked.warnings.iter().try_for_each(|it| ctx.warn(it))?;

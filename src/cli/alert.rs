@@ -1,31 +1,50 @@
 //! `pooldeck alert list`.
 //!
-//! The list is a monitoring check with Nagios exit codes. It reports a missing captain instead of
-//! starting one.
+//! The list can serve as a monitoring check, so it reports a missing captain instead of starting one.
 
+use clap::Args;
 use jiff::Timestamp;
 
 use super::{
-    CliContext, CliError, CliExit, CliResult, run, session,
+    CliContext, CliError, CliExit, CliResult, pool, run, session,
     table::{
-        Align::{Left, Right},
+        Align::{self, Left, Right},
         or_dash, table,
     },
 };
 use crate::{
     client,
     json::AlertListJson,
-    model::Diagnostic,
+    model::{Diagnostic, PoolName},
     run::Run,
     status::{
-        Alert, AlertKind, AlertTarget,
+        Alert, AlertKind, AlertTarget, FleetStatus,
         format::{exact_age, first_line, local_time},
     },
     store::metadata::Severity,
 };
 
-pub fn check(ctx: &mut CliContext<'_>) -> CliResult {
-    match list(ctx) {
+const HEADING: [(&str, Align); 4] = [
+    ("SEVERITY", Left),
+    ("ALERT", Left),
+    ("AGE", Right),
+    ("MESSAGE", Left),
+];
+
+/// Arguments of `pooldeck alert list`.
+#[derive(Debug, Args)]
+pub struct AlertListArgs {
+    /// Show only the alerts of this pool, its servers and its runs
+    #[arg(long, value_name = "NAME")]
+    pool: Option<PoolName>,
+    /// Exit like a Nagios check: 0 OK, 1 warning, 2 critical, 3 unknown
+    #[arg(long)]
+    check: bool,
+}
+
+pub fn list(ctx: &mut CliContext<'_>, args: &AlertListArgs) -> CliResult {
+    match print(ctx, args.pool.as_ref()) {
+        result if !args.check => result.map(|_| CliExit::Success),
         Err(CliError::Failed(error) | CliError::Usage(error)) => report_unknown(ctx, error),
         result => result,
     }
@@ -43,10 +62,39 @@ fn report_unknown(ctx: &mut CliContext<'_>, error: Diagnostic) -> CliResult {
     Ok(CliExit::Check(3))
 }
 
-fn list(ctx: &mut CliContext<'_>) -> CliResult {
+/// Returns the alerts of a pool, of its members and of its runs.
+pub fn of_pool<'s>(status: &'s FleetStatus, pool: &'s PoolName) -> impl Iterator<Item = &'s Alert> {
+    status.alerts.iter().filter(move |alert| {
+        let owner = match &alert.target {
+            AlertTarget::Fleet => None,
+            AlertTarget::Pool(name) => Some(name),
+            AlertTarget::Server(name) => status.server(name).and_then(|it| it.pool.as_ref()),
+            AlertTarget::Run(id) => status.run(*id).and_then(|it| it.plan().request.pool()),
+        };
+        owner == Some(pool)
+    })
+}
+
+/// Renders alerts without their hints.
+pub fn summary_table<'a>(alerts: impl Iterator<Item = &'a Alert>, now: Timestamp) -> Vec<String> {
+    let row = |alert: &Alert| {
+        let [severity, id, age, _] = cells(alert, now);
+        [severity, id, age, first_line(&alert.message).to_owned()]
+    };
+    table(HEADING, &alerts.map(row).collect::<Vec<_>>())
+}
+
+/// Prints the alerts, and returns the Nagios result for them.
+fn print(ctx: &mut CliContext<'_>, pool: Option<&PoolName>) -> CliResult {
     let opened = session::open(ctx)?;
     let status = opened.status()?;
-    let mut alerts = status.alerts;
+    let mut alerts = match pool {
+        Some(name) => {
+            pool::find(&status.snapshot.fleet, name)?;
+            of_pool(&status, name).cloned().collect()
+        }
+        None => status.alerts.clone(),
+    };
     if !client::has_captain(&*opened.store)? {
         let alert = Alert::new(
             AlertTarget::Fleet,
@@ -65,14 +113,8 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
     } else if alerts.is_empty() {
         ctx.print("no alerts")?;
     } else {
-        let heading = [
-            ("SEVERITY", Left),
-            ("ALERT", Left),
-            ("AGE", Right),
-            ("MESSAGE", Left),
-        ];
         let rows: Vec<_> = alerts.iter().map(|alert| cells(alert, ctx.now())).collect();
-        ctx.print_all(table(heading, &rows))?;
+        ctx.print_all(table(HEADING, &rows))?;
         for id in status
             .snapshot
             .runs

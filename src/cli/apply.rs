@@ -59,6 +59,8 @@ struct PlannedChange {
     change: Change,
     /// `None` if the change needs no run.
     plan: Option<Plan>,
+    /// What automation may newly do after the change.
+    risks: Vec<String>,
     run: Option<RunId>,
     done: bool,
 }
@@ -203,6 +205,11 @@ impl Apply<'_> {
         } else if !is_result && (!ctx.flags.json || ctx.interactive) {
             ctx.note_styled(&lines)?;
         }
+        for PlannedChange { pool, risks, .. } in &changes {
+            risks
+                .iter()
+                .try_for_each(|it| ctx.warn(format!("{pool}: {it}")))?;
+        }
         Ok((diffs, changes))
     }
 
@@ -249,7 +256,12 @@ impl Apply<'_> {
                     }
                     Effect::Update(_) => None,
                 };
+                let risks = match (&change.effect, projection.fleet.pools.get(&diff.pool)) {
+                    (Effect::Update(update), Some(pool)) => update.automation_risks(pool),
+                    _ => Vec::new(),
+                };
                 changes.push(PlannedChange {
+                    risks,
                     pool: diff.pool.clone(),
                     change: change.clone(),
                     plan,

@@ -7,10 +7,16 @@ use clap::{
     parser::ValueSource, value_parser,
 };
 
-use super::flags::{self, CommandFlags, DisplayFlags, GlobalFlags};
+use super::{
+    filter::{ServerFilter, StateFilter},
+    flags::{self, CommandFlags, DisplayFlags, GlobalFlags},
+    help,
+};
 use crate::{
     commands::{self, Arguments, Spec, registry},
-    model::{BackupLocation, PoolName, RunId, ServerName, usage::HistoryRange},
+    model::{
+        BackupLocation, PoolName, RunId, ServerName, access::parse_subject, usage::HistoryRange,
+    },
 };
 
 const ABOUT: &str = "Manage on-premises servers as pools, each a kubeadm Kubernetes cluster
@@ -40,15 +46,18 @@ impl Cli {
     /// Returns the definition of all commands.
     pub fn command() -> clap::Command {
         let commands = registry().iter().zip(100..);
-        commands.fold(RootArgs::command(), |root, (spec, order)| {
+        let root = commands.fold(RootArgs::command(), |root, (spec, order)| {
             let command = (spec.command().args(flags::named(spec.flags)))
-                .after_help(example(&format!("{} {}", spec.path, spec.example)))
+                .after_help(example(
+                    format!("{} {}", spec.path, spec.example).trim_end(),
+                ))
                 .display_order(order);
             match spec.path.split_once(' ') {
                 Some((group, _)) => root.mut_subcommand(group, |it| it.subcommand(command)),
                 None => root.subcommand(command),
             }
-        })
+        });
+        help::grouped(root)
     }
 
     /// Parses `args`, the first of which is the program name.
@@ -66,7 +75,9 @@ impl Cli {
                 "an argument contains an age private key; a recipient is the public key (`age1...`), and `--identity` takes a file",
             ));
         }
-        let matches = Self::command().try_get_matches_from(args)?;
+        let matches = Self::command()
+            .try_get_matches_from(&args)
+            .map_err(|error| help::suggest(&Self::command(), &args, error))?;
         let change = find_change(&matches)
             .map(|(spec, it)| Ok::<_, clap::Error>((spec, spec.arguments(it)?)));
         let change = change.transpose()?;
@@ -228,7 +239,7 @@ pub enum FleetCommand {
     /// Show and change fleet-wide settings
     #[command(subcommand)]
     Fleet(SettingsCommand),
-    /// Inspect and control runs (operations in progress or finished)
+    /// Inspect and control runs (current and past operations)
     #[command(subcommand)]
     Run(RunCommand),
     /// Validate and export the Ansible inventory
@@ -237,7 +248,7 @@ pub enum FleetCommand {
     /// List and acknowledge current alerts
     #[command(subcommand)]
     Alert(AlertCommand),
-    /// Check the delivery of alerts to chat, email and ticket systems
+    /// Test the delivery of alerts to chat, email and ticket systems
     #[command(subcommand)]
     Notify(NotifyCommand),
     /// Create and revoke tokens for the HTTP API
@@ -246,9 +257,14 @@ pub enum FleetCommand {
     /// Show the store and its captains, or migrate to another store
     #[command(subcommand)]
     Store(super::store::StoreCommand),
-    /// Show current and past CPU, memory and disk usage
-    #[command(arg = flags::output(), after_help = example("usage --pool web --range 24h"))]
-    Usage(UsageArgs),
+    /// Show the captain, pools, spares, open runs and alerts
+    #[command(arg = flags::output(), after_help = example("status"))]
+    Status,
+    /// Show current and past CPU, memory and disk usage of servers
+    ///
+    /// For the usage of pods by namespace or label, see `pooldeck pool usage`.
+    #[command(arg = flags::output(), after_help = example("top --pool web --range 24h"))]
+    Top(TopArgs),
     /// Check the store, captain and servers for inconsistencies
     ///
     /// Changes nothing. Exits with 1 if a check fails.
@@ -259,9 +275,11 @@ pub enum FleetCommand {
 #[derive(Debug, Subcommand)]
 pub enum PoolCommand {
     /// List pools with their health and resource usage
-    #[command(arg = flags::output(), after_help = example("pool list -o json"))]
-    List,
-    /// Show a pool's settings, servers, certificates and warnings
+    #[command(arg = flags::verbose().help("Also show used, requested and allocatable resources"))]
+    #[command(arg = flags::output(), after_help = example("pool list --state degraded"))]
+    List(StateFilter),
+    /// Show a pool's health, capacity and servers
+    #[command(arg = flags::verbose().help("Also show settings, certificates, past runs and warning events"))]
     #[command(arg = flags::output(), after_help = example("pool show web"))]
     Show {
         /// Pool name
@@ -285,13 +303,29 @@ pub enum PoolCommand {
     /// 1 if none can be read.
     #[command(arg = flags::output(), after_help = example("pool logs web --since 30m"))]
     Logs(super::pool_logs::PoolLogsArgs),
-    /// Print the admin kubeconfig, or issue and revoke limited, expiring access
+    /// Print or merge the admin kubeconfig, or one with limited, expiring access
     #[command(args = [flags::plan_only(), flags::output()])]
     #[command(after_help = example("pool kubeconfig web --user alice --role edit --namespace shop --ttl 8h"))]
     Kubeconfig(super::access::KubeconfigArgs),
+    /// List the limited access that `pool kubeconfig --user` has issued
+    #[command(arg = flags::output(), after_help = example("pool list-grants web"))]
+    ListGrants {
+        /// Pool name
+        name: PoolName,
+    },
+    /// Revoke one grant of limited access, or all grants of a user
+    #[command(args = [flags::plan_only(), flags::output()])]
+    #[command(after_help = example("pool revoke-grant web alice"))]
+    RevokeGrant {
+        /// Pool name
+        name: PoolName,
+        /// User name or grant ID
+        #[arg(value_name = "USER|GRANT", value_parser = parse_subject)]
+        subject: String,
+    },
     /// List a pool's backups, newest first
-    #[command(arg = flags::output(), after_help = example("pool backups web"))]
-    Backups {
+    #[command(arg = flags::output(), after_help = example("pool list-backups web"))]
+    ListBackups {
         /// Pool name
         name: PoolName,
         /// Directory or `s3://BUCKET/PREFIX` [default: the pool's backup destination]
@@ -303,8 +337,8 @@ pub enum PoolCommand {
 #[derive(Debug, Subcommand)]
 pub enum ServerCommand {
     /// List servers with their pool, state and capacity
-    #[command(arg = flags::output(), after_help = example("server list"))]
-    List,
+    #[command(arg = flags::output(), after_help = example("server list --state spare --zone r1"))]
+    List(ServerFilter),
     /// Show a server's hardware, node status and preflight findings
     #[command(arg = flags::output(), after_help = example("server show s01"))]
     Show {
@@ -330,8 +364,14 @@ pub enum SettingsCommand {
 #[derive(Debug, Subcommand)]
 pub enum RunCommand {
     /// List runs, newest first
-    #[command(arg = flags::output(), after_help = example("run list"))]
-    List,
+    #[command(arg = flags::output(), after_help = example("run list --pool web --state failed"))]
+    List {
+        /// Show only the runs of this pool
+        #[arg(long, value_name = "NAME")]
+        pool: Option<PoolName>,
+        #[command(flatten)]
+        state: StateFilter,
+    },
     /// Show the audit log of operator actions and run results
     #[command(arg = flags::output(), after_help = example("run history"))]
     History,
@@ -413,10 +453,8 @@ pub enum ExportFormat {
 #[derive(Debug, Subcommand)]
 pub enum AlertCommand {
     /// List alerts, most severe first
-    ///
-    /// Exits like a Nagios check: 0 OK, 1 warning, 2 critical, 3 unknown.
-    #[command(arg = flags::output(), after_help = example("alert list"))]
-    List,
+    #[command(arg = flags::output(), after_help = example("alert list --pool web"))]
+    List(super::alert::AlertListArgs),
 }
 
 /// Subcommands of `pooldeck notify`.
@@ -500,9 +538,9 @@ pub struct DemoArgs {
     pub display: DisplayFlags,
 }
 
-/// Arguments of `pooldeck usage`.
+/// Arguments of `pooldeck top`.
 #[derive(Debug, Args)]
-pub struct UsageArgs {
+pub struct TopArgs {
     /// Show the combined usage of this pool's workers
     #[arg(long, value_name = "NAME", conflicts_with = "server")]
     pub pool: Option<PoolName>,

@@ -1,4 +1,4 @@
-//! `pooldeck pool backups`.
+//! `pooldeck pool list-backups`.
 
 use super::{
     CliContext, CliError, CliResult, session,

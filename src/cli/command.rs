@@ -18,8 +18,9 @@ use crate::{
 };
 
 pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments) -> CliResult {
-    let has_preview = spec.flags.contains("plan-only");
-    if spec.path == "stop" {
+    // Settings are previewed from the stored records, which needs no captain.
+    let has_preview = spec.flags.contains("plan-only") && spec.path != "pool set";
+    if matches!(spec.path, "stop" | "resume") {
         return stop(ctx, arguments);
     }
     // These are harmless to another fleet, so a mismatch of the inventory only warns.
@@ -70,6 +71,10 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
         | CommandKind::Cancel(id)
         | CommandKind::Rollback(id) => run::control(ctx, &opened, *id, &kind),
         CommandKind::Decide(answer) => run::control(ctx, &opened, answer.run, &kind),
+        CommandKind::SetPool(update) if ctx.flags.plan_only => {
+            let preview = authorized_preview(ctx, &opened, &kind)?;
+            pool::preview_settings(ctx, reader.snapshot(), update, preview.warnings)
+        }
         _ if ctx.flags.plan_only => {
             ctx.done("no plan needed: this would only update the server's record")
         }
@@ -83,12 +88,12 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
     }
 }
 
-/// Previews the command, obtains its confirmation and submits it.
-pub fn submit(
+/// Previews the command if the caller may submit it. Starts a captain if the command needs one.
+fn authorized_preview(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
     kind: &CommandKind,
-) -> CliResult<Accepted> {
+) -> CliResult<Preview> {
     let snapshot = opened.snapshot()?;
     if let Some(token) = opened.rights(&snapshot) {
         let snapshot = &snapshot;
@@ -97,7 +102,16 @@ pub fn submit(
     if !kind.is_direct() {
         session::ensure_captain(ctx, opened)?;
     }
-    let preview = commands::preview(&snapshot, kind, ctx.now()).map_err(classify)?;
+    commands::preview(&snapshot, kind, ctx.now()).map_err(classify)
+}
+
+/// Previews the command, obtains its confirmation and submits it.
+pub fn submit(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    kind: &CommandKind,
+) -> CliResult<Accepted> {
+    let preview = authorized_preview(ctx, opened, kind)?;
     if preview.confirm.is_some() {
         preview.details.iter().try_for_each(|it| ctx.note(it))?;
     }
@@ -167,7 +181,7 @@ fn stop(ctx: &mut CliContext<'_>, arguments: &dyn Arguments) -> CliResult {
         })?;
     }
     if snapshot.stop.is_some() {
-        ctx.hint("clear it with `pooldeck stop --clear`")?;
+        ctx.hint("clear it with `pooldeck resume`")?;
     }
     Ok(CliExit::Success)
 }

@@ -132,7 +132,7 @@ pub(super) fn lines(diffs: &[PoolDiff]) -> Vec<StyledLine> {
     lines
 }
 
-fn describe(difference: &Difference) -> String {
+pub(super) fn describe(difference: &Difference) -> String {
     let field = &difference.field;
     match (&difference.current, difference.desired.as_deref()) {
         (Some(current), Some(desired)) => format!("  ~ {field}: {current} → {desired}"),

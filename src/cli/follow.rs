@@ -73,7 +73,7 @@ pub fn follow(
         if run.is_open() {
             ctx.note(format!("run {id} needs operator action"))?;
             ctx.hint(if *stopped {
-                "clear the emergency stop with `pooldeck stop --clear`".to_owned()
+                "clear the emergency stop with `pooldeck resume`".to_owned()
             } else if run.has_timed_out() {
                 run.resume_hint()
             } else {

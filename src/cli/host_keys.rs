@@ -6,18 +6,21 @@ use std::{collections::BTreeSet, fs, io::Write, path::Path, process::Command};
 
 use super::{CliContext, CliError, CliExit, CliResult, confirm, session};
 use crate::{
+    client::OpenStore,
     external::ssh::{
         host_keys::{self, HostKey},
         known_hosts::{self, KeyImport},
         openssh::SshOptions,
     },
-    model::{Diagnostic, ErrorKind, ServerName, SshAccess, plural::count, vm::VmCommand},
+    model::{Diagnostic, ErrorKind, Server, ServerName, SshAccess, plural::count, vm::VmCommand},
     store::command::CommandKind,
 };
 
 const FORMAT_HINT: &str = "pass a file in the format of ~/.ssh/known_hosts";
 
 /// Fetches, displays and, after confirmation, trusts the host key of each server.
+///
+/// A failure on one server does not stop the others.
 pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     let opened = session::open_for_ssh(ctx)?;
     let started = session::ensure_captain(ctx, &opened)?;
@@ -26,46 +29,74 @@ pub fn trust(ctx: &mut CliContext<'_>, names: &[ServerName]) -> CliResult {
     }
     let fleet = opened.snapshot()?.fleet;
     session::load_ssh_options(ctx, &fleet)?;
-    let servers = fleet.servers;
-    for name in names {
-        let server = servers
+    let find = |name| {
+        fleet
+            .servers
             .get(name)
-            .ok_or_else(|| CliError::not_found("server", name))?;
-        if server.access.host_key.is_some() {
-            confirm::yes(
-                ctx,
-                &format!("trust the key that the guest agent of {name} reports"),
-            )?;
-            let command = CommandKind::Vm(VmCommand::Reconnect(name.clone()));
-            let accepted = session::submit(ctx, &opened, command)?;
-            ctx.note(accepted)?;
-            continue;
+            .ok_or_else(|| CliError::not_found("server", name))
+    };
+    let servers: Vec<_> = names.iter().map(find).collect::<Result<_, _>>()?;
+    let mut failures = Vec::new();
+    for server in servers {
+        match trust_server(ctx, &opened, server) {
+            Err(CliError::Failed(error)) if names.len() > 1 => failures.push((&server.name, error)),
+            result => result?,
         }
-        let host_key = host_keys::scan(server, SshOptions::from_env().config.as_deref())
-            .map_err(Diagnostic::from)?;
-        let HostKey {
-            fingerprint, kind, ..
-        } = &host_key;
-        let host = &server.access.host;
-        ctx.note(format!("host key of {name} ({host}): {kind} {fingerprint}"))?;
-        ctx.hint("compare the fingerprint on the server's console")?;
-        confirm::yes(ctx, &format!("trust this key for {name}"))?;
-        let added = host_key.trust()?;
-        // Use the name as ssh wrote it, which is `[HOST]:PORT` for a non-default port.
-        let entry = added
-            .conflicts
-            .first()
-            .and_then(|names| names.split(',').next());
-        reject_conflicts(&added, entry.unwrap_or(host), &host_key.file)?;
-        session::submit(ctx, &opened, CommandKind::Trust(name.clone()))?;
-        let keys = count(added.added, "key");
-        ctx.note(format!(
-            "{name}: {keys} added to {}",
-            host_key.file.display()
-        ))?;
     }
-    let names: Vec<&str> = names.iter().map(ServerName::as_str).collect();
-    ctx.done(format!("trusted: {}", names.join(", ")))
+    let Some((_, first)) = failures.first() else {
+        let names: Vec<&str> = names.iter().map(ServerName::as_str).collect();
+        return ctx.done(format!("trusted: {}", names.join(", ")));
+    };
+    let causes: Vec<_> = failures
+        .iter()
+        .map(|(name, error)| format!("{name}: {}", error.summary()))
+        .collect();
+    Err(CliError::Failed(Diagnostic {
+        message: format!(
+            "failed to trust {} of {} servers",
+            failures.len(),
+            names.len()
+        ),
+        cause: Some(causes.join("\n")),
+        ..first.clone()
+    }))
+}
+
+fn trust_server(ctx: &mut CliContext<'_>, opened: &OpenStore, server: &Server) -> CliResult<()> {
+    let name = &server.name;
+    if server.access.host_key.is_some() {
+        confirm::yes(
+            ctx,
+            &format!("trust the key that the guest agent of {name} reports"),
+        )?;
+        let command = CommandKind::Vm(VmCommand::Reconnect(name.clone()));
+        let accepted = session::submit(ctx, opened, command)?;
+        ctx.note(accepted)?;
+        return Ok(());
+    }
+    let host_key = host_keys::scan(server, SshOptions::from_env().config.as_deref())
+        .map_err(Diagnostic::from)?;
+    let HostKey {
+        fingerprint, kind, ..
+    } = &host_key;
+    let host = &server.access.host;
+    ctx.note(format!("host key of {name} ({host}): {kind} {fingerprint}"))?;
+    ctx.hint("compare the fingerprint on the server's console")?;
+    confirm::yes(ctx, &format!("trust this key for {name}"))?;
+    let added = host_key.trust()?;
+    // Use the name as ssh wrote it, which is `[HOST]:PORT` for a non-default port.
+    let entry = added
+        .conflicts
+        .first()
+        .and_then(|names| names.split(',').next());
+    reject_conflicts(&added, entry.unwrap_or(host), &host_key.file)?;
+    session::submit(ctx, opened, CommandKind::Trust(name.clone()))?;
+    let keys = count(added.added, "key");
+    ctx.note(format!(
+        "{name}: {keys} added to {}",
+        host_key.file.display()
+    ))?;
+    Ok(())
 }
 
 /// Fails if a host already has a different key, because ssh would accept both.

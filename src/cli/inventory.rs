@@ -77,7 +77,7 @@ fn list_candidates(ctx: &mut CliContext<'_>) -> CliResult {
     }
     let heading = [
         ("SERVER", Left),
-        ("CPUs", Right),
+        ("CORES", Right),
         ("GiB", Right),
         ("SSH", Left),
         ("SUDO", Left),

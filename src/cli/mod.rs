@@ -11,9 +11,11 @@ mod confirm;
 mod context;
 mod diff;
 mod doctor;
+mod filter;
 mod flags;
 mod fleet;
 mod follow;
+mod help;
 mod host_keys;
 mod init;
 mod inventory;
@@ -34,11 +36,12 @@ mod server;
 pub mod session;
 mod shell_support;
 mod slow_steps;
+mod status;
 mod store;
 mod style;
 mod table;
 mod token;
-mod usage;
+mod top;
 mod vm;
 pub mod wrong_fleet;
 
@@ -68,11 +71,12 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Fleet(args::SettingsCommand::Show) => fleet::show(ctx),
         FleetCommand::Run(command) => run::dispatch(ctx, command),
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
-        FleetCommand::Alert(args::AlertCommand::List) => alert::check(ctx),
+        FleetCommand::Alert(args::AlertCommand::List(args)) => alert::list(ctx, args),
         FleetCommand::Notify(command) => notify::dispatch(ctx, command),
         FleetCommand::Token(command) => token::dispatch(ctx, command),
         FleetCommand::Store(command) => store::dispatch(ctx, command),
-        FleetCommand::Usage(args) => usage::usage(ctx, args),
+        FleetCommand::Status => status::status(ctx),
+        FleetCommand::Top(args) => top::top(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
     }
 }

@@ -3,45 +3,50 @@
 use jiff::Timestamp;
 
 use super::{
-    CliContext, CliError, CliResult, access,
+    CliContext, CliError, CliResult, access, alert,
     args::PoolCommand,
-    backup, pool_logs, pool_usage, run, server, session,
+    backup, diff,
+    filter::StateFilter,
+    pool_logs, pool_usage, run, server, session,
     table::{
-        Align::{Left, Right},
+        Align::{self, Left, Right},
         field, or_dash, percent, table,
     },
 };
 use crate::{
-    client::OpenStore,
-    json::{PoolDetailJson, PoolListJson},
+    client::{OpenStore, declarative::Difference},
+    json::{PoolDetailJson, PoolListJson, SettingsPreviewJson},
     model::{
-        AutomationMode, BackupSettings, BackupStatus, Fleet, Pool, PoolName, Role, plural::count,
-        usage::Ratio,
+        AutomationMode, BackupSettings, BackupStatus, Fleet, Pool, PoolName, PoolUpdate, Role,
+        name::natural_cmp, plural::count, usage::Ratio,
     },
     ops::Request,
     plan::pods::PendingCauses,
     status::{
         FleetStatus, PoolRow, ResourceTotals, Total, addons, automation, backups,
         certificate_expiries,
-        format::{amount, exact_age},
+        format::{amount, exact_age, sentence},
         hardware,
         upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
     },
-    store::command::CommandKind,
+    store::{command::CommandKind, snapshot::Snapshot},
 };
 
 const MILLICORES_PER_CORE: u64 = 1000;
 const BYTES_PER_GIB: u64 = 1 << 30;
+const COLUMNS: usize = 17;
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
     match command {
-        PoolCommand::List => list(ctx),
+        PoolCommand::List(states) => list(ctx, states),
         PoolCommand::Show { name } => show(ctx, name),
-        PoolCommand::Export { names } => super::diff::export(ctx, names),
+        PoolCommand::Export { names } => diff::export(ctx, names),
         PoolCommand::Usage(args) => pool_usage::usage(ctx, args),
         PoolCommand::Logs(args) => pool_logs::logs(ctx, args),
-        PoolCommand::Kubeconfig(args) => access::dispatch(ctx, args),
-        PoolCommand::Backups { name, from } => backup::list(ctx, name, from.as_ref()),
+        PoolCommand::Kubeconfig(args) => access::kubeconfig(ctx, args),
+        PoolCommand::ListGrants { name } => access::list(ctx, name, ""),
+        PoolCommand::RevokeGrant { name, subject } => access::revoke(ctx, name, subject),
+        PoolCommand::ListBackups { name, from } => backup::list(ctx, name, from.as_ref()),
     }
 }
 
@@ -97,32 +102,75 @@ pub fn explain_settings(
     session::ensure_captain(ctx, opened).map(drop)
 }
 
-fn list(ctx: &mut CliContext<'_>) -> CliResult {
-    let status = session::status(ctx)?;
+/// Prints the settings that `update` would change, and the `warnings` of its preview.
+pub fn preview_settings(
+    ctx: &mut CliContext<'_>,
+    snapshot: &Snapshot,
+    update: &PoolUpdate,
+    warnings: Vec<String>,
+) -> CliResult {
+    let pool = find(&snapshot.fleet, &update.pool)?;
+    let differences = Difference::of_settings(pool, &update.applied_to(pool.clone())?);
     if ctx.flags.json {
-        return ctx.print_json(&PoolListJson::from(&status));
+        return ctx.print_json(&SettingsPreviewJson {
+            differences,
+            warnings,
+        });
     }
-    let heading = [
+    let changes = count(differences.len(), "setting");
+    ctx.print(format!("Change {changes} of {}", pool.name))?;
+    let exit = ctx.print_all(differences.iter().map(diff::describe))?;
+    warnings.iter().try_for_each(|it| ctx.warn(it))?;
+    Ok(exit)
+}
+
+/// Returns the pools in natural order.
+fn sorted(status: &FleetStatus) -> Vec<&PoolRow> {
+    let mut rows: Vec<_> = status.pools.iter().collect();
+    rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
+    rows
+}
+
+fn list(ctx: &mut CliContext<'_>, states: &StateFilter) -> CliResult {
+    let status = session::status(ctx)?;
+    let mut rows = sorted(&status);
+    rows.retain(|it| states.matches(it.state.label()));
+    if ctx.flags.json {
+        return ctx.print_json(&PoolListJson::new(&status, rows.into_iter()));
+    }
+    let mut rows: Vec<_> = rows.into_iter().map(pool_cells).collect();
+    rows.extend(states.matches("spare").then(|| spare_cells(&status)));
+    ctx.print_all(table(heading(&status, ctx.flags.verbose), &rows))
+}
+
+/// Renders all pools and the spares.
+pub fn summary_table(status: &FleetStatus) -> Vec<String> {
+    let pools = sorted(status).into_iter().map(pool_cells);
+    let rows: Vec<_> = pools.chain([spare_cells(status)]).collect();
+    table(heading(status, false), &rows)
+}
+
+fn heading(status: &FleetStatus, verbose: bool) -> [(&'static str, Align); COLUMNS] {
+    let number = |title, is_shown| (if is_shown { title } else { "" }, Right);
+    [
         ("POOL", Left),
         ("ENV", Left),
         ("STATE", Left),
         ("CONTROL", Right),
         ("WORKERS", Right),
+        ("CORES", Right),
         ("CPU%", Right),
-        ("USED", Right),
-        ("REQ", Right),
-        ("ALLOC", Right),
-        ("TOTAL", Right),
-        ("GiB USED", Right),
-        ("REQ", Right),
-        ("ALLOC", Right),
-        ("TOTAL", Right),
-        (if status.has_gpus() { "GPU REQ" } else { "" }, Right),
-        (if status.has_gpus() { "TOTAL" } else { "" }, Right),
-    ];
-    let mut rows: Vec<_> = status.pools.iter().map(pool_cells).collect();
-    rows.push(spare_cells(&status));
-    ctx.print_all(table(heading, &rows))
+        number("CORES-USED", verbose),
+        number("CORES-REQ", verbose),
+        number("CORES-ALLOC", verbose),
+        ("GiB", Right),
+        ("MEM%", Right),
+        number("GiB-USED", verbose),
+        number("GiB-REQ", verbose),
+        number("GiB-ALLOC", verbose),
+        number("GPUs", status.has_gpus()),
+        number("GPUs-REQ", verbose && status.has_gpus()),
+    ]
 }
 
 /// Prints the versions that the pool can be upgraded to, after a new check if the caller may request one.
@@ -173,7 +221,7 @@ pub fn list_upgrades(ctx: &mut CliContext<'_>, opened: &OpenStore, name: &PoolNa
     Ok(exit)
 }
 
-fn pool_cells(row: &PoolRow) -> [String; 16] {
+fn pool_cells(row: &PoolRow) -> [String; COLUMNS] {
     let [cpu_used, cpu_requested, cpu_allocatable, cpu_capacity] =
         totals(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE);
     let [used, requested, allocatable, capacity] =
@@ -189,21 +237,22 @@ fn pool_cells(row: &PoolRow) -> [String; 16] {
             row.control_planes
         ),
         format!("{}/{}", or_dash(row.workers_ready), row.workers),
+        cpu_capacity,
         percent(row.usage.cpu),
         cpu_used,
         cpu_requested,
         cpu_allocatable,
-        cpu_capacity,
+        capacity,
+        percent(row.usage.memory),
         used,
         requested,
         allocatable,
-        capacity,
-        gpus_requested,
         gpus,
+        gpus_requested,
     ]
 }
 
-fn spare_cells(status: &FleetStatus) -> [String; 16] {
+fn spare_cells(status: &FleetStatus) -> [String; COLUMNS] {
     let spares: Vec<_> = status.spares().map(|row| row.name.clone()).collect();
     let capacity = status.capacity(&spares);
     let servers = count(spares.len(), "server");
@@ -218,8 +267,8 @@ fn spare_cells(status: &FleetStatus) -> [String; 16] {
         0 => "spare".to_owned(),
         2 if unknown > 0 => format!("{servers}, {unknown} unknown"),
         2 => servers.clone(),
-        9 => sum(capacity.cores.to_string()),
-        13 => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
+        5 => sum(capacity.cores.to_string()),
+        10 => sum(amount(capacity.memory.0, BYTES_PER_GIB)),
         15 => sum(capacity.gpus.to_string()),
         _ => String::new(),
     })
@@ -249,7 +298,41 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
     if ctx.flags.json {
         return ctx.print_json(&PoolDetailJson::new(&status, pool, row, ctx.now()));
     }
-    let now = ctx.now();
+    let (now, verbose) = (ctx.now(), ctx.flags.verbose);
+    let mut lines = vec![format!("{name}  {}", row.state)];
+    for fault in status.faults_of(row) {
+        lines.extend([field("Fault", fault), field("Remedy", fault.hint())]);
+    }
+    lines.extend(capacity_lines(pool, row));
+    lines.extend(health_lines(&status, pool, row, verbose, now));
+    if verbose {
+        lines.extend(run::recent(status.runs_of(name), now));
+        lines.extend([String::new(), "Settings".to_owned()]);
+        lines.extend(setting_lines(&status.snapshot, pool, now));
+    } else {
+        lines.extend(decision_lines(&status.snapshot, name, now));
+        lines.extend(run::recent(status.open_run_of(name).into_iter(), now));
+    }
+    lines.push(String::new());
+    let members = status
+        .servers
+        .iter()
+        .filter(|row| row.pool.as_ref() == Some(name));
+    lines.extend(server::server_table(members, now));
+    lines.push(String::new());
+    if alert::of_pool(&status, name).next().is_some() {
+        lines.extend(alert::summary_table(alert::of_pool(&status, name), now));
+        lines.push(String::new());
+    }
+    lines.extend(warning_lines(&status, name, verbose, now));
+    let exit = ctx.print_all(lines)?;
+    if !verbose && ctx.interactive {
+        ctx.hint("add `-v` for settings, certificates, past runs and events")?;
+    }
+    Ok(exit)
+}
+
+fn capacity_lines(pool: &Pool, row: &PoolRow) -> Vec<String> {
     let usage = |ratio, resource, unit| {
         let [used, requested, allocatable, capacity] = totals(ratio, resource, unit);
         let used = format!("{used} ({})", percent(ratio));
@@ -257,58 +340,57 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
             "used {used}, requested {requested}, allocatable {allocatable}, capacity {capacity}"
         )
     };
-    let capacity = pool.capacity();
-    let mut lines = vec![format!("{name}  {}", row.state)];
-    for fault in status.faults_of(row) {
-        lines.extend([field("Fault", fault), field("Remedy", fault.hint())]);
-    }
-    lines.extend([
-        field("Environment", or_dash(pool.env.as_ref())),
-        field("Desired", pool.desired.format_desired()),
+    let nodes = format!(
+        "{}/{} control planes, {}/{} workers",
+        or_dash(row.control_planes_ready),
+        row.control_planes,
+        or_dash(row.workers_ready),
+        row.workers
+    );
+    let mut lines = vec![
+        field("Ready nodes", nodes),
         field(
-            "Capacity",
-            format!("{}, {}", capacity.cpus(), capacity.memory),
+            "Cores",
+            usage(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE),
         ),
-        field("CPU", usage(row.usage.cpu, &row.cpus, MILLICORES_PER_CORE)),
         field(
             "Memory (GiB)",
             usage(row.usage.memory, &row.memory, BYTES_PER_GIB),
         ),
-        field("Version", row.version_label()),
-        field(
-            "API endpoint",
-            format!("{} ({})", pool.api(), pool.endpoint.label()),
-        ),
-        field("etcd", row.describe_etcd(pool)),
-        field("CNI", pool.cni),
-        field("Pod CIDR", pool.pod_cidr),
-        field("Service CIDR", pool.service_cidr),
-        field("Protected", if pool.protected { "yes" } else { "no" }),
-        field("Usage label", pool.usage_label()),
-        field("Last backup", backup_text(&row.backup, now)),
-        field("Backups", BackupSettings::describe(pool.backups.as_ref())),
-    ]);
-    lines.extend(
-        hardware::pool_fields(pool, row)
-            .into_iter()
-            .map(|(label, text)| field(label, text)),
-    );
-    if let Some(cluster) = status.cluster(name, now).filter(|it| it.pending > 0) {
+    ];
+    lines.extend(hardware::describe_gpus(row).map(|it| field("GPUs", it)));
+    lines.push(field("Desired", pool.desired.format_desired()));
+    lines
+}
+
+/// Formats the state of the control plane, the add-ons and the backups.
+fn health_lines(
+    status: &FleetStatus,
+    pool: &Pool,
+    row: &PoolRow,
+    verbose: bool,
+    now: Timestamp,
+) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(cluster) = status.cluster(&pool.name, now).filter(|it| it.pending > 0) {
         lines.push(field("Pending pods", PendingCauses::of(cluster)));
     }
+    lines.extend([
+        field("Kubernetes", row.version_label()),
+        field("etcd", row.describe_etcd(pool)),
+    ]);
     for row in addons::rows(&status.snapshot, pool, now) {
-        let settings = row.installed.settings.iter();
-        let settings: Vec<_> = settings
-            .map(|(key, value)| format!(" {key}={value}"))
-            .collect();
         let (name, version) = (row.name, &row.installed.version);
-        let text = format!("{name} {version}{}: {}", settings.concat(), row.describe());
-        lines.push(field("Add-on", text));
+        lines.push(field(
+            "Add-on",
+            format!("{name} {version}: {}", row.describe()),
+        ));
     }
+    lines.push(field("Last backup", backup_text(&row.backup, verbose, now)));
     let schedule = backups::schedule(&status.snapshot, pool);
     let failure = schedule.and_then(|it| it.failure.as_ref());
     lines.extend(failure.map(|it| field("Backup error", it.error.summary())));
-    if let Some((run, taken_at)) = backups::last_verification(&status, pool) {
+    if let Some((run, taken_at)) = backups::last_verification(status, pool) {
         let (result, id) = (or_dash(run.result_label()), run.id());
         let (tested, taken) = (exact_age(run.last_event_at, now), exact_age(taken_at, now));
         lines.push(field(
@@ -316,6 +398,42 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
             format!("{result} {tested} ago (run {id}), with the backup from {taken} ago"),
         ));
     }
+    lines
+}
+
+/// Formats the current decisions of the pool's automation.
+fn decision_lines(snapshot: &Snapshot, name: &PoolName, now: Timestamp) -> Vec<String> {
+    let mut lines = Vec::new();
+    for it in automation::decisions(snapshot, now)
+        .iter()
+        .filter(|it| it.pool == *name)
+    {
+        let label = sentence(&it.automation.to_string());
+        lines.push(field(&label, automation::explain(&it.verdict, now)));
+        lines.extend(
+            it.verdict
+                .hint
+                .iter()
+                .map(|hint| field("  Next step", hint)),
+        );
+    }
+    lines
+}
+
+fn setting_lines(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<String> {
+    let mut lines = vec![
+        field("Environment", or_dash(pool.env.as_ref())),
+        field(
+            "Endpoint",
+            format!("{} ({})", pool.api(), pool.endpoint.label()),
+        ),
+        field("CNI", pool.cni),
+        field("Pod CIDR", pool.pod_cidr),
+        field("Service CIDR", pool.service_cidr),
+        field("Protected", if pool.protected { "yes" } else { "no" }),
+        field("Usage label", pool.usage_label()),
+        field("Backups", BackupSettings::describe(pool.backups.as_ref())),
+    ];
     if pool.adopted {
         let etcd = if pool.external_etcd {
             ", with external etcd"
@@ -324,42 +442,31 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         };
         lines.push(field("Adopted", format!("yes{etcd}")));
     }
-    lines.extend(
-        automation::fields(&status.snapshot, pool, now)
-            .into_iter()
-            .map(|(label, text)| field(label, text)),
-    );
+    let fields = hardware::scheduling_fields(pool).into_iter();
+    let fields = fields.chain(automation::fields(snapshot, pool, now));
+    lines.extend(fields.map(|(label, text)| field(label, text)));
+    for (name, addon) in &pool.addons {
+        let settings = addon.settings.iter();
+        lines.extend(settings.map(|(key, value)| field("Add-on", format!("{name}.{key}={value}"))));
+    }
     for (name, value) in pool.repos.settings() {
         lines.push(field("Setting", format!("{name}: {value}")));
     }
-    for expiry in certificate_expiries(&status.snapshot, pool) {
-        let file = or_dash(
-            expiry
-                .earliest
-                .as_ref()
-                .map(|certificate| &certificate.file),
-        );
+    for expiry in certificate_expiries(snapshot, pool) {
+        let file = or_dash(expiry.earliest.as_ref().map(|it| &it.file));
         lines.push(field(
             "Certificate",
             format!("{}: {file} {}", expiry.server, expiry.describe(now)),
         ));
     }
-    lines.extend(run::recent(status.runs_of(name), now));
-    lines.push(String::new());
-    let members = status
-        .servers
-        .iter()
-        .filter(|row| row.pool.as_ref() == Some(name));
-    lines.extend(server::server_table(members, now));
-    lines.push(String::new());
-    lines.extend(warning_lines(&status, name, now));
-    ctx.print_all(lines)
+    lines
 }
 
-fn backup_text(backup: &BackupStatus, now: Timestamp) -> String {
+fn backup_text(backup: &BackupStatus, verbose: bool, now: Timestamp) -> String {
     match backup {
         BackupStatus::Unknown => "-".to_owned(),
         BackupStatus::Never { .. } => "never".to_owned(),
+        BackupStatus::Taken { at, .. } if !verbose => format!("{} ago", exact_age(*at, now)),
         BackupStatus::Taken { at, size, sha256 } => format!(
             "{} ago, {size} bytes, SHA-256 {sha256}",
             exact_age(*at, now)
@@ -367,7 +474,12 @@ fn backup_text(backup: &BackupStatus, now: Timestamp) -> String {
     }
 }
 
-fn warning_lines(status: &FleetStatus, name: &PoolName, now: Timestamp) -> Vec<String> {
+fn warning_lines(
+    status: &FleetStatus,
+    name: &PoolName,
+    verbose: bool,
+    now: Timestamp,
+) -> Vec<String> {
     let cluster = status.snapshot.observed.pools.get(name);
     let events = cluster
         .filter(|cluster| cluster.error.is_none())
@@ -376,7 +488,7 @@ fn warning_lines(status: &FleetStatus, name: &PoolName, now: Timestamp) -> Vec<S
         "Warning events in the last hour: {}",
         or_dash(events.map(Vec::len))
     )];
-    for event in events.into_iter().flatten() {
+    for event in events.filter(|_| verbose).into_iter().flatten() {
         let age = exact_age(event.last, now);
         lines.push(format!(
             "  {} {}x {age} ago  {}  {}",

@@ -225,7 +225,7 @@ impl RecoverOutput {
         }));
         if let Some(stop) = &recovery.stop {
             warnings.push(format!(
-                "the emergency stop by {} stays in effect until `pooldeck stop --clear`",
+                "the emergency stop by {} stays in effect until `pooldeck resume`",
                 stop.by
             ));
         }

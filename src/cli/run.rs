@@ -5,7 +5,9 @@ use jiff::Timestamp;
 use super::{
     CliContext, CliError, CliExit, CliResult,
     args::RunCommand,
-    command, follow, manual, preview, progress, session,
+    command,
+    filter::StateFilter,
+    follow, manual, preview, progress, session,
     style::OutputStyle,
     table::{
         Align::{Left, Right},
@@ -16,7 +18,7 @@ use crate::{
     client::{self, OpenStore},
     commands,
     json::{HistoryJson, LogLineJson, RunDetailJson, RunListJson, RunLogsJson},
-    model::{Diagnostic, RunId},
+    model::{Diagnostic, PoolName, RunId},
     run::{Outcome, PRUNED, Run, StepState},
     status::{
         HistoryEntry, events,
@@ -29,7 +31,10 @@ use crate::{
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {
     match *command {
-        RunCommand::List => list(ctx),
+        RunCommand::List {
+            ref pool,
+            ref state,
+        } => list(ctx, pool.as_ref(), state),
         RunCommand::History => history(ctx),
         RunCommand::Show { id } => show(ctx, id),
         RunCommand::Logs { id } => logs(ctx, id),
@@ -37,16 +42,36 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {
     }
 }
 
-fn list(ctx: &mut CliContext<'_>) -> CliResult {
+fn list(ctx: &mut CliContext<'_>, pool: Option<&PoolName>, states: &StateFilter) -> CliResult {
     let opened = session::open(ctx)?;
     let snapshot = opened.snapshot()?;
     if snapshot.runs.values().any(Run::is_open) {
         start_captain_or_warn(ctx, &opened)?;
     }
+    let runs = snapshot.runs.values().rev().filter(|run| {
+        (pool.is_none() || run.plan().request.pool() == pool)
+            && states.matches(state(&snapshot, run))
+    });
     if ctx.flags.json {
-        return ctx.print_json(&RunListJson::from(&snapshot));
+        return ctx.print_json(&RunListJson::new(&snapshot, runs));
     }
-    let now = ctx.now();
+    ctx.print_all(run_table(&snapshot, runs, ctx.now()))
+}
+
+/// Returns the text of the STATE column.
+fn state(snapshot: &Snapshot, run: &Run) -> &'static str {
+    if run.is_open() && snapshot.stop_of(run).is_some() {
+        "stopped"
+    } else {
+        events::state(run)
+    }
+}
+
+pub fn run_table<'r>(
+    snapshot: &Snapshot,
+    runs: impl Iterator<Item = &'r Run>,
+    now: Timestamp,
+) -> Vec<String> {
     let heading = [
         ("RUN", Right),
         ("OPERATION", Left),
@@ -58,12 +83,6 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
     ];
     let cells = |run: &Run| {
         let (verified, total) = run.step_counts();
-        let is_stopped = run.is_open() && snapshot.stop_of(run).is_some();
-        let state = if is_stopped {
-            "stopped"
-        } else {
-            events::state(run)
-        };
         let end = if run.is_open() {
             now
         } else {
@@ -72,15 +91,14 @@ fn list(ctx: &mut CliContext<'_>) -> CliResult {
         [
             run.id().to_string(),
             run.plan().summary.title.clone(),
-            state.to_owned(),
+            state(snapshot, run).to_owned(),
             or_dash((!run.is_pruned()).then(|| format!("{verified}/{total}"))),
             elapsed(end.duration_since(run.record.accepted)),
             exact_age(run.record.accepted, now),
             run.record.by.to_string(),
         ]
     };
-    let rows: Vec<_> = snapshot.runs.values().rev().map(cells).collect();
-    ctx.print_all(table(heading, &rows))
+    table(heading, &runs.map(cells).collect::<Vec<_>>())
 }
 
 /// Formats the first five of `runs` for `pool show` and `server show`.

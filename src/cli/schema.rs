@@ -14,8 +14,8 @@ use crate::{
         CandidateListJson, DiffJson, DoctorJson, ErrorsJson, HistoryJson, InventoryJson,
         MessageJson, NewTokenJson, NotifyTestJson, OperationJson, PlanJson, PoolDetailJson,
         PoolListJson, PoolUsageJson, PowerJson, RunDetailJson, RunListJson, RunLogsJson,
-        ServerCheckJson, ServerDetailJson, ServerListJson, SourceListJson, TokenListJson,
-        UsageReportJson, VmChangeJson, VmListJson,
+        ServerCheckJson, ServerDetailJson, ServerListJson, SettingsPreviewJson, SourceListJson,
+        StatusJson, TokenListJson, UsageReportJson, VmChangeJson, VmListJson,
     },
     model::FleetSettings,
     run::manual::ManualProcedure,
@@ -31,7 +31,9 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         .for_serialize()
         .into_generator();
     let documents = [
+        generator.subschema_for::<StatusJson>(),
         generator.subschema_for::<PoolListJson>(),
+        generator.subschema_for::<SettingsPreviewJson>(),
         generator.subschema_for::<PoolDetailJson>(),
         generator.subschema_for::<DiffJson>(),
         generator.subschema_for::<ApplyJson>(),

@@ -14,7 +14,9 @@ use super::{
 use crate::{
     client,
     json::{ServerCheckJson, ServerDetailJson, ServerListJson},
-    model::{Bytes, Facts, PreflightFinding, Server, ServerName, ServerState, plural::count},
+    model::{
+        Facts, PreflightFinding, Server, ServerName, ServerState, name::natural_cmp, plural::count,
+    },
     status::{
         FleetStatus, ServerRow, format::exact_age, hardware, power::describe_bmc, runbook,
         upgrades::describe_updates,
@@ -24,10 +26,10 @@ use crate::{
 
 pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult {
     match command {
-        ServerCommand::List => {
+        ServerCommand::List(filter) => {
             let status = session::status(ctx)?;
             super::inventory::mention_warnings(ctx, &status.snapshot)?;
-            print_list(ctx, status.servers.iter())
+            print_list(ctx, filter.select(&status)?.into_iter())
         }
         ServerCommand::Show { name } => show(ctx, name),
         ServerCommand::Trust { names } => host_keys::trust(ctx, names),
@@ -52,7 +54,8 @@ fn print_list<'r>(
 }
 
 pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestamp) -> Vec<String> {
-    let rows: Vec<_> = rows.collect();
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
     let has_gpus = rows.iter().any(|it| it.gpus().is_some());
     let has_updates = rows.iter().any(|it| it.updates_label().is_some());
     let heading = [
@@ -60,10 +63,10 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
         ("POOL", Left),
         ("ROLE", Left),
         ("STATE", Left),
-        ("CPUs", Right),
+        ("CORES", Right),
         ("CPU%", Right),
         ("GiB", Right),
-        ("USED", Right),
+        ("MEM%", Right),
         (if has_gpus { "GPUs" } else { "" }, Right),
         ("ZONE", Left),
         ("OS", Left),
@@ -73,16 +76,13 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
     let cells = |row: &ServerRow| {
         [
             row.name.to_string(),
-            match &row.pool {
-                None if row.is_spare() => "spare".to_owned(),
-                pool => or_dash(pool.as_ref()),
-            },
+            or_dash(row.pool.as_ref()),
             or_dash(row.role),
-            row.condition.to_string(),
+            row.state_label().to_owned(),
             or_dash(row.capacity.map(|capacity| capacity.cores)),
             percent(row.usage.cpu),
             or_dash(row.capacity.map(|capacity| gib(capacity.memory))),
-            or_dash(row.usage.memory.map(|it| gib(Bytes(it.used)))),
+            percent(row.usage.memory),
             or_dash(row.gpus()),
             or_dash(row.zone.as_ref()),
             row.os.clone(),
@@ -253,7 +253,7 @@ fn fact_lines(facts: &Facts) -> Vec<String> {
     });
     vec![
         field("Machine ID", or_dash(facts.machine.as_ref())),
-        field("CPUs", format!("{} in {sockets}", facts.capacity.cores)),
+        field("Cores", format!("{} in {sockets}", facts.capacity.cores)),
         field("Memory", facts.capacity.memory),
         field(
             "Disk",

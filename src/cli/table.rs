@@ -78,15 +78,15 @@ mod tests {
         ];
         let heading = [
             ("SERVER", Align::Left),
-            ("CPUs", Align::Right),
+            ("CORES", Align::Right),
             ("ZONE", Align::Left),
         ];
         assert_eq!(
             table(heading, &rows),
             [
-                "SERVER   CPUs  ZONE",
-                "s01         8  a",
-                "server2     -  -"
+                "SERVER   CORES  ZONE",
+                "s01          8  a",
+                "server2      -  -"
             ]
         );
     }

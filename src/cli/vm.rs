@@ -102,7 +102,7 @@ fn vm_table(ctx: &CliContext<'_>, status: &FleetStatus) -> Vec<String> {
         ("VM", Left),
         ("VMID", Right),
         ("NODE", Left),
-        ("CPUs", Right),
+        ("CORES", Right),
         ("MEMORY", Right),
         ("ADDRESS", Left),
         ("CREATED BY", Left),
@@ -127,7 +127,7 @@ fn catalog_tables(catalog: &Catalog) -> Vec<String> {
     let node_heading = [
         ("NODE", Left),
         ("STATE", Left),
-        ("CPUs", Right),
+        ("CORES", Right),
         ("MEMORY", Right),
         ("FREE", Right),
     ];
@@ -255,7 +255,7 @@ fn follow(
         }
         if let Some(vm) = vm {
             let obstacle = match snapshot.stopped() {
-                Some(_) => Some("halted until `pooldeck stop --clear`".to_owned()),
+                Some(_) => Some("halted until `pooldeck resume`".to_owned()),
                 None => vm.error.as_ref().map(Diagnostic::summary),
             };
             let detail = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();

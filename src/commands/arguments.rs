@@ -244,6 +244,12 @@ impl Arguments for ops::Restore {
 
 impl Arguments for PoolUpdate {
     fn resolve(&self, _: &State<'_>) -> Resolved {
+        if *self == Self::new(self.pool.clone()) {
+            return Err(Diagnostic::invalid_input(
+                "no change requested",
+                "give at least one setting; `pooldeck pool set --help` lists them",
+            ));
+        }
         command(CommandKind::SetPool(Box::new(self.clone())))
     }
 }
@@ -611,17 +617,19 @@ pub struct Stop {
     /// Also pause the runs in progress
     #[arg(long)]
     all: bool,
-    /// Clear the emergency stop
-    #[arg(long, conflicts_with = "all")]
-    clear: bool,
 }
 
 impl Arguments for Stop {
     fn resolve(&self, _: &State<'_>) -> Resolved {
-        command(if self.clear {
-            CommandKind::ClearStop
-        } else {
-            CommandKind::Stop { all: self.all }
-        })
+        command(CommandKind::Stop { all: self.all })
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct ClearStop;
+
+impl Arguments for ClearStop {
+    fn resolve(&self, _: &State<'_>) -> Resolved {
+        command(CommandKind::ClearStop)
     }
 }

@@ -9,10 +9,7 @@ use super::{
     runs,
 };
 use crate::{
-    model::{
-        Actor, AutomationMode, Diagnostic, Pool, PoolUpdate, Role, RunId, token::TokenRole,
-        vm::VmCommand,
-    },
+    model::{Actor, Diagnostic, Pool, PoolUpdate, Role, RunId, token::TokenRole, vm::VmCommand},
     ops::Plan,
     plan::{Confirmation, Site, format},
     run::EventKind,
@@ -111,20 +108,14 @@ pub(super) fn prepare(
             preview
                 .warnings
                 .extend(check_selectors(snapshot, pool, update)?);
+            let risks = update.automation_risks(pool);
+            preview.confirm = (!risks.is_empty()).then_some(Confirmation::Yes);
+            preview.warnings.extend(risks);
             let removes_safeguard = update.unprotected && pool.protected
                 || update.backups.no_backups && pool.backups.is_some();
             if let Some(risk) = update.risk().filter(|_| removes_safeguard) {
                 preview.require_name(&update.pool, &risk);
                 preview.warnings.push(risk);
-            }
-            if update.patching.auto_patch == Some(AutomationMode::Auto) {
-                let warning = "automatic drains delete emptyDir data and pods without a controller; protect them with `--wait-for` or a PodDisruptionBudget";
-                preview.warnings.push(warning.to_owned());
-                if pool.with_role(Role::ControlPlane).count() < 3 {
-                    let warning =
-                        "the Kubernetes API is down while a control plane of this pool reboots";
-                    preview.warnings.push(warning.to_owned());
-                }
             }
             writer.set_pool(update)?
         }

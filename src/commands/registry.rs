@@ -48,7 +48,7 @@ fn commands() -> Vec<Spec> {
         operation::<ops::Restart>("pool restart", "Restart containerd and the kubelet on a pool's servers in turn, without stopping containers", "web").menu("Restart the kubelets of"),
         operation::<ops::RenewCerts>("pool renew-certs", "Renew the control planes' certificates, even if they have expired", "web").menu("Renew certificates of"),
         operation::<ops::RepairPool>("pool repair", "Repair etcd (compact, defragment, clear alarms, remove stale members), the virtual IP or Flannel", "web --plan-only").menu("Repair"),
-        Spec::new::<PoolUpdate>("pool set", "confirm", "Configure a pool's auto-heal, autoscaling, backups, gates, patching, selectors, protection, environment tag and usage label", "web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128").menu("Configure").current(Pool::describe_settings),
+        Spec::new::<PoolUpdate>("pool set", "plan-only yes confirm", "Configure a pool's auto-heal, autoscaling, backups, gates, patching, selectors, protection, environment tag and usage label", "web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128").menu("Configure").current(Pool::describe_settings),
         operation::<ops::SetEndpoint>("pool set-endpoint", "Serve a pool's API on a virtual IP or through a load balancer\n\nWithout --vip or --endpoint, applies the current endpoint to every node again.", "web --vip 10.0.0.100").menu("Set API endpoint of").current(endpoint),
         operation::<ops::SetSources>("pool set-sources", "Apply the inventory's repositories, proxy, CAs and registry settings to a pool", "web --plan-only").menu("Set sources of"),
         operation::<ops::SetScheduling>("pool set-scheduling", "Apply the inventory's labels and taints to a pool's nodes, or change whether its control planes run workloads", "web --schedule-on-control-planes").menu("Set labels and taints of"),
@@ -67,7 +67,7 @@ fn commands() -> Vec<Spec> {
         operation::<ops::Prewarm>("server prewarm", "Install packages and images on spares, so that they only have to join", "s07 s08 --pool web"),
         Spec::new::<args::Move>("server move", PLAN, "Move a worker to another pool", "s03 --to batch"),
         operation::<ops::Clean>("server clean", "Remove what a former pool left on a server", "s01"),
-        Spec::new::<args::Maintain>("server maintain", PLAN, "Put a server into maintenance, draining it first if it is in a pool", "s01 --until 2h --reason firmware"),
+        Spec::new::<args::Maintain>("server maintain", PLAN, "Put a server into maintenance, draining it first if it is in a pool\n\nEnd it with `pooldeck server return`.", "s01 --until 2h --reason firmware"),
         Spec::new::<args::Repair>("server repair", PLAN, "Repair a node with the remedy that fits its fault, then test it", "s03"),
         Spec::new::<args::Replace>("server replace", PLAN, "Replace a worker or control plane with spares and quarantine it", "s03 --with s09"),
         Spec::new::<args::Return>("server return", PLAN, "End a server's quarantine or maintenance, uncordoning it if it is in a pool", "s01"),
@@ -88,7 +88,8 @@ fn commands() -> Vec<Spec> {
         Spec::new::<args::Unacknowledge>("alert unack", "", "Remove an acknowledgement", "s04/unreachable"),
         Spec::new::<FleetSettingsUpdate>("fleet set", "", "Change the fleet's settings", "--warm-spares 2"),
         Spec::new::<args::RevokeToken>("token revoke", "yes", "Revoke a token at once, and end its quota", "shop"),
-        Spec::new::<args::Stop>("stop", "", "Emergency stop: block new runs until cleared, even across restarts", "--all"),
+        Spec::new::<args::Stop>("stop", "", "Emergency stop: block new runs and halt automation\n\nIt lasts until `pooldeck resume`, even across restarts.", "--all"),
+        Spec::new::<args::ClearStop>("resume", "", "Clear the emergency stop\n\nTo continue one paused run, use `pooldeck run resume`.", ""),
     ]
 }
 

@@ -73,7 +73,7 @@ pub(super) fn resume(context: &Context<'_>, id: RunId) -> Prepared {
     let run = open_run(snapshot, id)?;
     if run.paused.is_none() && run.waiting.is_empty() && snapshot.stopped().is_some() {
         let error = refusal(id, "is not paused; an emergency stop is set");
-        return Err(error.with_hint("run `pooldeck stop --clear`"));
+        return Err(error.with_hint("run `pooldeck resume`"));
     }
     let is_enabled = |name: &_| snapshot.is_enabled(name);
     let rest = run.resume_preview(
@@ -198,7 +198,7 @@ pub(super) fn open_run(snapshot: &Snapshot, id: RunId) -> Result<&Run, Diagnosti
 fn asking(snapshot: &Snapshot) -> Preview {
     let stop = snapshot.stopped().map(|stop| {
         format!(
-            "{} set an emergency stop; no step starts until `pooldeck stop --clear`",
+            "{} set an emergency stop; no step starts until `pooldeck resume`",
             stop.by
         )
     });

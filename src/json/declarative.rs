@@ -92,3 +92,11 @@ pub struct AppliedChangeJson {
     /// The change was made, or had become unnecessary.
     pub done: bool,
 }
+
+/// Output of `pool set --plan-only`.
+#[derive(Serialize, JsonSchema)]
+pub struct SettingsPreviewJson {
+    /// The settings that would change.
+    pub differences: Vec<Difference>,
+    pub warnings: Vec<String>,
+}

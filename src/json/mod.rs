@@ -17,6 +17,7 @@ mod pool_usage;
 mod power;
 mod run;
 mod server;
+mod status;
 mod token;
 mod usage;
 mod vm;
@@ -27,7 +28,7 @@ use serde::Serialize;
 pub use self::{
     access::AccessPreviewJson,
     addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
-    declarative::{AppliedChangeJson, ApplyJson, DiffJson},
+    declarative::{AppliedChangeJson, ApplyJson, DiffJson, SettingsPreviewJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},
     notify::{NotifyTestJson, ReceiverJson},
@@ -37,6 +38,7 @@ pub use self::{
     power::PowerJson,
     run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
+    status::StatusJson,
     token::{NewTokenJson, TokenJson, TokenListJson},
     usage::UsageReportJson,
     vm::{VmChangeJson, VmListJson},

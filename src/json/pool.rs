@@ -27,12 +27,6 @@ pub struct PoolListJson {
     spare: Vec<ServerJson>,
 }
 
-impl From<&FleetStatus> for PoolListJson {
-    fn from(status: &FleetStatus) -> Self {
-        Self::new(status, status.pools.iter())
-    }
-}
-
 impl PoolListJson {
     pub fn new<'a>(status: &FleetStatus, pools: impl Iterator<Item = &'a PoolRow>) -> Self {
         Self {
@@ -44,10 +38,10 @@ impl PoolListJson {
 
 /// Summary of a pool.
 #[derive(Serialize, JsonSchema)]
-struct PoolJson {
+pub(super) struct PoolJson {
     name: String,
     env: Option<String>,
-    /// The STATE column; `ok` if the pool is healthy.
+    /// The STATE column; `ready` if the pool is healthy.
     state: String,
     control_planes: NodeCountJson,
     workers: NodeCountJson,
@@ -380,7 +374,7 @@ struct RestoreTestJson {
     succeeded: bool,
 }
 
-/// Output of `pool backups`.
+/// Output of `pool list-backups`.
 #[derive(Serialize, JsonSchema)]
 pub struct BackupListJson {
     /// Newest first.

@@ -31,12 +31,6 @@ pub struct RunListJson {
     runs: Vec<RunJson>,
 }
 
-impl From<&Snapshot> for RunListJson {
-    fn from(snapshot: &Snapshot) -> Self {
-        Self::new(snapshot, snapshot.runs.values().rev())
-    }
-}
-
 impl RunListJson {
     pub fn new<'a>(snapshot: &Snapshot, runs: impl Iterator<Item = &'a Run>) -> Self {
         Self {
@@ -48,7 +42,7 @@ impl RunListJson {
 
 /// Summary of a run.
 #[derive(Serialize, JsonSchema)]
-struct RunJson {
+pub(super) struct RunJson {
     id: u64,
     title: String,
     /// The request as a command line.

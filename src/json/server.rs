@@ -101,7 +101,7 @@ impl From<&ServerRow> for ServerJson {
             name: row.name.to_string(),
             pool: row.pool.as_ref().map(ToString::to_string),
             role: row.role,
-            state: row.condition.to_string(),
+            state: row.state_label().to_owned(),
             availability: row.state.label(),
             reason: row.state.reason().map(str::to_owned),
             warm_for: row.warm_for.iter().map(ToString::to_string).collect(),

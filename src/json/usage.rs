@@ -1,4 +1,4 @@
-//! JSON output of `pooldeck usage`.
+//! JSON output of `pooldeck top`.
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::model::usage::{HistoryRange, Ratio, Resource, UsageHistory, UsageScope, Utilization};
 
-/// Output of `usage`.
+/// Output of `top`.
 #[derive(Serialize, JsonSchema)]
 pub struct UsageReportJson {
     /// `fleet`, `pool/NAME` or `server/NAME`.

@@ -110,7 +110,7 @@ impl AccessRequest {
             ("User", self.user.clone()),
             ("Role", format!("{} ({rights})", self.role)),
             ("Namespaces", scope.to_owned()),
-            ("Lifetime", format!("up to {:#}", self.ttl)),
+            ("TTL", format!("up to {:#}", self.ttl)),
         ]
     }
 
@@ -150,7 +150,7 @@ pub fn parse_subject(text: &str) -> Result<String, Diagnostic> {
     let invalid = || {
         Diagnostic::invalid_input(
             format!("invalid user or grant `{text}`"),
-            "list the grants with `pooldeck pool kubeconfig NAME --list`",
+            "list the grants with `pooldeck pool list-grants NAME`",
         )
     };
     let is_valid = text.split('.').all(is_label);

@@ -83,7 +83,7 @@ impl Capacity {
             .unwrap_or_default()
     }
 
-    /// Formats the dimensions that are not zero: `8 CPUs and 2 GPUs`. `None` if all are zero.
+    /// Formats the dimensions that are not zero: `8 cores and 2 GPUs`. `None` if all are zero.
     pub fn format_nonzero(self) -> Option<String> {
         let (cores, memory) = self.constraints();
         let parts = [
@@ -100,9 +100,9 @@ impl Capacity {
         })
     }
 
-    /// Formats the core count: `1 CPU`, `24 CPUs`.
+    /// Formats the core count: `1 core`, `24 cores`.
     pub fn cpus(self) -> String {
-        count_formatted(&self.cores.to_string(), "CPU")
+        count_formatted(&self.cores.to_string(), "core")
     }
 
     /// Returns whether every dimension is at least `required`.
@@ -116,10 +116,10 @@ impl Capacity {
         (cores, Some(self.memory).filter(|memory| memory.0 > 0))
     }
 
-    /// Formats a desired size: `24 CPUs, any memory`.
+    /// Formats a desired size: `24 cores, any memory`.
     pub fn format_desired(self) -> String {
         let (cores, memory) = self.constraints();
-        let cores = cores.map_or_else(|| "any CPUs".to_owned(), |_| self.cpus());
+        let cores = cores.map_or_else(|| "any cores".to_owned(), |_| self.cpus());
         let memory = memory.map_or_else(|| "any memory".to_owned(), |memory| memory.to_string());
         format!("{cores}, {memory}{}", self.gpu_suffix())
     }

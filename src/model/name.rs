@@ -2,7 +2,7 @@
 //!
 //! They follow RFC 1123 because they are used in node names, file names and systemd unit names.
 
-use std::{borrow::Borrow, fmt, str::FromStr};
+use std::{borrow::Borrow, cmp::Ordering, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -191,9 +191,40 @@ fn invalid_name(text: &str) -> Diagnostic {
     )
 }
 
+/// Compares two names with their digits as numbers, so that `r2` comes before `r10`.
+pub fn natural_cmp(a: &str, b: &str) -> Ordering {
+    fn key(text: &str) -> impl Iterator<Item = (usize, &[u8])> {
+        let parts = text
+            .as_bytes()
+            .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+        parts.map(|part| {
+            let zeros = part.iter().take_while(|it| **it == b'0').count();
+            let is_number = part.iter().all(u8::is_ascii_digit);
+            (
+                if is_number {
+                    part.len() - zeros
+                } else {
+                    usize::MAX
+                },
+                &part[zeros..],
+            )
+        })
+    }
+    key(a).cmp(key(b)).then_with(|| a.cmp(b))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn natural_order_compares_numbers_by_value() {
+        let sorted = ["db", "r02", "r2", "r2-9", "r2-10", "r10", "web"];
+        let mut names = sorted;
+        names.reverse();
+        names.sort_by(|a, b| natural_cmp(a, b));
+        assert_eq!(names, sorted);
+    }
 
     #[test]
     fn pool_name_is_an_unreserved_dns_label() {

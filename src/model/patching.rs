@@ -125,33 +125,28 @@ fn with_limit(items: impl Iterator<Item = String>, limit: SignedDuration) -> Str
 #[command(next_help_heading = "Gates")]
 pub struct PatchingUpdate {
     /// Start each batch only when the workloads are available again: true (initially) or false
-    #[arg(long, group = "change", value_name = "BOOL")]
+    #[arg(long, value_name = "BOOL")]
     pub workload_gate: Option<bool>,
     /// Condition for each batch, like the arguments of `kubectl wait` (repeatable); replaces the current gates, and an empty value removes them
-    #[arg(long = "gate", group = "change", value_name = "GATE")]
+    #[arg(long = "gate", value_name = "GATE")]
     pub gates: Option<Vec<String>>,
     /// How long a run waits at a gate before it pauses (initially 15m)
-    #[arg(long, group = "change", value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION")]
     pub gate_timeout: Option<Interval>,
     /// Label selector of pods that may finish before a drain (repeatable); replaces the current selectors, and an empty value removes them
-    #[arg(long, group = "change", value_name = "SELECTOR")]
+    #[arg(long, value_name = "SELECTOR")]
     pub wait_for: Option<Vec<String>>,
     /// How long a drain waits for those pods before it evicts them (initially 1h)
-    #[arg(long, group = "change", value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION")]
     pub wait_limit: Option<Interval>,
     /// Maintenance window, such as 'Sun 02:00-06:00 Europe/Berlin'; an empty value removes it
-    #[arg(long, group = "change", help_heading = "Patching")]
+    #[arg(long, help_heading = "Patching")]
     pub window: Option<String>,
     /// Update and reboot the servers that need it: off (initially), propose, or auto within the window
-    #[arg(long, group = "change", value_name = "MODE", help_heading = "Patching")]
+    #[arg(long, value_name = "MODE", help_heading = "Patching")]
     pub auto_patch: Option<AutomationMode>,
     /// Raise an alert when a server has needed updates or a reboot for this long (initially 30d)
-    #[arg(
-        long,
-        group = "change",
-        value_name = "DURATION",
-        help_heading = "Patching"
-    )]
+    #[arg(long, value_name = "DURATION", help_heading = "Patching")]
     pub patch_within: Option<Interval>,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! An update holds only the values that change, so it cannot undo a concurrent one.
 
-use clap::{ArgGroup, Args};
+use clap::Args;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
@@ -18,28 +18,27 @@ use super::{
 
 /// A change to some of a pool's settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Args)]
-#[command(group = ArgGroup::new("change").required(true).multiple(true))]
 pub struct PoolUpdate {
     /// Pool name
     #[arg(value_name = "NAME")]
     pub pool: PoolName,
     /// Tag shown next to the pool name, such as PROD; an empty value removes it
-    #[arg(long, group = "change", value_name = "TAG", value_parser = Pool::parse_env)]
+    #[arg(long, value_name = "TAG", value_parser = Pool::parse_env)]
     pub env: Option<String>,
     /// Require the pool name to confirm every server removal (the default for new pools)
-    #[arg(long, group = "change")]
+    #[arg(long)]
     pub protected: bool,
     /// Allow a yes/no confirmation for removing less than a quarter of the pool
-    #[arg(long, group = "change", conflicts_with = "protected")]
+    #[arg(long, conflicts_with = "protected")]
     pub unprotected: bool,
     /// Label of pods, volume claims or namespaces for `pool usage --by label` (initially team)
-    #[arg(long, group = "change", value_name = "KEY", value_parser = parse_label_key)]
+    #[arg(long, value_name = "KEY", value_parser = parse_label_key)]
     pub usage_label: Option<String>,
     /// Label selector that new workers must match; an empty value removes it
-    #[arg(long, group = "change", value_name = "SELECTOR")]
+    #[arg(long, value_name = "SELECTOR")]
     pub selector: Option<LabelSelector>,
     /// Label selector that new control planes must match; an empty value removes it
-    #[arg(long, group = "change", value_name = "SELECTOR")]
+    #[arg(long, value_name = "SELECTOR")]
     pub control_plane_selector: Option<LabelSelector>,
     #[command(flatten)]
     pub automation: AutomationUpdate,
@@ -144,8 +143,12 @@ impl PoolUpdate {
                 "auto-patch may drain, update and reboot servers in the maintenance window, without confirmation",
             ),
             (
-                heal || patch,
-                "automatic drains delete emptyDir data and pods without a controller",
+                heal,
+                "a replaced worker loses its emptyDir data and its pods without a controller",
+            ),
+            (
+                patch,
+                "automatic drains delete emptyDir data and pods without a controller; a PodDisruptionBudget or the wait-for setting protects them",
             ),
             (
                 patch && current.with_role(Role::ControlPlane).count() < 3,
@@ -194,61 +197,56 @@ impl Pool {
 #[command(next_help_heading = "Autoscaling")]
 pub struct AutomationUpdate {
     /// Repair or replace NotReady workers: off, propose (initially) or auto
-    #[arg(long, group = "change", value_name = "MODE")]
+    #[arg(long, value_name = "MODE")]
     #[arg(help_heading = "Auto-heal")]
     pub auto_heal: Option<AutomationMode>,
     /// Grace period before a NotReady worker is healed (initially 5m)
-    #[arg(long, group = "change", value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION")]
     #[arg(help_heading = "Auto-heal")]
     pub heal_after: Option<Interval>,
     /// The pool with the higher priority gets the last spare (initially 0)
-    #[arg(
-        long,
-        group = "change",
-        value_name = "N",
-        allow_negative_numbers = true
-    )]
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
     #[arg(help_heading = "Auto-heal")]
     pub priority: Option<i32>,
     /// Add and remove workers as pod requests change: off (initially), propose or auto
-    #[arg(long, group = "change", value_name = "MODE")]
+    #[arg(long, value_name = "MODE")]
     pub autoscale: Option<AutomationMode>,
     /// Fewest worker cores that autoscaling keeps
-    #[arg(long, group = "change", value_name = "N")]
+    #[arg(long, value_name = "N")]
     pub min_cores: Option<u32>,
     /// Most worker cores that autoscaling grows to; 0 is unlimited
-    #[arg(long, group = "change", value_name = "N")]
+    #[arg(long, value_name = "N")]
     pub max_cores: Option<u32>,
     /// Least worker memory that autoscaling keeps, such as 64GiB
-    #[arg(long, group = "change", value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE")]
     pub min_memory: Option<Memory>,
     /// Most worker memory that autoscaling grows to; 0 is unlimited
-    #[arg(long, group = "change", value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE")]
     pub max_memory: Option<Memory>,
     /// Fewest GPUs that autoscaling keeps
-    #[arg(long, group = "change", value_name = "N")]
+    #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_gpus: Option<u32>,
     /// Most GPUs that autoscaling grows to; 0 is unlimited
-    #[arg(long, group = "change", value_name = "N")]
+    #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_gpus: Option<u32>,
     /// Grow to keep this share of CPU and memory unrequested (initially 0)
-    #[arg(long, group = "change", value_name = "PERCENT", value_parser = parse_percent)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     #[schemars(range(max = 80))]
     pub headroom: Option<u8>,
     /// Consider removing workers whose requests are below this share (initially 50); 0 never shrinks
-    #[arg(long, group = "change", value_name = "PERCENT", value_parser = parse_percent)]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     #[schemars(range(max = 100))]
     pub scale_down_utilization: Option<u8>,
     /// How long a worker must be underused before it is removed (initially 10m)
-    #[arg(long, group = "change", value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION")]
     pub scale_down_unneeded_time: Option<Interval>,
     /// How long after adding a worker none is removed (initially 10m)
-    #[arg(long, group = "change", value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION")]
     pub scale_down_delay_after_add: Option<Interval>,
     /// Renew certificates 30 days before they expire: off, propose (initially) or auto
-    #[arg(long, group = "change", value_name = "MODE")]
+    #[arg(long, value_name = "MODE")]
     #[arg(help_heading = "Certificate renewal")]
     pub renew_certs: Option<AutomationMode>,
 }
@@ -320,20 +318,20 @@ impl AutomationUpdate {
 #[command(next_help_heading = "Backups")]
 pub struct BackupUpdate {
     /// Take scheduled backups and store them in this directory or `s3://BUCKET/PREFIX`
-    #[arg(long, group = "change", value_name = "DESTINATION")]
+    #[arg(long, value_name = "DESTINATION")]
     #[arg(value_parser = BackupLocation::from_argument)]
     pub backup_to: Option<BackupLocation>,
     /// age public key that backups are encrypted to (repeatable); replaces the current keys
-    #[arg(long, group = "change", value_name = "KEY")]
+    #[arg(long, value_name = "KEY")]
     pub backup_recipient: Vec<Recipient>,
     /// Time between backups (initially 6h)
-    #[arg(long, group = "change", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub backup_every: Option<SignedDuration>,
     /// Number of backups to keep (initially 28)
-    #[arg(long, group = "change", value_name = "N")]
+    #[arg(long, value_name = "N")]
     pub backup_keep: Option<u32>,
     /// Stop taking scheduled backups; existing ones are kept
-    #[arg(long, group = "change")]
+    #[arg(long)]
     #[arg(conflicts_with_all = ["backup_to", "backup_recipient", "backup_every", "backup_keep"])]
     pub no_backups: bool,
 }

@@ -98,7 +98,7 @@ impl VmSize {
         }
         Err(Diagnostic::invalid_input(
             format!("a VM with {self} is too small"),
-            "use at least 1 CPU, 1GiB of memory and an 8GiB disk",
+            "use at least 1 core, 1GiB of memory and an 8GiB disk",
         ))
     }
 

@@ -15,7 +15,7 @@ use crate::{
     },
     plan::{
         IfBlocked, PlanError, Step, builder,
-        candidates::{Exclusion, Survey},
+        candidates::Survey,
         cidr,
         command::CommandLine,
         context::{self, PlanContext},
@@ -432,7 +432,7 @@ impl Resolution<'_> {
     fn omitted_dimension(&self, left: Capacity, desired: Capacity) -> &'static str {
         match (self.request.cores, self.request.memory) {
             (_, None) if left.memory < desired.memory => " (lower the memory too)",
-            (None, _) if left.cores < desired.cores => " (lower the CPUs too)",
+            (None, _) if left.cores < desired.cores => " (lower the cores too)",
             _ => "",
         }
     }
@@ -572,7 +572,7 @@ fn select_workers<'a>(
             desired,
             servers: all.clone().filter(|it| !it.member).count(),
             available: select::total(all),
-            excluded: survey.excluded.iter().map(Exclusion::describe).collect(),
+            excluded: survey.excluded.clone(),
             new_pool: false,
             fits_on_control_planes: false,
             near_match: near_match.map(|near_match| near_match.text),
@@ -599,7 +599,7 @@ struct ResizeTotals {
     pub shrinks: bool,
     /// Only the GPUs are lowered, so workers without any stay.
     pub only_gpus: bool,
-    /// Describes absolute values that lower a total: `CPUs 96 → 8: shrink by 88`.
+    /// Describes absolute values that lower a total: `cores 96 → 8: shrink by 88`.
     pub implicit_shrinks: Vec<String>,
 }
 
@@ -634,7 +634,7 @@ impl ResizeTotals {
         if let (Some(SizeChange::To(to)), true) = (request.cores, fewer) {
             let decrease = current.cores - to;
             implicit_shrinks.push(format!(
-                "CPUs {} → {to}: shrink by {decrease}",
+                "cores {} → {to}: shrink by {decrease}",
                 current.cores
             ));
         }

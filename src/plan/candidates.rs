@@ -63,11 +63,6 @@ impl Exclusion {
             state: ServerState::Ineligible(reason),
         }
     }
-
-    /// Formats the server name followed by its state.
-    pub fn describe(&self) -> String {
-        format!("{} {}", self.server, self.state)
-    }
 }
 
 /// All servers outside pools, split into candidates and exclusions.

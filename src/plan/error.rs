@@ -1,10 +1,10 @@
 //! Reasons for rejecting a request. Risks that do not prevent a plan belong in its summary instead.
 
-use std::fmt::Display;
+use std::{cmp::Reverse, collections::BTreeMap, fmt::Display};
 
-use super::format;
+use super::{candidates::Exclusion, format};
 use crate::model::{
-    Capacity, ServerName,
+    Bytes, Capacity, ServerName, ServerState,
     error::{Diagnostic, ErrorKind},
 };
 
@@ -65,7 +65,7 @@ pub struct Shortage {
     /// Their capacity plus that of the pool's current workers.
     pub available: Capacity,
     /// Excluded servers, each with its reason.
-    pub excluded: Vec<String>,
+    pub(crate) excluded: Vec<Exclusion>,
     /// Whether the request creates the pool, in which case its control planes are not counted.
     pub new_pool: bool,
     /// Describes a set of servers that `--accept-less` would take.
@@ -87,8 +87,13 @@ impl Shortage {
                 "plus the current workers"
             },
         );
+        let is_unknown = |it: &&Exclusion| matches!(it.state, ServerState::Unknown(_));
+        let unknown = self.excluded.iter().filter(is_unknown).count();
         let hint = if let Some(near_match) = &self.near_match {
             format!("{near_match}; pass `--accept-less` to accept that")
+        } else if unknown > self.servers {
+            let servers = format::count(unknown, "server");
+            format!("the state of {servers} is unknown; find out why with `pooldeck server check`")
         } else if self.fits_on_control_planes {
             "pass `--schedule-on-control-planes` to run workloads on the control planes too, or enable more servers".to_owned()
         } else if self.available.gpus < self.desired.gpus {
@@ -97,16 +102,37 @@ impl Shortage {
             "enable more servers with `pooldeck_use: true`; see `pooldeck server list`".to_owned()
         } else {
             // Rounded down, so that the figure is accepted when pasted into a new request.
+            let memory = Bytes::gib(self.available.memory.0 >> 30);
             format!(
                 "request at most {} and {}, or free more servers; see `pooldeck server list`",
                 format::cpus(self.available.cores),
-                self.available.memory.floor_mib().exact()
+                memory.exact()
             )
         };
         let diagnostic = Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint);
         if self.excluded.is_empty() {
             return diagnostic;
         }
-        diagnostic.with_cause(format!("excluded {}", format::list(&self.excluded, 4)))
+        diagnostic.with_cause(self.describe_excluded())
+    }
+
+    /// Formats the excluded servers with one line per reason, the most common first.
+    fn describe_excluded(&self) -> String {
+        const MAX_REASONS: usize = 4;
+        let mut reasons = BTreeMap::<String, Vec<&ServerName>>::new();
+        for it in &self.excluded {
+            reasons
+                .entry(it.state.to_string())
+                .or_default()
+                .push(&it.server);
+        }
+        let mut reasons: Vec<_> = reasons.into_iter().collect();
+        reasons.sort_by_key(|(_, names)| (Reverse(names.len()), names.first().copied()));
+        let mut lines: Vec<_> = (reasons.iter().take(MAX_REASONS))
+            .map(|(reason, names)| format!("excluded {}: {reason}", format::list(names, 3)))
+            .collect();
+        let others: usize = reasons.iter().skip(MAX_REASONS).map(|it| it.1.len()).sum();
+        lines.extend((others > 0).then(|| format!("excluded {others} more for other reasons")));
+        lines.join("\n")
     }
 }

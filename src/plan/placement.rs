@@ -88,10 +88,10 @@ pub(crate) fn worker_objection(
     })
 }
 
-/// kubeadm's minimum: 2 CPUs and 1700 MB, which is what the kernel leaves of 2 GiB.
+/// kubeadm's minimum: 2 cores and 1700 MB, which is what the kernel leaves of 2 GiB.
 const MIN_CONTROL_PLANE: Capacity = Capacity::new(2, Bytes(1_700 << 20));
 
-const CONTROL_PLANE_NEEDS: &str = "2 CPUs, 2 GiB of memory and 6 GiB of free disk";
+const CONTROL_PLANE_NEEDS: &str = "2 cores, 2 GiB of memory and 6 GiB of free disk";
 
 /// A control plane may be this many times larger than necessary if that adds a zone.
 const MAX_OVERSIZE_FOR_ZONE: u128 = 2;
@@ -207,7 +207,7 @@ pub(crate) fn shortage<'a>(
         desired,
         servers: rest.len(),
         available: rest.into_iter().sum(),
-        excluded: excluded.iter().map(Exclusion::describe).collect(),
+        excluded: excluded.to_vec(),
         new_pool: true,
         fits_on_control_planes: false,
         near_match: near_match.map(|near_match| near_match.text),

@@ -133,7 +133,7 @@ impl<'a> Conditions<'a> {
                 let stop = stop.filter(|it| it.all || hold == Hold::Stop)?;
                 let message = format!("changes were stopped by {}", stop.by);
                 let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
-                Some(error.with_hint("run `pooldeck stop --clear` to allow them again"))
+                Some(error.with_hint("run `pooldeck resume` to allow them again"))
             }
             Hold::InvalidInventory => self.snapshot.inventory.blocking_error(),
             Hold::Partition => self.partition.map(|partition| {
@@ -164,7 +164,7 @@ impl Snapshot {
     pub fn detached_status(&self, run: &Run) -> &'static str {
         let has_controller = self.lease.as_ref().is_some_and(|it| it.age <= LEASE_TTL);
         match () {
-            () if self.stop_of(run).is_some() => "is halted until `pooldeck stop --clear`",
+            () if self.stop_of(run).is_some() => "is halted until `pooldeck resume`",
             () if !has_controller => "is halted until a captain starts",
             () if run.is_stuck() => "needs operator action",
             () => "continues in the background",

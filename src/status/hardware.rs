@@ -35,15 +35,24 @@ pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
 /// Describes a pool's GPUs and selectors, and whether its control planes run workloads. Omits the
 /// defaults.
 pub fn pool_fields(pool: &Pool, row: &PoolRow) -> Vec<Field> {
+    let gpus = describe_gpus(row).map(|it| ("GPUs", it));
+    gpus.into_iter().chain(scheduling_fields(pool)).collect()
+}
+
+/// Formats a pool's requested, allocatable and total GPUs. `None` if it has none.
+pub fn describe_gpus(row: &PoolRow) -> Option<String> {
     let number = |it: Option<Total>| it.map_or_else(|| "-".to_owned(), |it| it.value.to_string());
-    let gpus = row.gpus.map(|it| {
+    row.gpus.map(|it| {
         let [requested, allocatable, capacity] =
             [it.requested, it.allocatable, it.capacity].map(number);
         format!("requested {requested}, allocatable {allocatable}, capacity {capacity}")
-    });
+    })
+}
+
+/// Returns labelled lines with a pool's selectors and workload placement, omitting defaults.
+pub fn scheduling_fields(pool: &Pool) -> Vec<Field> {
     let scheduling = &pool.scheduling;
     let mut fields = vec![
-        ("GPUs", gpus.unwrap_or_default()),
         ("Selector", scheduling.selector.to_string()),
         ("CP selector", scheduling.control_plane_selector.to_string()),
     ];

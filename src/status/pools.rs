@@ -98,7 +98,7 @@ impl PoolState {
 
     const fn describe(self) -> (Health, &'static str) {
         match self {
-            Self::Ok => (Health::Ok, "ok"),
+            Self::Ok => (Health::Ok, "ready"),
             Self::Unknown | Self::Fault(FaultKind::HealthUnknown) => (Health::Unknown, "unknown"),
             Self::ApiUnreachable => (Health::Down, "no API"),
             Self::Fault(kind) if kind.is_outage() => (Health::Down, kind.label()),

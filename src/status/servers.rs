@@ -94,7 +94,7 @@ impl ServerCondition {
 
     fn describe(self) -> (Health, &'static str) {
         match self {
-            Self::Ok => (Health::Ok, "ok"),
+            Self::Ok => (Health::Ok, "ready"),
             Self::Warm => (Health::Ok, "warm"),
             Self::Restricted => (Health::Ok, "restricted"),
             Self::Disabled => (Health::Disabled, "disabled"),
@@ -308,6 +308,14 @@ impl ServerRow {
     /// Returns whether the server can join a pool now.
     pub fn is_spare(&self) -> bool {
         self.state == ServerState::Spare
+    }
+
+    /// Returns the text of the STATE column. A healthy server outside a pool is `spare`.
+    pub fn state_label(&self) -> &'static str {
+        match self.condition {
+            ServerCondition::Ok if self.pool.is_none() => "spare",
+            condition => condition.label(),
+        }
     }
 
     /// Returns whether the server is enabled and in no pool, whether or not it is usable.

@@ -51,7 +51,7 @@ fn issue(pool: PoolName) -> Action {
             .field("User", "such as alice")
             .field("Role", "view, edit or admin")
             .field("Namespace", "all")
-            .field("Lifetime", "10m to 720h")
+            .field("TTL", "10m to 720h")
             .value(format!("{:#}", AccessRequest::DEFAULT_TTL))
             .field("File", "POOL-USER.conf in the current directory"),
     )
@@ -59,7 +59,7 @@ fn issue(pool: PoolName) -> Action {
 
 fn revoke(pool: PoolName) -> Action {
     let title = format!("Revoke access to {pool}");
-    let text = format!("`pooldeck pool kubeconfig {pool} --list` shows who has access.");
+    let text = format!("`pooldeck pool list-grants {pool}` shows who has access.");
     let dialog = Dialog::new(title.clone(), &text, move |_, values| {
         let subject = parse_subject(values[0])?;
         let preview = format!("Every kubeconfig of {subject} for {pool} stops working.");

@@ -16,7 +16,7 @@ fn parse(yaml: &str) -> PoolFile {
     PoolFile::parse(Path::new("pools.yaml"), yaml).unwrap()
 }
 
-/// Spares with 8 CPUs and 32 GiB each.
+/// Spares with 8 cores and 32 GiB each.
 fn spares(count: usize) -> Projection {
     let fixture = fleet_of((1..=count).map(|n| server(&format!("s{n:02}"))));
     Projection {

@@ -71,7 +71,7 @@ class Automation(Scenario):
         (self.lab.state / "notifications.yaml").write_text(json.dumps(configuration))
         servers = ("--control-plane-server", "s01", "--server", "s02", "--server", "s07")
         self.lab.pooldeck("pool", "create", "web", *servers, "--yes", "--wait")
-        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", f"{GRACE_SECONDS}s")
+        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", f"{GRACE_SECONDS}s", "--yes")
 
     def test_2_powered_off_worker_is_replaced_with_one_ticket(self):
         started = time.monotonic()
@@ -120,13 +120,13 @@ class Automation(Scenario):
     def test_5_burst_grows_the_pool_and_it_shrinks_afterwards(self):
         limits = ("--min-cores", 4, "--max-cores", 8)
         delays = ("--scale-down-unneeded-time", "10s", "--scale-down-delay-after-add", "20s")
-        self.lab.pooldeck("pool", "set", "web", "--autoscale", "auto", *limits, *delays)
+        self.lab.pooldeck("pool", "set", "web", "--autoscale", "auto", *limits, *delays, "--yes")
         self.kubectl("apply -f -", workload("Deployment", "burst", 3, ["sleep", "1000000"], "1100m"))
         self.await_run("grow web by 1 server")
         self.kubectl("rollout status deployment/burst --timeout=60s")
         self.kubectl("delete deployment burst")
         self.await_run("shrink web by 1 server")
-        self.await_decision("the minimum is 4 CPUs")
+        self.await_decision("the minimum is 4 cores")
         self.assertEqual(len(self.workers()), 2)
 
     def test_6_cutting_half_the_servers_triggers_no_repair(self):

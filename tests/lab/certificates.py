@@ -66,7 +66,7 @@ class Certificates(Scenario):
         self.assertGreater(min(self.remaining()), 360 * 86400)
         for name in self.named_servers:
             eventually(f"{name} renews its lease", lambda: self.has_recent_lease(name), 180, interval=3)
-        eventually("the pool is healthy", lambda: self.lab.json("pool", "show", "web")["state"] == "ok", 180, interval=3)
+        eventually("the pool is healthy", lambda: self.lab.json("pool", "show", "web")["state"] == "ready", 180, interval=3)
 
     def has_recent_lease(self, node: str) -> bool:
         renewed = self.lab.kubectl("s46", "-n", "kube-node-lease", "get", "lease", node, "-o", "jsonpath={.spec.renewTime}")
@@ -89,7 +89,7 @@ class Certificates(Scenario):
         self.assertLess(writer.longest_gap(), 10)
         self.count("writes", len(writer.acknowledged))
         self.count("longest_gap_ms", round(writer.longest_gap() * 1000))
-        self.assertIn("pool renew-certs web", json.dumps(self.lab.json("alert", "list", code=2)))
+        self.assertIn("pool renew-certs web", json.dumps(self.lab.json("alert", "list", "--check", code=2)))
 
     def test_2_renews_after_expiry_and_a_power_cut(self):
         self.await_expiry()

@@ -75,7 +75,7 @@ class ControlPlaneFaults(HealthScenario):
         self.etcd("/v3/maintenance/alarm", {"action": "ACTIVATE", "memberID": member, "alarm": "NOSPACE"})
         self.k("create", "configmap", "canary", code=1)
         self.assertIn("NOSPACE", self.await_alert("web/etcd-alarm")["message"])
-        self.lab.pooldeck("alert", "list", code=2)
+        self.lab.pooldeck("alert", "list", "--check", code=2)
         self.assertIn("NOSPACE", self.go("pool", "reboot", "web", "--server", WORKER, code=None))
         self.assertIn("NOSPACE", self.lab.pooldeck("pool", "resize", "web", "--add", "s04", "--plan-only", code=None))
         self.go("pool", "repair", "web")

@@ -66,7 +66,7 @@ class ControlPlanes(Scenario):
             self.assert_consistent(3)
             print(f"1 to 3: longest gap {writer.longest_gap():.1f} s", flush=True)
 
-            self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "10s")
+            self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "10s", "--yes")
             (holder,) = self.holders()
             failed_at = time.monotonic()
             self.lab.ctl("off", holder)

@@ -84,9 +84,9 @@ class Drill(Scenario):
         missing = ("pool", "kubeconfig", "web", "--user", "ed", "--role", "edit", "--namespace", "missing")
         self.assertIn("not found", self.lab.pooldeck(*missing, code=1))
 
-        self.lab.pooldeck("pool", "kubeconfig", "web", "--revoke", "vera")
-        self.assertEqual(self.lab.json("pool", "kubeconfig", "web", "--list")["grants"], [edit["grant"]])
-        self.lab.pooldeck("pool", "kubeconfig", "web", "--revoke", edit["grant"]["id"])
+        self.lab.pooldeck("pool", "revoke-grant", "web", "vera")
+        self.assertEqual(self.lab.json("pool", "list-grants", "web")["grants"], [edit["grant"]])
+        self.lab.pooldeck("pool", "revoke-grant", "web", edit["grant"]["id"])
         eventually("the token is rejected", lambda: "logged in" in self.kubectl_as(edit, "get pods"), 30)
         self.assertNotIn("pooldeck-", self.lab.kubectl("s01", "get", "clusterrolebindings,rolebindings", "-A"))
 

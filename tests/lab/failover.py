@@ -245,7 +245,7 @@ class Failover(Scenario):
         self.await_alert("kept disabled")
         self.assertIn("cannot add s03: disabled", self.remote(*GROW, "--plan-only", code=1))
         self.lab.sh(standby, disable)
-        eventually("the alert clears", lambda: "kept disabled" not in self.remote("alert", "list", code=1))
+        eventually("the alert clears", lambda: "kept disabled" not in self.remote("alert", "list", "--check", code=1))
         self.lab.sh(standby, enable)
         self.lab.sh(active, f"{enable} && systemctl start pooldeck")
         eventually("s03 can be added", lambda: self.remote(*GROW, "--plan-only"))

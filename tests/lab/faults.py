@@ -323,7 +323,7 @@ class Faults(Scenario):
         )
         self.forget_key("s04")
         self.lab.pooldeck("server", "trust", "s04", "--yes")
-        eventually("s04 can be reached again", lambda: self.server("s04")["state"] == "ok", 60)
+        eventually("s04 can be reached again", lambda: self.server("s04")["state"] == "ready", 60)
 
     def test_16_dead_member_is_force_removed_and_cleaned_later(self):
         plane = self.lab.control_planes()[self.pool]

@@ -65,14 +65,14 @@ class Gpus(Scenario):
         self.assertEqual(self.lab.members("web") & GPU_SERVERS, set())
 
     def test_2_pending_gpu_pod_adds_one_gpu_server(self):
-        self.lab.pooldeck("pool", "set", "web", "--autoscale", "auto", "--min-cores", 2, "--max-cores", 16)
+        self.lab.pooldeck("pool", "set", "web", "--autoscale", "auto", "--min-cores", 2, "--max-cores", 16, "--yes")
         self.lab.kubectl("s01", "apply", "-f", "-", stdin=json.dumps(TRAIN))
         self.await_run("grow web by 1 server")
         self.assertEqual(eventually("the pod runs", self.pod_nodes), self.gpu_nodes())
         self.assertEqual(len(self.lab.nodes("s01")), 3)
 
     def test_3_dead_gpu_worker_is_replaced_by_another(self):
-        self.lab.pooldeck("pool", "set", "web", "--autoscale", "off", "--auto-heal", "auto", "--heal-after", "10s")
+        self.lab.pooldeck("pool", "set", "web", "--autoscale", "off", "--auto-heal", "auto", "--heal-after", "10s", "--yes")
         [first] = self.gpu_nodes()
         self.lab.ctl("off", first)
         self.await_run(f"remove replaced {first}")

@@ -122,7 +122,7 @@ class NodeFaults(HealthScenario):
 
     def test_9_control_plane_deleted_by_hand_is_healed_automatically(self):
         labels = self.labels("s01")
-        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "1m")
+        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "1m", "--yes")
         self.k("delete", "node", "s01")
         self.await_alert("s01/node-missing")
         self.repair_by_itself()

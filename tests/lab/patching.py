@@ -237,7 +237,7 @@ class Patching(Scenario):
         now = datetime.datetime.now(datetime.timezone.utc)
         opens = (now + datetime.timedelta(seconds=75)).replace(second=0, microsecond=0)
         window = f"{opens:%a %H:%M}-{opens + datetime.timedelta(minutes=5):%H:%M} UTC"
-        self.lab.pooldeck("pool", "set", "web", "--gate", "", "--wait-for", "", "--window", window, "--auto-patch", "auto")
+        self.lab.pooldeck("pool", "set", "web", "--gate", "", "--wait-for", "", "--window", window, "--auto-patch", "auto", "--yes")
 
         eventually("auto-patch starts a run", lambda: self.last_run()["id"] > previous, 180, 1)
         self.assertGreaterEqual(datetime.datetime.now(datetime.timezone.utc), opens)

@@ -112,7 +112,7 @@ class Vms(Scenario):
         self.lab.pooldeck("fleet", "set", "--reserve-spares", 0)
         self.lab.pooldeck("pool", "create", "web", "--control-plane-server", "vm-02", "--server", "s01", "--yes", "--wait")
         self.assertIn("server:", self.lab.pooldeck("pool", "kubeconfig", "web"))
-        self.lab.pooldeck("pool", "set", "web", "--autoscale", "auto", "--min-cores", 4)
+        self.lab.pooldeck("pool", "set", "web", "--autoscale", "auto", "--min-cores", 4, "--yes")
         eventually("the new VM joins", lambda: self.lab.nodes("s21").get("vm-01"), 300, 3)
         self.assertTrue(self.vms()["vm-01"]["automatic"])
         self.assertIn("cannot delete", self.delete("vm-01", code=1))

@@ -21,7 +21,7 @@ class Restore(BackupScenario):
     servers, named_servers = 0, (*OLD, STAYS, LEAVES, JOINS, *SPARES)
 
     def backups(self) -> list[dict]:
-        return self.lab.json("pool", "backups", "web", "--from", BUCKET)["backups"]
+        return self.lab.json("pool", "list-backups", "web", "--from", BUCKET)["backups"]
 
     def wipe(self, servers: list[str]):
         self.lab.ctl("reset", *servers)

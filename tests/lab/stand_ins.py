@@ -27,7 +27,7 @@ class StandIns(Scenario):
         self.go("pool", "backup", "web", "--to", self.lab.work, "--recipient", RECIPIENT)
         self.go("pool", "reboot", "web")
         self.go("pool", "renew-certs", "web")
-        eventually("the pool is ok", lambda: self.lab.pooldeck("pool", "show", "web").split()[1] == "ok", interval=2)
+        eventually("the pool is ready", lambda: self.lab.pooldeck("pool", "show", "web").split()[1] == "ready", interval=2)
         self.go("pool", "destroy", "web")
         self.assertEqual(self.lab.leftovers(RUST) + self.lab.leftovers(MINIMAL), [])
         for run in self.lab.json("run", "list")["runs"]:

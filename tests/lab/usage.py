@@ -19,7 +19,7 @@ class Usage(Scenario):
     servers = 1
 
     def report(self):
-        return self.lab.json("usage", "--server", "s01")
+        return self.lab.json("top", "--server", "s01")
 
     def test_1_first_command_reports_every_resource(self):
         report = self.report()

@@ -27,7 +27,7 @@ class VmRaid(VmScenario):
         self.lab.offer_packages(VM, "mdadm")
         self.lab.sh(VM, f"modprobe -a loop raid1; {CREATE_ARRAY}")
         self.create()
-        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "10s")
+        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "10s", "--yes")
         self.assertEqual(self.alert(), "")
 
     def test_2_failed_member_raises_an_alert_and_a_proposal(self):

@@ -108,13 +108,7 @@ fn alertmanager_alert_fires_is_renewed_and_resolves() {
             .filter(|it| it["endsAt"].as_str() > alert["endsAt"].as_str())
     });
     assert_eq!(renewed["fingerprint"], alert["fingerprint"]);
-    assert!(
-        pooldeck(&["stop", "--clear"])
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
+    assert!(pooldeck(&["resume"]).output().unwrap().status.success());
     eventually("it resolves", || active_alerts(port).filter(Vec::is_empty));
 }
 

@@ -18,14 +18,14 @@ const SECRET: &str = "issues a secret, which must not pass through the store";
 const EXEMPT: [(&str, &[&str]); 3] = [
     (READS, &[
         "addon list", "addon show", "addon sources", "alert list", "completions", "diff", "doctor", "fleet show",
-        "pool backups", "pool export", "pool list", "pool show", "pool usage", "run history", "run list", "run logs",
-        "run manual", "run show", "schema", "server list", "server show", "store status", "token list", "usage",
-        "vm list", "wall",
+        "pool export", "pool list", "pool list-backups", "pool show", "pool usage", "run history", "run list", "run logs",
+        "run manual", "run show", "schema", "server list", "server show", "status", "store status", "token list",
+        "top", "vm list", "wall",
     ]),
     (LOCAL, &[
         "addon add", "apply", "captain", "demo", "init", "inventory check", "inventory enable", "inventory export",
         "inventory import-host-keys", "man", "notify test", "pool logs", "recover", "server trust", "store forget",
-        "store migrate",
+        "store migrate", "pool list-grants", "pool revoke-grant",
     ]),
     (SECRET, &["pool kubeconfig", "token create"]),
 ];

@@ -5,6 +5,7 @@
 
 mod capture;
 mod kubeconfig;
+pub mod merge;
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -32,7 +33,7 @@ pub struct KubeconfigJson {
     pub warnings: Vec<Diagnostic>,
 }
 
-/// Output of `pool kubeconfig --list` and `--revoke`.
+/// Output of `pool list-grants` and `pool revoke-grant`.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct GrantListJson {
     pub grants: Vec<Grant>,
@@ -128,7 +129,7 @@ impl PoolAccess<'_> {
         if grants.is_empty() {
             let message = format!("pool \"{name}\" has no grant for `{subject}`");
             return Err(Diagnostic::new(ErrorKind::NotFound, message)
-                .with_hint(format!("see `pooldeck pool kubeconfig {name} --list`")));
+                .with_hint(format!("see `pooldeck pool list-grants {name}`")));
         }
         let ids: Vec<&str> = grants.iter().map(|it| it.id.as_str()).collect();
         let audited = self.audit(format!("revoke access to {name}: {}", ids.join(", ")));

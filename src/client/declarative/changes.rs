@@ -84,6 +84,30 @@ pub struct Difference {
 }
 
 impl Difference {
+    /// Returns the settings of `pool set` whose values differ between `current` and `desired`.
+    pub fn of_settings(current: &Pool, desired: &Pool) -> Vec<Self> {
+        let both = [current, desired];
+        let general = both.map(|it| {
+            serde_json::json!({
+                "env": it.env,
+                "protected": it.protected,
+                "usage_label": it.usage_label().to_string(),
+                "selector": Some(&it.scheduling.selector).filter(|it| !it.is_empty()),
+                "control_plane_selector": Some(&it.scheduling.control_plane_selector).filter(|it| !it.is_empty()),
+            })
+        });
+        let automation = both.map(|it| AutomationUpdate::between(None, it.automation));
+        let patching = both.map(|it| PatchingUpdate::to(&it.patching));
+        let backups = both.map(|it| BackupSpec::from(it.backups.as_ref()));
+        [
+            differing_fields("pool", &general),
+            differing_fields("automation", &automation),
+            differing_fields("patching", &patching),
+            differing_fields("backups", &backups),
+        ]
+        .concat()
+    }
+
     fn changed(field: impl Into<String>, current: impl Display, desired: impl Display) -> Self {
         Self {
             current: Some(current.to_string()),

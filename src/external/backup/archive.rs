@@ -58,7 +58,7 @@ pub fn inspect(source: impl Read) -> Result<ArchiveSummary, Diagnostic> {
 pub(super) fn corrupt(cause: impl Display) -> Diagnostic {
     let mut error = Diagnostic::invalid_input(
         "the backup is truncated or corrupt",
-        "choose another one; `pooldeck pool backups` lists them",
+        "choose another one; `pooldeck pool list-backups` lists them",
     )
     .with_cause(cause);
     error.truncate();

@@ -198,7 +198,7 @@ fn confirm_identity(
             pool.name
         ),
         format!(
-            "choose a backup of this cluster; `pooldeck pool backups {}` lists them",
+            "choose a backup of this cluster; `pooldeck pool list-backups {}` lists them",
             pool.name
         ),
     ))

@@ -446,7 +446,7 @@ fn names(pods: &[&AffectedPod], limit: usize) -> String {
     format!("{}{more}", named.join(", "))
 }
 
-/// Formats as `6.5 CPUs, 22 GiB`, omitting a zero part. CPUs above one are rounded down to tenths.
+/// Formats as `6.5 cores, 22 GiB`, omitting a zero part. Cores above one are rounded down to tenths.
 fn size(requests: Resources) -> String {
     let (whole, part) = (requests.millicores / 1000, requests.millicores % 1000);
     let cpus = match (whole, part / 100) {
@@ -455,7 +455,7 @@ fn size(requests: Resources) -> String {
         (_, tenths) => format!("{whole}.{tenths}"),
     };
     let cpus = format!(
-        "{cpus} CPU{}",
+        "{cpus} core{}",
         if requests.millicores == 1000 { "" } else { "s" }
     );
     let mib = requests.memory.0.div_ceil(1 << 20);

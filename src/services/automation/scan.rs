@@ -238,7 +238,7 @@ impl<'a> Scan<'a> {
         let id = run.id();
         if run.is_open() {
             let state = if self.snapshot.stop_of(run).is_some() {
-                "is halted until `pooldeck stop --clear`"
+                "is halted until `pooldeck resume`"
             } else if run.needs_operator() {
                 "needs operator action"
             } else {

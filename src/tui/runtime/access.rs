@@ -1,4 +1,4 @@
-//! Issues and revokes access by running `pool kubeconfig`. A token goes straight to its file.
+//! Issues and revokes access by running `pooldeck pool`. A token goes straight to its file.
 
 use std::{
     ffi::OsString,
@@ -11,7 +11,7 @@ use std::{
 use crate::model::{Diagnostic, ErrorKind, PoolName, access::AccessRequest};
 
 /// Writes a kubeconfig to a new file with mode 0600, and returns a message for the operator.
-/// `command` is `pool kubeconfig` without the pool.
+/// `command` is `pooldeck pool` without a subcommand.
 pub fn issue(
     command: &[OsString],
     pool: &PoolName,
@@ -31,7 +31,13 @@ pub fn issue(
         .with_cause(error)
         .with_hint("go back and choose another file")
     })?;
-    let notes = run(command, pool, &request.arguments(), file.into());
+    let notes = run(
+        command,
+        "kubeconfig",
+        pool,
+        &request.arguments(),
+        file.into(),
+    );
     let notes = notes.inspect_err(|_| drop(fs::remove_file(path)))?;
     Ok(format!("Wrote {}.\n{notes}", path.display()))
 }
@@ -40,8 +46,9 @@ pub fn issue(
 pub fn revoke(command: &[OsString], pool: &PoolName, subject: &str) -> Result<String, Diagnostic> {
     run(
         command,
+        "revoke-grant",
         pool,
-        &[format!("--revoke={subject}")],
+        &["--".to_owned(), subject.to_owned()],
         Stdio::null(),
     )?;
     Ok(format!("Revoked the access of {subject} to {pool}."))
@@ -50,15 +57,16 @@ pub fn revoke(command: &[OsString], pool: &PoolName, subject: &str) -> Result<St
 /// Returns what the command printed to stderr.
 fn run(
     command: &[OsString],
+    subcommand: &str,
     pool: &PoolName,
     flags: &[String],
     stdout: Stdio,
 ) -> Result<String, Diagnostic> {
-    let failed = || Diagnostic::new(ErrorKind::Io, "`pool kubeconfig` failed");
+    let failed = || Diagnostic::new(ErrorKind::Io, format!("`pool {subcommand}` failed"));
     let (program, args) = command.split_first().ok_or_else(failed)?;
     let output = Command::new(program)
         .args(args)
-        .arg(pool.as_str())
+        .args([subcommand, pool.as_str()])
         .args(flags)
         .stdout(stdout)
         .output()
@@ -91,13 +99,13 @@ mod tests {
             let command = ["sh", "-c", script].map(OsString::from);
             issue(&command, &pool, &request, &dir.path().join(file))
         };
-        let message = issue("echo secret $0 $1; echo issued >&2", "a").unwrap();
+        let message = issue("echo secret $0 $1 $2; echo issued >&2", "a").unwrap();
         assert!(message.ends_with("issued") && !message.contains("secret"));
         assert!(issue("echo other", "a").is_err());
         let file = dir.path().join("a");
         assert_eq!(
             fs::read_to_string(&file).unwrap(),
-            "secret web --user=ann\n"
+            "secret kubeconfig web --user=ann\n"
         );
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert!(issue("exit 1", "b").is_err() && !dir.path().join("b").exists());

@@ -55,7 +55,7 @@ pub fn start(
     Ok(())
 }
 
-/// Runs k9s or a shell. `fetch` is the command that prints the kubeconfig of the pool appended to it.
+/// Runs k9s or a shell. `fetch` is `pooldeck pool` without a subcommand.
 pub fn run_tool(pool: &PoolName, fetch: &[OsString]) -> Result<(), String> {
     let (mut command, tool) = if on_path("k9s") {
         (Command::new("k9s"), "k9s")
@@ -95,7 +95,7 @@ fn fetch_kubeconfig(pool: &PoolName, fetch: &[OsString]) -> Result<PathBuf, Stri
     };
     let output = Command::new(program)
         .args(args)
-        .arg(pool.as_str())
+        .args(["kubeconfig", pool.as_str()])
         .stderr(Stdio::piped())
         .output()
         .map_err(failed)?;

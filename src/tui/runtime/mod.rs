@@ -82,8 +82,8 @@ pub struct DashboardOptions {
     /// Forces the reduced frame rate.
     pub slow_link: bool,
     pub now: fn() -> Timestamp,
-    /// Command that prints the kubeconfig of the pool appended to it. Empty for simulated pools.
-    pub kubeconfig: Vec<OsString>,
+    /// `pooldeck pool` for this fleet, without a subcommand. Empty for simulated pools.
+    pub pool_command: Vec<OsString>,
     /// Called after the first frame; `None` if no captain should be started.
     pub autostart: Option<AutostartFn>,
 }
@@ -102,7 +102,7 @@ impl DashboardOptions {
             theme: None,
             slow_link: false,
             now: Timestamp::now,
-            kubeconfig: Vec::new(),
+            pool_command: Vec::new(),
             inventory: None,
             autostart: None,
         }
@@ -437,7 +437,7 @@ impl EventLoop {
     }
 
     fn launch_tool(&mut self, pool: PoolName) -> Result<()> {
-        let fetch = self.options.kubeconfig.clone();
+        let fetch = self.options.pool_command.clone();
         if fetch.is_empty() {
             return self.report_unavailable("simulated pools have no Kubernetes API");
         }
@@ -447,12 +447,12 @@ impl EventLoop {
         })
     }
 
-    /// Gives `job` the `pool kubeconfig` command, and the terminal, on which ssh may prompt.
+    /// Gives `job` the `pooldeck pool` command, and the terminal, on which ssh may prompt.
     fn change_access(
         &mut self,
         job: impl FnOnce(&[OsString]) -> Result<Msg, Diagnostic> + Send + 'static,
     ) -> Result<()> {
-        let command = self.options.kubeconfig.clone();
+        let command = self.options.pool_command.clone();
         if command.is_empty() {
             return self.report_unavailable("simulated pools have no Kubernetes API");
         }

@@ -250,7 +250,6 @@ pub fn env_tag(ctx: &Context, name: Option<&PoolName>) -> Option<Span<'static>> 
 
 pub fn state_label(row: &PoolRow) -> String {
     format::sentence(match row.state {
-        PoolState::Ok => "Ready",
         // The full label does not fit the status column.
         PoolState::AwaitingCni => "Needs CNI",
         state => state.label(),

@@ -403,7 +403,7 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
                 text.finding(
                     Health::Degraded,
                     &ctx.hint(&format!(
-                        "{} stopped all runs. Continue with `pooldeck stop --clear`.",
+                        "{} stopped all runs. Continue with `pooldeck resume`.",
                         stop.by
                     )),
                 );

@@ -242,10 +242,8 @@ impl Screen for ServerList {
 
 fn state_label(row: &ServerRow) -> &'static str {
     match row.condition {
-        ServerCondition::Ok if row.pool.is_some() => "Ready",
-        ServerCondition::Ok => "Spare",
-        ServerCondition::Warm => "Warm spare",
-        condition => condition.label(),
+        ServerCondition::Warm => "warm spare",
+        _ => row.state_label(),
     }
 }
 

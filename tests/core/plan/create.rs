@@ -311,7 +311,7 @@ fn rejects_unsuitable_named_control_planes() {
         (&["s03"], "both a control plane and a worker"),
         (
             &["s04"],
-            "s04 is too small for a control plane: it has 1 CPU",
+            "s04 is too small for a control plane: it has 1 core",
         ),
         (&["s07"], "cannot add s07"),
     ] {

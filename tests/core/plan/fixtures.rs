@@ -39,7 +39,7 @@ pub fn pool(text: &str) -> PoolName {
     text.parse().unwrap()
 }
 
-/// A spare server with 8 CPUs and 32 GiB. Its address is derived from the digits in its name.
+/// A spare server with 8 cores and 32 GiB. Its address is derived from the digits in its name.
 pub fn server(text: &str) -> TestServer {
     let number: u32 = text
         .chars()

@@ -19,7 +19,7 @@ use super::{
     preview,
 };
 
-/// Eight workers of 8 CPUs, so that removing one needs no typed confirmation.
+/// Eight workers of 8 cores, so that removing one needs no typed confirmation.
 fn web() -> TestFleet {
     let workers = ["s02", "s03", "s04", "s05", "s06", "s07", "s08", "s09"];
     let all = std::iter::once(server("s01").size(2, 4)).chain(workers.map(server));
@@ -111,7 +111,7 @@ fn drain_accepts_only_previewed_losses() {
 #[test]
 fn unschedulable_pods_require_name() {
     let mut fixture = web();
-    // Seven workers have 5.5 CPUs free each, so a pod that requests 6 does not fit.
+    // Seven workers have 5.5 cores free each, so a pod that requests 6 does not fit.
     set_pods(
         &mut fixture,
         "s09",

@@ -44,7 +44,7 @@ pub fn preview(plan: &Plan) -> String {
     if let Some(requested) = review.requested {
         line("requested", format!("{requested:?}"));
     }
-    let size = |it: pooldeck::model::Capacity| format!("{} CPUs, {}", it.cores, it.memory);
+    let size = |it: pooldeck::model::Capacity| format!("{} cores, {}", it.cores, it.memory);
     line("desired", size(summary.desired));
     let quorum = summary.quorum;
     line(

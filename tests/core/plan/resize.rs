@@ -78,7 +78,7 @@ fn explains_shrink_that_removes_nothing() {
             .map(|it| it.to_string())
             .as_deref(),
         Some(
-            "no server can be removed: without s02 the pool has 8 CPUs and 31 GiB, below the desired 62 GiB (lower the memory too)\nhint: to remove it anyway, run `pooldeck pool resize web --remove s02`"
+            "no server can be removed: without s02 the pool has 8 cores and 31 GiB, below the desired 62 GiB (lower the memory too)\nhint: to remove it anyway, run `pooldeck pool resize web --remove s02`"
         )
     );
 }

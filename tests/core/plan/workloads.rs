@@ -23,7 +23,7 @@ fn objects(file: &str) -> Vec<Value> {
     serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
-/// The control plane s01 and the workers s02 and s03 have 8 CPUs each. s03 has `disk=ssd`.
+/// The control plane s01 and the workers s02 and s03 have 8 cores each. s03 has `disk=ssd`.
 fn web(workloads: &[Value]) -> TestFleet {
     let mut fixture =
         fleet_of(["s01", "s02", "s03", "s04"].map(server)).pool("web", "s01", &["s02", "s03"]);

@@ -36,15 +36,15 @@ class HealthScenario(Scenario):
         started = time.monotonic()
         alert = eventually(f"{alert_id} is raised", lambda: self.alerts().get(alert_id), REPORT_SECONDS, interval=1)
         print(f"[{alert_id} after {time.monotonic() - started:.0f} s: {alert['message']}; {alert['hint']}]", end=" ", flush=True)
-        self.assertNotEqual(self.state(), "ok")
+        self.assertNotEqual(self.state(), "ready")
         self.assertIn(alert["message"][:30], " ".join(self.lab.pooldeck("doctor", code=None).split()))
         return alert
 
     def await_healthy(self, timeout=REPORT_SECONDS):
         deadline = time.monotonic() + timeout
-        while time.monotonic() < deadline and (self.state() != "ok" or self.alerts()):
+        while time.monotonic() < deadline and (self.state() != "ready" or self.alerts()):
             time.sleep(1)
-        self.assertEqual((self.state(), self.alerts()), ("ok", {}))
+        self.assertEqual((self.state(), self.alerts()), ("ready", {}))
 
     def start_pod(self, name: str, node: str, *command: str):
         overrides = f'{{"spec":{{"nodeName":"{node}","terminationGracePeriodSeconds":0}}}}'

@@ -47,7 +47,7 @@ async fn burst_grows_the_pool_and_it_shrinks_to_its_minimum_after_the_cooldown()
 
     set_pods(&site, 0, 0);
     site.expect_decision(Autoscale, Waiting, "cooldown").await;
-    site.expect_decision(Autoscale, Idle, "the minimum is 32 CPUs")
+    site.expect_decision(Autoscale, Idle, "the minimum is 32 cores")
         .await;
     site.expect_runs(&["scale up", "scale down", "scale down"])
         .await;
@@ -80,7 +80,7 @@ async fn pods_that_wait_for_a_volume_do_not_size_a_scale_up() {
 async fn growth_stops_at_the_maximum_and_at_the_reserve() {
     let site = start(1, 3, |it| it.max.cores = 40);
     set_pods(&site, 9, 10);
-    site.expect_decision(Autoscale, Blocked, "maximum of 40 CPUs")
+    site.expect_decision(Autoscale, Blocked, "maximum of 40 cores")
         .await;
     assert_eq!(site.workers("web").len(), 2);
     site.configure("web", |it| it.max.cores = 0);

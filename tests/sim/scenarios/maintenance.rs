@@ -240,7 +240,7 @@ async fn worker_in_maintenance_stays_drained_until_returned() {
     let pool = world.pool(&"web".parse().unwrap()).unwrap();
     assert_eq!(
         pool.state.label(),
-        "ok",
+        "ready",
         "maintenance must not degrade the pool"
     );
     let hardware = world.server(&server).unwrap().capacity.unwrap();

@@ -146,7 +146,7 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
     api.fleet.await_healthy("shop-a");
     let (status, refused) = api.plan_and_apply(&shop, &resize(24));
     assert_eq!(status, 403, "{refused}");
-    assert!(refused.to_string().contains("26 CPUs"), "{refused}");
+    assert!(refused.to_string().contains("26 cores"), "{refused}");
     assert_eq!(api.snapshot().runs.len(), 1);
 
     let (status, grown) = api.plan_and_apply(&shop, &resize(16));
@@ -393,7 +393,10 @@ fn revoking_the_last_quota_stops_automatic_growth() {
             "{name} --role operator --pool other --quota-cores 10"
         ));
     }
-    assert_eq!(api.fleet.run("pool set other --autoscale auto").code, 0);
+    assert_eq!(
+        api.fleet.run("pool set other --autoscale auto --yes").code,
+        0
+    );
     for (name, mode) in [
         ("old", AutomationMode::Auto),
         ("new", AutomationMode::Propose),

@@ -42,6 +42,27 @@ fn invalid_settings_change_nothing() {
 }
 
 #[test]
+fn turning_on_auto_is_previewed_and_confirmed() {
+    const SET: &str = "pool set web --auto-heal auto";
+    let fleet = fleet_with_pool();
+    let mode = || fleet.json("pool show web")["automation"]["auto_heal"].clone();
+    let preview = fleet.run(&format!("{SET} --plan-only"));
+    assert!(
+        preview.stdout.contains("automation.auto_heal"),
+        "{preview:?}"
+    );
+    for output in [preview, fleet.run(SET)] {
+        assert!(output.stderr.contains("power off"), "{output:?}");
+        assert_eq!(mode(), "propose");
+    }
+    assert_eq!(fleet.run(&format!("{SET} --yes")).code, 0);
+    assert_eq!(mode(), "auto");
+    // The mode does not change, so there is nothing to confirm.
+    assert_eq!(fleet.run(&format!("{SET} --heal-after 9m")).code, 0);
+    assert_eq!(fleet.run("pool set web").code, 2);
+}
+
+#[test]
 fn dead_worker_is_replaced_in_two_steps() {
     let fleet = fleet_with_pool();
     for (command, message) in [

@@ -27,7 +27,7 @@ fn scheduled_backup_is_listed_verified_and_restored() {
         assert_eq!(fleet.run(&format!("pool set web {options}")).code, code);
     }
     let listed = eventually("a backup is listed", || {
-        Some(fleet.json("pool backups web")).filter(|it| it["backups"][0].is_object())
+        Some(fleet.json("pool list-backups web")).filter(|it| it["backups"][0].is_object())
     });
     assert_matches_schema(&listed, "BackupListJson");
 

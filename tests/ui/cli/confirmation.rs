@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 77] = [
+const COMMANDS: [(&str, Requires); 80] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -57,9 +57,12 @@ const COMMANDS: [(&str, Requires); 77] = [
     ("pool list", Requires::Nothing),
     ("pool show web", Requires::Nothing),
     ("pool kubeconfig web", Requires::TestedElsewhere),
+    ("pool list-grants web", Requires::TestedElsewhere),
+    ("pool revoke-grant web ann", Requires::TestedElsewhere),
+    ("pool set web --auto-heal auto", Requires::Yes),
     ("pool backup web", Requires::Yes),
     ("pool repair web", Requires::Name),
-    ("pool backups web --from /", Requires::TestedElsewhere),
+    ("pool list-backups web --from /", Requires::TestedElsewhere),
     (
         "pool restore web --from server:s01",
         Requires::TestedElsewhere,
@@ -104,11 +107,11 @@ const COMMANDS: [(&str, Requires); 77] = [
     ("alert list", Requires::Nothing),
     ("alert ack", Requires::TestedElsewhere),
     ("alert unack s04/unreachable", Requires::Nothing),
-    ("stop --clear", Requires::Nothing),
+    ("resume", Requires::Nothing),
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 15] = [
+const OTHERS: [&str; 16] = [
     "notify test",
     "init",
     "captain",
@@ -121,7 +124,8 @@ const OTHERS: [&str; 15] = [
     "inventory export",
     "wall",
     "demo",
-    "usage",
+    "status",
+    "top",
     "pool usage",
     "pool logs",
 ];

@@ -83,12 +83,7 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
 
     let preview = fleet.json(&format!("{ISSUE} --plan-only"));
     assert_eq!(preview["ttl_seconds"], 7200);
-    for flags in [
-        "--role view",
-        "--ttl 1h",
-        "--user ann",
-        "--list --namespace shop",
-    ] {
+    for flags in ["--role view", "--ttl 1h", "--user ann", "--context other"] {
         assert_eq!(
             fleet.run(&format!("pool kubeconfig web {flags}")).code,
             2,
@@ -117,7 +112,7 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
             "{variable}"
         );
     }
-    let revoked = fleet.json("pool kubeconfig web --revoke ann");
+    let revoked = fleet.json("pool revoke-grant web ann");
     assert_eq!(revoked["grants"].as_array().unwrap().len(), 1);
     let history = fleet.run("run history").stdout;
     for entry in [
@@ -137,4 +132,34 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
         dropped.code == 1 && !format!("{dropped:?}").contains(TOKEN),
         "{dropped:?}"
     );
+}
+
+#[test]
+fn merge_creates_a_private_kubeconfig_and_prints_no_secret() {
+    let fleet = fleet_with_fake_ssh();
+    let merged = fleet.run("pool kubeconfig web --merge -o json");
+    assert!(
+        merged.code == 0 && !format!("{merged:?}").contains("QUJF"),
+        "{merged:?}"
+    );
+    let second = fleet.run("pool kubeconfig web --merge --context other");
+    assert!(second.stderr.contains("use-context other"), "{second:?}");
+
+    let path = fleet.dir.path().join(".kube/config");
+    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let config = kube::config::Kubeconfig::read_from(path).unwrap();
+    assert_eq!(config.current_context.as_deref(), Some("web"));
+    let users: Vec<_> = config.auth_infos.iter().map(|it| &it.name).collect();
+    assert_eq!(users, ["web-admin", "other-admin"]);
+}
+
+#[test]
+fn trust_continues_after_a_failure() {
+    let fleet = fleet_with_fake_ssh();
+    fs::write(fleet.dir.path().join("fail"), "").unwrap();
+    let failed = fleet.run("server trust s02 s03 --yes");
+    assert_eq!(failed.code, 1);
+    for text in ["2 of 2 servers", "cause: s02: ", "\ns03: "] {
+        assert!(failed.stderr.contains(text), "{failed:?}");
+    }
 }

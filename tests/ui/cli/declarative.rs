@@ -32,7 +32,7 @@ fn apply_moves_capacity_between_pools_after_typed_confirmation() {
     // The last server is disabled, so the pools use all others.
     let fleet = CliFleet::new(&[(8, 32); 6]).probed();
     let first = "web: {cores: 12, automation: {priority: 5}}\n  api: {cores: 8}";
-    assert_output(&with_file(&fleet, "diff", first), 1, "+ pool: 12 CPUs");
+    assert_output(&with_file(&fleet, "diff", first), 1, "+ pool: 12 cores");
     assert_output(&with_file(&fleet, "apply", first), 1, "add `--yes`");
     let too_large = "api: {cores: 8}\n  web: {cores: 17}";
     let output = with_file(&fleet, "apply --yes", too_large);

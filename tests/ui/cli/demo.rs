@@ -58,20 +58,20 @@ fn headless_demo_serves_other_processes() {
     );
     let refused = pooldeck("pool destroy web --yes");
     assert_eq!(refused.code, 1, "{refused:?}");
-    let usage = pooldeck("usage --pool batch --range 24h");
+    let usage = pooldeck("top --pool batch --range 24h");
     assert!(
         usage.stdout.contains("LAST 24h") && usage.stdout.contains('·'),
         "{usage:?}"
     );
-    let usage = pooldeck("usage --pool batch -o json");
+    let usage = pooldeck("top --pool batch -o json");
     let report: serde_json::Value = serde_json::from_str(&usage.stdout).unwrap();
     let cpu = &report["cpu_millicores"];
     assert!(
         cpu["percent"].as_u64() > Some(0) && cpu["history_percent"][100].as_u64() > Some(80),
         "{cpu}"
     );
-    assert_eq!(pooldeck("usage --server missing").code, 1);
-    assert_eq!(pooldeck("usage --range 7d").code, 2);
+    assert_eq!(pooldeck("top --server missing").code, 1);
+    assert_eq!(pooldeck("top --range 7d").code, 2);
     let read_only = pooldeck("pool list --read-only");
     assert_eq!(read_only.code, 0, "{read_only:?}");
 

@@ -55,6 +55,21 @@ fn flags_are_rejected_where_they_have_no_effect() {
 }
 
 #[test]
+fn unknown_verb_suggests_its_synonym() {
+    for (line, suggestion) in [
+        ("pool delete web", "pool destroy"),
+        ("--store x vm destroy vm-01", "vm delete"),
+        ("server describe s01", "server show"),
+    ] {
+        let error = parse(&format!("pooldeck {line}")).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("use `pooldeck {suggestion}`")),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn output_flag_may_precede_the_command() {
     let is_json = |line: &str| parse(line).unwrap().flags.json;
     assert!(is_json(

@@ -104,7 +104,7 @@ fn inventory_of_another_fleet_changes_nothing() {
     let (root, store) = (dir.path(), two_fleets(dir.path(), None));
     let revision = store.revision().unwrap();
     for line in [
-        "stop --clear",
+        "resume",
         "pool create web --cores 4 --yes",
         "token create me --role admin",
         "server check",
@@ -141,7 +141,7 @@ fn inventory_of_another_fleet_changes_nothing() {
 fn same_inventory_is_recognized_under_another_path() {
     let dir = tempfile::tempdir().unwrap();
     let (root, _store) = (dir.path(), two_fleets(dir.path(), None));
-    let is_accepted = |dir| run_in(root, dir, "stop --clear").code == 0;
+    let is_accepted = |dir| run_in(root, dir, "resume").code == 0;
     for name in ["linked", "configured", "empty"] {
         fs::create_dir(root.join(name)).unwrap();
         assert!(is_accepted(name));
@@ -163,10 +163,10 @@ fn same_inventory_is_recognized_under_another_path() {
 fn inventory_of_another_host_is_compared_by_its_servers() {
     let dir = tempfile::tempdir().unwrap();
     let (root, _store) = (dir.path(), two_fleets(dir.path(), Some("jump2")));
-    assert_eq!(run_in(root, "new", "stop --clear").code, 1);
+    assert_eq!(run_in(root, "new", "resume").code, 1);
     fs::create_dir(root.join("copy")).unwrap();
     run("init prod1", &[], &root.join("copy"));
-    assert_eq!(run_in(root, "copy", "stop --clear").code, 0);
+    assert_eq!(run_in(root, "copy", "resume").code, 0);
 }
 
 #[test]

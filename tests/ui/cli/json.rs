@@ -108,6 +108,8 @@ fn output_matches_schema() {
     check("server list", "ServerListJson");
     check("server show s02", "ServerDetailJson");
     check("server show s05", "ServerDetailJson");
+    check("status", "StatusJson");
+    check("pool set web --env LAB --plan-only", "SettingsPreviewJson");
     check("pool list", "PoolListJson");
     check("pool show web", "PoolDetailJson");
     check("pool destroy web --plan-only", "PlanJson");
@@ -120,7 +122,7 @@ fn output_matches_schema() {
         "expected a confirmation and a result: {history}"
     );
     check("stop", "MessageJson");
-    check("stop --clear", "MessageJson");
+    check("resume", "MessageJson");
     check("pool set web --env LAB", "MessageJson");
     check("run show 1", "RunDetailJson");
     check("run logs 1", "RunLogsJson");

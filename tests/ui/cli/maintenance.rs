@@ -29,7 +29,7 @@ fn worker_maintenance_lifecycle() {
     assert_eq!(shown["state"], "maintenance", "{shown}");
     assert_eq!(shown["pool"], "web");
     assert_eq!(shown["maintenance"]["reason"], "disk");
-    assert_eq!(fleet.run("alert list").code, 0);
+    assert_eq!(fleet.run("alert list --check").code, 0);
     let other = fleet.run("server maintain s03 --until 2h --reason disk --confirm web");
     assert!(other.stderr.contains("one at a time"), "{other:?}");
     let extended = fleet.run("server maintain s02 --until 3h --reason memory");

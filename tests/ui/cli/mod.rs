@@ -23,6 +23,7 @@ mod recover;
 mod runs;
 mod shell_support;
 mod spares;
+mod status;
 mod support;
 mod vms;
 
@@ -168,11 +169,15 @@ fn server_list_never_shows_disabled_server_as_spare() {
     assert_eq!(state("s05"), "disabled");
     let table = fleet.run("server list");
     assert!(
-        table.stdout.starts_with("SERVER  POOL   ROLE"),
+        table.stdout.starts_with("SERVER  POOL  ROLE"),
         "{}",
         table.stdout
     );
-    assert!(table.stdout.contains("s04     spare"), "{}", table.stdout);
+    assert!(
+        table.stdout.contains("s04     -     -     spare"),
+        "{}",
+        table.stdout
+    );
     let shown = fleet.run("server show s04");
     assert!(shown.stdout.contains("16 in 1 socket"), "{}", shown.stdout);
     assert_eq!(fleet.run("server show nobody").code, 1);
@@ -182,7 +187,7 @@ fn server_list_never_shows_disabled_server_as_spare() {
 #[test]
 fn alerts_are_a_monitoring_check() {
     let fleet = CliFleet::new(&SIZES).probed();
-    let healthy = fleet.run("alert list");
+    let healthy = fleet.run("alert list --check");
     assert_eq!(
         (healthy.code, healthy.stdout.trim()),
         (0, "no alerts"),
@@ -190,10 +195,11 @@ fn alerts_are_a_monitoring_check() {
     );
     fleet.rack.power_off(&"s04".parse().unwrap());
     let output = eventually("an alert is listed", || {
-        Some(fleet.run("alert list")).filter(|output| output.code != 0)
+        Some(fleet.run("alert list --check")).filter(|output| output.code != 0)
     });
     assert_eq!(output.code, 1, "{output:?}");
     assert!(output.stdout.contains("s04"), "{output:?}");
+    assert_eq!(fleet.run("alert list").code, 0);
 }
 
 #[test]
@@ -202,7 +208,7 @@ fn acknowledged_alert_does_not_fail_the_check() {
     fleet.rack.power_off(&"s04".parse().unwrap());
     let await_code = |code| {
         eventually("the check result changes", || {
-            Some(fleet.run("alert list")).filter(|output| output.code == code)
+            Some(fleet.run("alert list --check")).filter(|output| output.code == code)
         })
     };
     await_code(1);
@@ -235,7 +241,7 @@ fn stop_does_not_downgrade_stop_all() {
     );
     let again = fleet.run("stop");
     assert!(again.stdout.contains("open runs are paused"), "{again:?}");
-    assert_eq!(fleet.run("stop --clear").code, 0);
+    assert_eq!(fleet.run("resume").code, 0);
     assert!(fleet.run("stop").stdout.contains("open runs continue"));
 }
 
@@ -246,7 +252,7 @@ fn stop_blocks_new_runs_until_cleared() {
     let refused = fleet.run("pool create web --cores 8 --memory 16GiB --yes");
     assert_eq!(refused.code, 1);
     assert!(refused.stderr.contains("were stopped by"), "{refused:?}");
-    assert_eq!(fleet.run("stop --clear").code, 0);
+    assert_eq!(fleet.run("resume").code, 0);
     let accepted = fleet.run("pool create web --cores 8 --memory 16GiB --yes --wait");
     assert_eq!(accepted.code, 0, "{accepted:?}");
     let set = fleet.run("pool set web --env PROD");
@@ -344,7 +350,7 @@ fn missing_inventory_is_explained() {
     assert_eq!(output.stderr.lines().count(), 3, "{output:?}");
     assert!(output.stderr.contains("pooldeck demo"), "{output:?}");
     // These commands must not create a store, which would look like an empty fleet.
-    let check = run("alert list", &[("--store", &store)], dir.path());
+    let check = run("alert list --check", &[("--store", &store)], dir.path());
     assert_eq!(check.code, 3, "{check:?}");
     assert!(check.stdout.contains("no inventory found"), "{check:?}");
     for line in ["pool list", "run list"] {

@@ -119,7 +119,7 @@ fn ticket_is_retried_across_a_restart_and_sent_once() {
     assert_eq!(sink.respond(200), first);
     await_alert("fleet/notifications", false);
     restart();
-    pooldeck(dir, "stop --clear");
+    pooldeck(dir, "resume");
     assert_eq!(
         sink.respond(200).1,
         json!(["resolved", first.1[1], first.1[2]])

@@ -23,7 +23,7 @@ fn power_changes_need_confirmation_and_permission() {
     fleet.run("stop");
     refused("s02 off --confirm s02", "stopped by");
     assert_eq!(fleet.json("server power s02 status")["bmc"]["power"], "on");
-    fleet.run("stop --clear");
+    fleet.run("resume");
 
     assert_eq!(
         fleet.json("server power s02 off --confirm s02")["bmc"]["power"],

@@ -15,7 +15,7 @@ fn wait_exits_when_the_run_needs_an_operator() {
             "see `pooldeck run show 1`",
             "run resume 1 --yes --wait",
         ),
-        ("stop --all", "with `pooldeck stop --clear`", "stop --clear"),
+        ("stop --all", "with `pooldeck resume`", "resume"),
     ] {
         let fleet = CliFleet::new(&SIZES).probed();
         // Slow down a step so that the run is still open when it is paused.

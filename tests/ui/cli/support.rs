@@ -165,7 +165,7 @@ impl CliFleet {
     /// Waits until the pool is healthy and returns its `pool show` document.
     pub fn await_healthy(&self, pool: &str) -> serde_json::Value {
         eventually("the pool is healthy", || {
-            Some(self.json(&format!("pool show {pool}"))).filter(|shown| shown["state"] == "ok")
+            Some(self.json(&format!("pool show {pool}"))).filter(|shown| shown["state"] == "ready")
         })
     }
 }
@@ -193,6 +193,7 @@ pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
             format!("{}/bin:{}", cwd.display(), std::env::var("PATH").unwrap()),
         )
         .env_remove("POOLDECK_INVENTORY")
+        .env_remove("KUBECONFIG")
         .env_remove("XDG_CONFIG_HOME")
         .env_remove("XDG_STATE_HOME")
         .timeout(Duration::from_mins(1))

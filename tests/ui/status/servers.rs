@@ -56,7 +56,7 @@ fn drained_worker_keeps_pool_healthy() {
     );
     assert_eq!(
         world.pool(&"web".parse().unwrap()).unwrap().state.label(),
-        "ok"
+        "ready"
     );
     let before = fixture::world();
     assert_eq!(world.alerts, before.alerts);
@@ -101,7 +101,7 @@ fn unreachable_api_makes_node_state_unknown() {
         let row = world.servers.iter().find(|it| it.name.as_str() == "s04");
         row.unwrap().condition.to_string()
     };
-    assert_eq!(state(|_| ()), "ok");
+    assert_eq!(state(|_| ()), "ready");
     let silent = |it: &mut Snapshot| {
         it.observed.pools.get_mut("web").unwrap().error = Some("no way".to_owned());
     };

@@ -104,7 +104,7 @@ fn vm_is_previewed_before_it_is_created_and_needs_its_name_to_be_deleted() {
     let mut ui = Driver::on(status.clone(), "jj");
     ui.choose("Create a VM")
         .press("Enter Enter Enter 2 Enter Enter Enter Enter")
-        .shows("Size: 2 CPUs, 64 GiB memory")
+        .shows("Size: 2 cores, 64 GiB memory")
         .wrote_nothing();
     let CommandKind::Vm(VmCommand::Create(request)) = ui.wait(1000).press("Y").submitted() else {
         panic!("not a VM");
@@ -213,7 +213,7 @@ fn tokens_are_shown_and_revoked_after_a_preview() {
     );
     Driver::on(status.clone(), "jj")
         .choose("Show API tokens and quotas")
-        .shows("999 CPUs");
+        .shows("999 cores");
 
     let mut ui = Driver::on(status, "jj");
     ui.choose("Revoke an API token")
@@ -381,7 +381,11 @@ fn autoscale_dialog_rejects_a_minimum_above_the_maximum() {
     let mut update = PoolUpdate::new("web".parse().unwrap());
     update.automation.autoscale = Some(AutomationMode::Auto);
     (update.automation.min_cores, update.automation.max_cores) = (Some(64), Some(320));
-    let command = ui.press("Tab Tab Tab 0 Up Up Up Enter").submitted();
+    let command = ui
+        .press("Tab Tab Tab 0 Up Up Up Enter")
+        .shows("remove underused")
+        .press("Y")
+        .submitted();
     assert_eq!(command, CommandKind::SetPool(Box::new(update)));
 }
 

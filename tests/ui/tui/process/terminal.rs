@@ -110,8 +110,8 @@ fn child() {
     };
     if mode == "visit" {
         let print = std::env::var("POOLDECK_TEST_KUBECONFIG");
-        let print = print.unwrap_or_else(|_| "echo kubeconfig of $0".to_owned());
-        options.kubeconfig = ["sh", "-c", &print].map(Into::into).into();
+        let print = print.unwrap_or_else(|_| "echo kubeconfig of $1".to_owned());
+        options.pool_command = ["sh", "-c", &print].map(Into::into).into();
     }
 
     let store: Arc<dyn Store> = match mode.as_str() {

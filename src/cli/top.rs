@@ -1,4 +1,4 @@
-//! `pooldeck usage`: current and past utilization of the fleet, a pool or a server.
+//! `pooldeck top`: current and past utilization of the fleet, a pool or a server.
 
 use std::{
     thread,
@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     CliContext, CliError, CliResult,
-    args::UsageArgs,
+    args::TopArgs,
     session,
     table::{
         Align::{Left, Right},
@@ -26,7 +26,7 @@ const SECOND_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps the table within 80 columns.
 const POINTS_PER_CELL: usize = 4;
 
-pub fn usage(ctx: &mut CliContext<'_>, args: &UsageArgs) -> CliResult {
+pub fn top(ctx: &mut CliContext<'_>, args: &TopArgs) -> CliResult {
     let scope = match (&args.pool, &args.server) {
         (Some(pool), _) => UsageScope::Pool(pool.clone()),
         (_, Some(server)) => UsageScope::Server(server.clone()),
