@@ -58,7 +58,6 @@ fn preview_ms(store: &str, command: &str, expected: &str, pause: Duration) -> u1
         let output = Command::new(&binary)
             .args(["--store", store])
             .args(command.split(' '))
-            .arg("--plan-only")
             .output()
             .unwrap();
         assert!(
@@ -139,7 +138,7 @@ fn large_cluster() -> bool {
     ] {
         let (url, command) = (
             format!("sqlite:{}", path.display()),
-            format!("pool resize web {arguments}"),
+            format!("pool resize web {arguments} --plan-only"),
         );
         let time = preview_ms(&url, &command, "pods reschedule", Duration::from_secs(1));
         passed &= report(
@@ -148,6 +147,13 @@ fn large_cluster() -> bool {
             300,
             "ms",
         );
+    }
+    let url = format!("sqlite:{}", path.display());
+    for zones in ["r2", "r2 r3 r4 r5 r6"] {
+        let command = format!("what-if --zone {zones}");
+        let time = preview_ms(&url, &command, "etcd keeps quorum", Duration::from_secs(1));
+        let name = format!("1,000 nodes: what if {zones} fail");
+        passed &= report(&name, time, 500, "ms");
     }
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let peak = status
@@ -176,7 +182,7 @@ fn large_fleet() -> bool {
     // After the pause, each preview has to run preflight on its servers again.
     let time = preview_ms(
         &demo.location,
-        "pool create x --cores 777 --memory 5000GiB",
+        "pool create x --cores 777 --memory 5000GiB --plan-only",
         "create x",
         Duration::from_secs(4),
     );

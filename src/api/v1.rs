@@ -22,12 +22,13 @@ use crate::{
     client::access::{GrantListJson, KubeconfigJson, PoolAccess},
     json::{
         AlertListJson, HistoryJson, PoolDetailJson, PoolListJson, RunDetailJson, RunListJson,
-        ServerDetailJson, ServerListJson, TokenJson,
+        ServerDetailJson, ServerListJson, TokenJson, WhatIfJson,
     },
     model::{
         Diagnostic, ErrorKind, ServerName,
         access::{AccessRequest, AccessRole, parse_subject},
     },
+    status::what_if::{Failure, WhatIf, ZoneCapacity},
     store::record::key,
 };
 
@@ -43,6 +44,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(get("/v1/pools/{pool}"), ("getPool", "Show a pool"), pool),
         Route::new(get("/v1/alerts"), ("listAlerts", "List alerts, most severe first"), alerts).cached(),
         Route::new(get("/v1/history"), ("getHistory", "Show the audit log"), history),
+        Route::post("/v1/what-if", ("predictFailure", "Predict what happens to each pool if servers or zones fail"), what_if),
         Route::post("/v1/plans", ("createPlan", "Preview an operation without changing anything"), plans::create),
         Route::post("/v1/plans/{plan}/apply", ("applyPlan", "Start a run, unless the plan has become worse or exceeds the quota"), plans::apply).for_operators(),
         Route::post("/v1/commands", ("executeCommand", "Preview or execute a command that starts no run"), commands::execute).for_operators(),
@@ -106,6 +108,33 @@ fn alerts(call: &Call) -> ApiResult<AlertListJson> {
 fn history(call: &Call) -> ApiResult<HistoryJson> {
     let (visible, entries) = (call.visible(), call.view.status.history.iter());
     Ok(HistoryJson::new(entries.filter(|it| visible.history(it))))
+}
+
+/// Pools outside the token's scope compete for spares, but are not in the response.
+fn what_if(call: &Call, failure: Failure) -> ApiResult<WhatIfJson> {
+    let (visible, status) = (call.visible(), &call.view.status);
+    if let Some(name) = failure
+        .servers
+        .iter()
+        .find(|it| !visible.server(it.as_str()) || status.server(it).is_none())
+    {
+        return Err(ApiError::not_found("server", name));
+    }
+    let servers = || {
+        status
+            .servers
+            .iter()
+            .filter(|it| visible.server(it.name.as_str()))
+    };
+    let is_known = |zone: &&String| servers().any(|it| it.zone.as_ref() == Some(zone));
+    if let Some(zone) = failure.zones.iter().find(|it| !is_known(it)) {
+        return Err(ApiError::not_found("zone", zone.escape_debug()));
+    }
+    let mut result = WhatIf::new(status, &failure, call.view.at)?;
+    result.failed.retain(|it| visible.server(it.as_str()));
+    result.pools.retain(|it| visible.pool(it.pool.as_str()));
+    result.unaffected.retain(|it| visible.pool(it.as_str()));
+    Ok(WhatIfJson::new(result, ZoneCapacity::of(status, servers())))
 }
 
 fn runs(call: &Call) -> ApiResult<RunListJson> {

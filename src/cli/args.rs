@@ -265,6 +265,12 @@ pub enum FleetCommand {
     /// For the usage of pods by namespace or label, see `pooldeck pool usage`.
     #[command(arg = flags::output(), after_help = example("top --pool web --range 24h"))]
     Top(TopArgs),
+    /// Predict what happens to each pool if servers or zones fail
+    ///
+    /// Shows whether etcd keeps quorum, which workloads become unschedulable or lose local data, and
+    /// whether the spares suffice. Changes nothing.
+    #[command(args = [flags::output(), flags::verbose()], after_help = example("what-if --zone r1"))]
+    WhatIf(crate::status::what_if::Failure),
     /// Check the store, captain and servers for inconsistencies
     ///
     /// Changes nothing. Exits with 1 if a check fails.

@@ -13,7 +13,7 @@ use crate::plan::command::PROGRAM;
 #[rustfmt::skip]
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "init", "inventory"]),
-    ("Monitor", &["status", "alert", "top", "wall"]),
+    ("Monitor", &["status", "alert", "top", "what-if", "wall"]),
     ("Manage pools", &["pool", "addon", "apply", "diff", "run"]),
     ("Manage servers", &["server", "vm"]),
     ("Troubleshoot", &["doctor", "stop", "resume", "recover"]),

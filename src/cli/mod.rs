@@ -43,6 +43,7 @@ mod table;
 mod token;
 mod top;
 mod vm;
+mod what_if;
 pub mod wrong_fleet;
 
 pub use self::{
@@ -77,6 +78,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Store(command) => store::dispatch(ctx, command),
         FleetCommand::Status => status::status(ctx),
         FleetCommand::Top(args) => top::top(ctx, args),
+        FleetCommand::WhatIf(failure) => what_if::what_if(ctx, failure),
         FleetCommand::Doctor => doctor::doctor(ctx),
     }
 }

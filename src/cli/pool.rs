@@ -378,6 +378,7 @@ fn health_lines(
     lines.extend([
         field("Kubernetes", row.version_label()),
         field("etcd", row.describe_etcd(pool)),
+        field("Survives", row.describe_resilience()),
     ]);
     for row in addons::rows(&status.snapshot, pool, now) {
         let (name, version) = (row.name, &row.installed.version);

@@ -146,7 +146,7 @@ pub fn workloads(table: &WorkloadTable, verbose: bool, style: OutputStyle) -> Ve
 }
 
 /// Wraps `text` beside a symbol.
-fn item(style: OutputStyle, tone: Tone, mut symbol: &str, text: &str) -> Vec<StyledLine> {
+pub fn item(style: OutputStyle, tone: Tone, mut symbol: &str, text: &str) -> Vec<StyledLine> {
     let line = |text| vec![(tone, format!("{:2}{text}", std::mem::take(&mut symbol)))];
     style.wrap(text, 2).into_iter().map(line).collect()
 }

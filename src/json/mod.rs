@@ -21,6 +21,7 @@ mod status;
 mod token;
 mod usage;
 mod vm;
+mod what_if;
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -42,6 +43,7 @@ pub use self::{
     token::{NewTokenJson, TokenJson, TokenListJson},
     usage::UsageReportJson,
     vm::{VmChangeJson, VmListJson},
+    what_if::WhatIfJson,
 };
 use crate::model::{Capacity, Diagnostic};
 

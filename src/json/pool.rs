@@ -51,6 +51,8 @@ pub(super) struct PoolJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     gpus: Option<UsageJson>,
     backup: Option<LastBackupJson>,
+    /// `null` while the state of the nodes or of etcd is unknown.
+    resilience: Option<crate::status::resilience::Resilience>,
 }
 
 impl From<&PoolRow> for PoolJson {
@@ -59,6 +61,7 @@ impl From<&PoolRow> for PoolJson {
             name: row.name.to_string(),
             env: row.env.clone(),
             state: row.state.to_string(),
+            resilience: row.resilience.clone(),
             control_planes: NodeCountJson {
                 ready: row.control_planes_ready,
                 total: row.control_planes,

@@ -8,6 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Capacity, Diagnostic};
 
+/// The `maxUnhealthy` value in the examples of Cluster API's `MachineHealthCheck`.
+const MASS_FAILURE_PERCENT: usize = 40;
+
+/// Returns whether too many of `total` servers have failed for the faults to be independent.
+/// Auto-heal then replaces none of them.
+pub const fn is_mass_failure(failed: usize, total: usize) -> bool {
+    failed > 1 && failed * 100 >= total * MASS_FAILURE_PERCENT
+}
+
 /// A controller that starts runs by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "kebab-case")]

@@ -579,6 +579,16 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Returns the CPU and memory that pods can request on the node in total.
+    pub fn allocatable(&self) -> Resources {
+        (self.allocatable_millicores, self.allocatable_memory).into()
+    }
+
+    /// Returns the CPU and memory that the pods on the node request.
+    pub fn requested(&self) -> Resources {
+        (self.requested_millicores, self.requested_memory).into()
+    }
+
     /// Returns the GPUs that the node's device plugin advertises.
     pub fn allocatable_gpus(&self) -> u64 {
         count_gpus(&self.extended)

@@ -128,6 +128,12 @@ impl Pool {
         }
     }
 
+    /// Returns whether the environment tag starts with `prod`, in any case.
+    pub fn is_production(&self) -> bool {
+        let prefix = self.env.as_ref().and_then(|it| it.get(..4));
+        prefix.is_some_and(|it| it.eq_ignore_ascii_case("prod"))
+    }
+
     /// Returns the host name of [`Endpoint::Hosts`]: `web.pooldeck.internal`.
     pub fn internal_name(&self) -> String {
         format!("{}.pooldeck.internal", self.name)

@@ -128,6 +128,13 @@ impl PodTemplate {
             .any(|it| it.matches("node.kubernetes.io/unschedulable", "", "NoSchedule"))
     }
 
+    /// Returns whether the pod is never evicted from a node that stops responding.
+    pub fn tolerates_unreachable(&self) -> bool {
+        self.tolerations
+            .iter()
+            .any(|it| it.matches("node.kubernetes.io/unreachable", "", "NoExecute"))
+    }
+
     /// Returns whether a node satisfies the node selector and the node affinity.
     pub fn selects_node(&self, name: &str, labels: &Labels) -> bool {
         self.node_selector.matches(labels)

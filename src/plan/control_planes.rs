@@ -167,6 +167,21 @@ pub(crate) fn select<'s, 'a>(
     })
 }
 
+/// Selects the spares that bring the pool back to its intended number of control planes after `failed`
+/// are removed. Returns `None` if too few are eligible.
+pub(crate) fn replacements(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    failed: &[&ServerName],
+    spares: &[Candidate<'_>],
+) -> Option<BTreeSet<ServerName>> {
+    let mut staying = builder::control_planes(pool);
+    staying.retain(|name| !failed.contains(&name));
+    let count = usize::from(pool.intended_control_planes()).saturating_sub(staying.len());
+    let selected = select(context, pool, &staying, spares, &BTreeSet::new(), count).ok()?;
+    Some(selected.iter().map(|it| it.name().clone()).collect())
+}
+
 /// Says which servers could become control planes of `pool`.
 pub(crate) fn spare_hint(pool: &Pool) -> String {
     let (hint, selector) = (

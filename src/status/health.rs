@@ -25,6 +25,14 @@ pub enum Health {
 }
 
 impl Health {
+    /// Returns the symbol of a finding, which is a check mark for `Ok`.
+    pub const fn mark(self) -> &'static str {
+        match self {
+            Self::Ok => "✓",
+            other => other.symbol(),
+        }
+    }
+
     /// Returns a symbol one terminal cell wide, so that health never depends on colour alone.
     pub const fn symbol(self) -> &'static str {
         match self {

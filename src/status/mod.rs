@@ -22,6 +22,7 @@ pub mod pool_usage;
 mod pools;
 pub mod power;
 pub mod progress;
+pub mod resilience;
 pub mod review;
 pub mod runbook;
 mod runs;
@@ -30,6 +31,7 @@ pub mod time_zone;
 pub mod upgrades;
 pub mod usage_csv;
 pub mod vms;
+pub mod what_if;
 pub mod workloads;
 
 use std::collections::BTreeMap;

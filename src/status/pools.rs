@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, fmt};
 use jiff::Timestamp;
 use semver::Version;
 
-use super::{Health, ServerCondition, ServerRow, downtime, runs::open_run_of, servers::is_recent};
+use super::{
+    Health, ServerCondition, ServerRow, downtime, resilience::Resilience, runs::open_run_of,
+    servers::is_recent,
+};
 use crate::{
     model::{
         BackupStatus, ClusterStatus, NodeStatus, Pool, PoolName, Role,
@@ -135,6 +138,8 @@ pub struct PoolRow {
     pub faults: Vec<Fault>,
     /// `None` if etcd is external or its state is unknown.
     pub etcd: Option<EtcdStatus>,
+    /// `None` while the state of the nodes or of etcd is unknown.
+    pub resilience: Option<Resilience>,
     /// The members' kubelet versions, oldest first, or the pool's recorded one if none is known.
     pub versions: Vec<Version>,
     /// `None` while the API server is unreachable.
@@ -176,6 +181,11 @@ impl PoolRow {
         let (ready, all) = (self.control_planes_ready?, self.control_planes);
         (all / 2 < ready && ready < all)
             .then(|| format!("{ready} of {all} control planes are Ready"))
+    }
+
+    /// Describes the largest single failure that the pool survives, or returns `unknown`.
+    pub fn describe_resilience(&self) -> String {
+        (self.resilience.as_ref()).map_or_else(|| "unknown".to_owned(), ToString::to_string)
     }
 
     /// Describes etcd on one line: `3 of 3 voters healthy, leader s01, 12% of its 2 GiB quota`.
@@ -263,6 +273,7 @@ impl PoolRow {
             _ if state == PoolState::Ok && !health.is_fully_checked() => PoolState::Unknown,
             _ => state,
         };
+        let etcd = health.etcd().ok().flatten();
         let (cpus, memory, gpus) = resource_totals(pool, recent, &members);
         Self {
             name: pool.name.clone(),
@@ -270,7 +281,8 @@ impl PoolRow {
             health: state.health(),
             state,
             faults,
-            etcd: health.etcd().ok().flatten().cloned(),
+            etcd: etcd.cloned(),
+            resilience: reachable.and_then(|it| Resilience::of(&snapshot.fleet, pool, it, etcd)),
             versions: kubelet_versions(pool, cluster),
             control_planes_ready: ready(Role::ControlPlane),
             control_planes: pool.with_role(Role::ControlPlane).count(),

@@ -1,4 +1,4 @@
-//! The table of workloads in a preview and in a finished run.
+//! The table of workloads in a preview, a what-if and a finished run.
 
 use super::{Health, format};
 use crate::{
@@ -31,19 +31,37 @@ impl WorkloadTable {
     const MAX_NAME_WIDTH: usize = 28;
 
     pub fn predicted(plan: &Plan) -> Self {
-        let row = |it: &WorkloadImpact| {
-            let health = match it.result() {
-                WorkloadResult::Unschedulable | WorkloadResult::Deleted => Health::Down,
-                WorkloadResult::Blocked | WorkloadResult::LosesData => Health::Degraded,
-                WorkloadResult::Uncertain => Health::Unknown,
-                WorkloadResult::Reschedules => Health::Ok,
-            };
-            WorkloadRow::new(it, health, format::sentence(&it.describe()))
-        };
+        let row = |it| WorkloadRow::new(it, health(it), format::sentence(&it.describe()));
         Self::new(
             plan.summary.pods.workloads().iter().map(row).collect(),
             "RESULT".to_owned(),
         )
+    }
+
+    /// Describes the workloads on nodes that fail. Without `has_api`, no pod is replaced.
+    pub fn after_failure(workloads: &[WorkloadImpact], has_api: bool) -> Self {
+        let row = |it: &WorkloadImpact| {
+            let (health, result) = if !has_api {
+                (Health::Degraded, "not replaced".to_owned())
+            } else if it.workload.kind == "StatefulSet" && it.unschedulable < it.pods {
+                // Kubernetes cannot tell that the old pod has stopped. See "Force Delete StatefulSet Pods".
+                let result = format!("waits until the Node is deleted, then {}", it.describe());
+                (health(it).max(Health::Degraded), result)
+            } else {
+                (health(it), it.describe())
+            };
+            let (health, others) = match it.unaffected {
+                _ if it.workload.is_bare_pod() => (health, String::new()),
+                0 if has_api => (
+                    health.max(Health::Degraded),
+                    "; no other replica".to_owned(),
+                ),
+                0 => (Health::Down, "; no other replica".to_owned()),
+                others => (health, format!("; {others} on other nodes")),
+            };
+            WorkloadRow::new(it, health, format::sentence(&format!("{result}{others}")))
+        };
+        Self::new(workloads.iter().map(row).collect(), "RESULT".to_owned())
     }
 
     /// Compares the prediction with the actual result. Empty unless the run has succeeded.
@@ -106,11 +124,7 @@ impl WorkloadTable {
 
     /// Formats the columns before the result.
     pub fn prefix(&self, row: &WorkloadRow) -> String {
-        let symbol = if row.health == Health::Ok {
-            "✓"
-        } else {
-            row.health.symbol()
-        };
+        let symbol = row.health.mark();
         let width = self.name_width;
         format!("{symbol} {:width$}  {:>4}  ", row.name, row.pods)
     }
@@ -124,6 +138,15 @@ impl WorkloadRow {
             pods: impact.pods,
             result,
         }
+    }
+}
+
+fn health(impact: &WorkloadImpact) -> Health {
+    match impact.result() {
+        WorkloadResult::Unschedulable | WorkloadResult::Deleted => Health::Down,
+        WorkloadResult::Blocked | WorkloadResult::LosesData => Health::Degraded,
+        WorkloadResult::Uncertain => Health::Unknown,
+        WorkloadResult::Reschedules => Health::Ok,
     }
 }
 

@@ -203,6 +203,17 @@ impl Target {
                 actions.push(action);
             }
         }
+        if actions
+            .iter()
+            .all(|it| it.shortcut != Some(Command::WhatIf))
+        {
+            let failed = match self {
+                Self::Servers(servers) => servers.iter().cloned().collect(),
+                _ => Vec::new(),
+            };
+            let page = super::screens::what_if::WhatIfPage::new(failed);
+            actions.push(Action::new("What if a zone or server fails", page).key(Command::WhatIf));
+        }
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
             actions.extend(forms::named(
                 ctx,

@@ -116,7 +116,7 @@ impl App {
                 ctx.captain_started = None;
                 ctx.report(&error);
             }
-            Msg::Planned(..) | Msg::EnablePreviewed(..) => {
+            Msg::Planned(..) | Msg::Predicted(..) | Msg::EnablePreviewed(..) => {
                 for screen in &mut self.stack {
                     screen.on_result(ctx, &msg);
                 }

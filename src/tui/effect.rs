@@ -11,6 +11,7 @@ use crate::{
     },
     ops::Request,
     plan::StepId,
+    status::what_if::Failure,
     store::command::Submission,
 };
 
@@ -19,6 +20,8 @@ use crate::{
 pub enum Effect {
     /// Computes a plan without applying it.
     Plan(u64, Box<Request>),
+    /// Predicts the result of a failure.
+    WhatIf(u64, Failure),
     /// Sends a command.
     Submit(Submission),
     /// Withdraws the queued command with this key.

@@ -51,6 +51,7 @@ commands! {
     Range "t" "Chart 1 hour, 24 hours or 30 days",
     Log "l" "Show the full log or event list",
     Usage "u" "Show the usage of the pool's workloads",
+    WhatIf "W" "Predict the failure of zones or servers",
     Actions "A a" "Open the action menu",
     NewPool "N n" "Create a pool",
     Resize "R" "Resize the pool",

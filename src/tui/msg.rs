@@ -14,7 +14,7 @@ use crate::{
     },
     ops::Plan,
     plan::StepId,
-    status::FleetStatus,
+    status::{FleetStatus, what_if::WhatIf},
     store::record::OutputLine,
 };
 
@@ -42,6 +42,8 @@ pub enum Msg {
     CaptainStartFailed(Diagnostic),
     /// The result of `Effect::Plan` with this ticket.
     Planned(u64, Result<Arc<Plan>, Diagnostic>),
+    /// The result of `Effect::WhatIf` with this ticket.
+    Predicted(u64, Result<Arc<WhatIf>, Diagnostic>),
     /// The result of `Effect::PreviewEnable` with this ticket.
     EnablePreviewed(u64, Result<Box<EnableFile>, Diagnostic>),
     /// The store key of the queued command.

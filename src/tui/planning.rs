@@ -1,4 +1,4 @@
-//! Requests plans from the worker thread, with at most one in progress per screen.
+//! Requests plans and predictions from the worker thread, with at most one in progress per screen.
 
 use std::sync::Arc;
 
@@ -6,20 +6,70 @@ use super::{Effect, Msg, context::Context};
 use crate::{
     model::Diagnostic,
     ops::{Plan, Request},
+    status::what_if::{Failure, WhatIf},
 };
 
-pub type PlanResult = Result<Arc<Plan>, Diagnostic>;
+pub type PlanResult<T = Plan> = Result<Arc<T>, Diagnostic>;
 
-/// Drops intermediate requests, so that fast typing builds no backlog.
-#[derive(Default)]
-pub struct Planning {
-    wanted: Option<Request>,
-    running: Option<(u64, Request)>,
+/// An input from which the worker thread computes a result.
+pub trait Query: Clone + PartialEq {
+    type Output;
+
+    /// Returns the effect that computes the result.
+    fn effect(self, ticket: u64) -> Effect;
+
+    /// Returns the ticket and the result in `msg`, if it answers this kind of query.
+    fn result(msg: &Msg) -> Option<(u64, &PlanResult<Self::Output>)>;
 }
 
-impl Planning {
-    /// Plans `request` against the current status. Returns whether it differs from the last one.
-    pub fn request(&mut self, ctx: &mut Context, request: Option<Request>) -> bool {
+impl Query for Request {
+    type Output = Plan;
+
+    fn effect(self, ticket: u64) -> Effect {
+        Effect::Plan(ticket, Box::new(self))
+    }
+
+    fn result(msg: &Msg) -> Option<(u64, &PlanResult)> {
+        match msg {
+            Msg::Planned(ticket, result) => Some((*ticket, result)),
+            _ => None,
+        }
+    }
+}
+
+impl Query for Failure {
+    type Output = WhatIf;
+
+    fn effect(self, ticket: u64) -> Effect {
+        Effect::WhatIf(ticket, self)
+    }
+
+    fn result(msg: &Msg) -> Option<(u64, &PlanResult<WhatIf>)> {
+        match msg {
+            Msg::Predicted(ticket, result) => Some((*ticket, result)),
+            _ => None,
+        }
+    }
+}
+
+/// Drops intermediate requests, so that fast typing builds no backlog.
+pub struct Planning<Q = Request> {
+    wanted: Option<Q>,
+    running: Option<(u64, Q)>,
+}
+
+impl<Q> Default for Planning<Q> {
+    fn default() -> Self {
+        Self {
+            wanted: None,
+            running: None,
+        }
+    }
+}
+
+impl<Q: Query> Planning<Q> {
+    /// Evaluates `request` against the current status. Returns whether it differs from the last one.
+    pub fn request(&mut self, ctx: &mut Context, request: Option<Q>) -> bool {
         let changed = self.wanted != request;
         self.wanted = request;
         self.start(ctx);
@@ -27,11 +77,9 @@ impl Planning {
     }
 
     /// Returns the result in `msg` if it answers the latest request.
-    pub fn receive(&mut self, ctx: &mut Context, msg: &Msg) -> Option<PlanResult> {
-        let Msg::Planned(ticket, result) = msg else {
-            return None;
-        };
-        let (_, request) = self.running.take_if(|(running, _)| running == ticket)?;
+    pub fn receive(&mut self, ctx: &mut Context, msg: &Msg) -> Option<PlanResult<Q::Output>> {
+        let (ticket, result) = Q::result(msg)?;
+        let (_, request) = self.running.take_if(|(running, _)| *running == ticket)?;
         if self.wanted == Some(request) {
             return Some(result.clone());
         }
@@ -42,7 +90,7 @@ impl Planning {
     fn start(&mut self, ctx: &mut Context) {
         if let (None, Some(request)) = (&self.running, &self.wanted) {
             let ticket = ctx.ticket();
-            ctx.emit(Effect::Plan(ticket, Box::new(request.clone())));
+            ctx.emit(request.clone().effect(ticket));
             self.running = Some((ticket, request.clone()));
         }
     }

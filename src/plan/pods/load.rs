@@ -25,7 +25,7 @@ impl PoolLoad {
         let nodes: Vec<_> = nodes.filter(|(_, node)| node.is_schedulable()).collect();
         nodes
             .iter()
-            .all(|(_, node)| allocatable(node) != Resources::default())
+            .all(|(_, node)| node.allocatable() != Resources::default())
             .then_some(nodes)
     }
 
@@ -42,10 +42,7 @@ impl PoolLoad {
             ..Self::default()
         };
         for (_, node) in workers.iter().filter(|(name, _)| !drained.contains(name)) {
-            load.add(
-                (node.requested_millicores, node.requested_memory).into(),
-                allocatable(node),
-            );
+            load.add(node.requested(), node.allocatable());
         }
         for (name, node) in joining {
             let daemons = status.daemon_sets.iter().map(|id| &status.templates[*id]);
@@ -54,7 +51,7 @@ impl PoolLoad {
                 .map(|it| it.requests);
             load.add(
                 overhead.fold(Resources::default(), Resources::saturating_add),
-                allocatable(node),
+                node.allocatable(),
             );
         }
         let drained = drained
@@ -100,8 +97,4 @@ impl PoolLoad {
         self.largest.millicores = self.largest.millicores.max(allocatable.millicores);
         self.largest.memory = self.largest.memory.max(allocatable.memory);
     }
-}
-
-fn allocatable(node: &NodeStatus) -> Resources {
-    (node.allocatable_millicores, node.allocatable_memory).into()
 }

@@ -78,8 +78,15 @@ impl PodImpact {
             context,
             pool,
             &[drained.to_vec()],
+            NodeFate::Deleted,
             joining,
         )
+    }
+
+    /// Assesses the sudden failure of the `failed` nodes.
+    pub(crate) fn failure(context: &PlanContext<'_>, pool: &Pool, failed: &[ServerName]) -> Self {
+        let impact = Self::losses(context, pool, failed, failed);
+        impact.with_rescheduling(context, pool, &[failed.to_vec()], NodeFate::Failed, &[])
     }
 
     /// Assesses draining one batch of nodes at a time, which stay in the pool.
@@ -102,7 +109,7 @@ impl PodImpact {
             temporary: true,
             ..Self::losses(context, pool, &batches.concat(), &[])
         };
-        impact.with_rescheduling(context, pool, batches, joining)
+        impact.with_rescheduling(context, pool, batches, NodeFate::Cordoned, joining)
     }
 
     fn with_rescheduling(
@@ -110,13 +117,9 @@ impl PodImpact {
         context: &PlanContext<'_>,
         pool: &Pool,
         batches: &[Vec<ServerName>],
+        fate: NodeFate,
         joining: &[(&ServerName, Capacity)],
     ) -> Self {
-        let fate = if self.temporary {
-            NodeFate::Cordoned
-        } else {
-            NodeFate::Deleted
-        };
         let joining: Vec<_> = joining
             .iter()
             .map(|it| new_node::new_node(context, pool, *it))

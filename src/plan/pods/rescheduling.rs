@@ -67,7 +67,10 @@ impl Rescheduling {
                 let impact = workloads.entry(&template.workload).or_default();
                 impact.add(prediction);
                 result.pods += prediction.pods;
-                let budget = template.budget.as_ref();
+                let budget = template
+                    .budget
+                    .as_ref()
+                    .filter(|_| fate != NodeFate::Failed);
                 if budget.is_some_and(|it| is_paced(status, it, &names, prediction.pods)) {
                     impact.paced_by.clone_from(&template.budget);
                 }
@@ -95,7 +98,7 @@ impl Rescheduling {
             {
                 let impact = &mut self.workloads[index];
                 impact.loses_data |=
-                    pod.local_data || pod.local_volume && fate == NodeFate::Deleted;
+                    pod.local_data || pod.local_volume && fate != NodeFate::Cordoned;
                 impact.blocked_by.extend(pod.blocked_by.iter().cloned());
             }
         }

@@ -16,6 +16,9 @@ pub enum NodeFate {
     /// It keeps its `DaemonSet` pods and still counts as a topology spread domain.
     Cordoned,
     Deleted,
+    /// It stops without a drain. It still counts as a topology spread domain, and its evicted pods stay
+    /// Terminating, so pod affinity and anti-affinity still see them.
+    Failed,
 }
 
 /// The predicted result of a drain.
@@ -142,7 +145,8 @@ impl<'c, 'a> Drain<'c, 'a> {
         // A scale-up counts on the DaemonSet pods; a drain must not.
         let is_contested =
             self.cluster.nodes[node].contested.contains(&id) && self.drained.contains(&true);
-        if self.is_deleted(node) || is_evicted && !spec.pinned && !spec.tolerates_cordon() {
+        let is_removed = !spec.pinned && !spec.tolerates_cordon() && self.fate != NodeFate::Failed;
+        if self.is_deleted(node) || is_evicted && is_removed {
             Presence::Leaves
         } else if is_evicted || spec.terminating || is_contested || Some(spec.priority) < preemptor
         {
@@ -274,6 +278,15 @@ impl<'c, 'a> Drain<'c, 'a> {
     fn predict(&self, id: TemplateId, preemptor: Option<i32>) -> Prediction {
         let (spec, queued) = (self.cluster.templates[id].spec, &self.queue[&id]);
         let pods = queued.evicted;
+        if self.fate == NodeFate::Failed && spec.tolerates_unreachable() {
+            let reason = "tolerates the unreachable taint, so it stays on the failed node";
+            return Prediction {
+                pods,
+                rescheduled: 0,
+                unschedulable: pods,
+                reason: Some(Reason::Unschedulable(reason.to_owned())),
+            };
+        }
         // Victims free resources and then compete for others, which voids both bounds.
         let preemptor = preemptor.filter(|it| spec.priority <= *it);
         let rescheduled = if preemptor.is_some() {

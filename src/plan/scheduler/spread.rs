@@ -2,7 +2,7 @@
 
 use super::{
     cluster::{NodeId, Topology},
-    drain::{Drain, Presence},
+    drain::{Drain, NodeFate, Presence},
 };
 use crate::model::scheduling::{SpreadConstraint, TemplateId};
 
@@ -69,7 +69,11 @@ impl<'c, 'a> Spread<'c, 'a> {
                         continue;
                     };
                     let count = &mut counts[domain];
-                    let presence = if drops_out(*node) {
+                    // Unlike affinity, a spread constraint ignores Terminating pods.
+                    let is_terminating = drain.fate == NodeFate::Failed
+                        && drain.drained[*node]
+                        && cluster.templates[*other].spec.is_evictable();
+                    let presence = if drops_out(*node) || is_terminating {
                         Presence::Leaves
                     } else {
                         drain.presence(*other, *node, preemptor)

@@ -179,20 +179,8 @@ fn select_control_planes(
     pool: &Pool,
     failed: &[&ServerName],
 ) -> Option<BTreeSet<ServerName>> {
-    let mut staying = builder::control_planes(pool);
-    staying.retain(|name| !failed.contains(&name));
-    let count = usize::from(pool.intended_control_planes()).saturating_sub(staying.len());
     let spares = scan.spares(pool, Automation::AutoHeal);
-    let selected = control_planes::select(
-        &scan.context,
-        pool,
-        &staying,
-        &spares,
-        &BTreeSet::new(),
-        count,
-    )
-    .ok()?;
-    let selected = selected.iter().map(|it| it.name().clone()).collect();
+    let selected = control_planes::replacements(&scan.context, pool, failed, &spares)?;
     scan.hold(pool, Automation::AutoHeal, &selected);
     Some(selected)
 }

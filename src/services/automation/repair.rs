@@ -5,12 +5,13 @@
 use jiff::SignedDuration;
 
 use super::{
-    scan::{Scan, is_mass},
+    scan::Scan,
     timers::{Condition, Timers},
 };
 use crate::{
     model::{
         Automation, AutomationMode, ClusterStatus, Pool, ServerName,
+        automation::is_mass_failure,
         health::{Fault, FaultKind, NodeRemedy, Remedy},
     },
     ops::{Repair, RepairPool, Request, plan},
@@ -95,7 +96,7 @@ pub(super) fn nodes<'a>(
         Some((name, fault, remedy))
     });
     let faulty: Vec<_> = faulty.collect();
-    let is_widespread = is_mass(faulty.len(), pool.members.len());
+    let is_widespread = is_mass_failure(faulty.len(), pool.members.len());
     let decide = |(name, fault, remedy): (&ServerName, Fault, NodeRemedy)| {
         let due = timers.observe(Condition::Unhealthy(name.clone()), scan.now)
             + pool.automation.heal_after;

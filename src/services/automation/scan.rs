@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::{
-    model::{Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName},
+    model::{
+        Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName,
+        automation::is_mass_failure,
+    },
     ops::plan,
     plan::{PlanContext, Site, candidates::Candidate, format, placement},
     run::{RollbackCause, Run},
@@ -30,16 +33,8 @@ pub(super) const FAILURE_BACKOFF: SignedDuration = SignedDuration::from_mins(3);
 
 const REJECTION_BACKOFF: SignedDuration = SignedDuration::from_mins(1);
 
-/// The `maxUnhealthy` value in the examples of Cluster API's `MachineHealthCheck`.
-const MASS_FAILURE_PERCENT: usize = 40;
-
 /// Servers that went down this long before a worker, such as idle spares, are unrelated to it.
 const UNRELATED_OUTAGE: SignedDuration = SignedDuration::from_mins(15);
-
-/// Returns whether too many of `total` servers have failed for the faults to be independent.
-pub(super) const fn is_mass(failed: usize, total: usize) -> bool {
-    failed > 1 && failed * 100 >= total * MASS_FAILURE_PERCENT
-}
 
 pub(super) struct Scan<'a> {
     pub snapshot: &'a Snapshot,
@@ -172,7 +167,7 @@ impl<'a> Scan<'a> {
             .map(|(name, _)| name)
             .filter(counts)
             .count();
-        if is_mass(down, total) {
+        if is_mass_failure(down, total) {
             return Some(format!("{down} of {total} workers are NotReady"));
         }
 
@@ -201,7 +196,7 @@ impl<'a> Scan<'a> {
         let scope = fleet.common_scope(&others);
         let is_foreign = scope.is_some_and(|it| !it.covers(&pool.name));
         let down = own.len() + if is_foreign { 0 } else { others.len() };
-        if is_mass(down, total) {
+        if is_mass_failure(down, total) {
             return Some(format!("{down} of {total} servers in the fleet are down"));
         }
         let partition = self.snapshot.captain.as_ref()?.partition.as_ref();

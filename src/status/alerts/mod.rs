@@ -87,6 +87,7 @@ pub enum AlertKind {
     Fault(FaultKind),
     ApiUnreachable,
     Quorum,
+    ZoneRisk,
     PodsPending,
     HealProposed,
     HealBlocked,
@@ -151,6 +152,7 @@ impl AlertKind {
             Self::Fault(_)
             | Self::ApiUnreachable
             | Self::Quorum
+            | Self::ZoneRisk
             | Self::PodsPending
             | Self::HealProposed
             | Self::HealBlocked
@@ -314,7 +316,10 @@ pub(super) fn detect(
     }
     alerts.sort_by_cached_key(|alert| {
         // These are less urgent than anything that is already broken.
-        let can_wait = matches!(alert.kind, AlertKind::Backup | AlertKind::EndOfLife);
+        let can_wait = matches!(
+            alert.kind,
+            AlertKind::Backup | AlertKind::EndOfLife | AlertKind::ZoneRisk
+        );
         (
             alert.acknowledged.is_some(),
             Reverse(alert.health),

@@ -12,7 +12,7 @@ use crate::{
     ops::Request,
     plan::{control_planes, pods::PendingCauses},
     status::{
-        Health, PoolRow, PoolState, backups, certificate_expiries, downtime, format,
+        Health, PoolRow, PoolState, backups, certificate_expiries, downtime, format, resilience,
         runs::open_run_of,
     },
     store::snapshot::Snapshot,
@@ -45,6 +45,10 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         alerts.extend(incomplete_control_planes(pool, row));
         alerts.extend(version_skew(pool, row));
         alerts.extend(outdated_sources(snapshot, pool));
+    }
+    // These operations pass through placements that the operator did not ask for.
+    if !matches!(request, Some(Request::Create(_) | Request::Destroy(_))) {
+        alerts.extend(zone_risk(snapshot, pool));
     }
     // A cluster is expected to be incomplete while it is created, adopted or destroyed.
     if !matches!(
@@ -142,6 +146,18 @@ fn incomplete_control_planes(pool: &Pool, row: &PoolRow) -> Option<Alert> {
         );
         alert(pool, AlertKind::Quorum, message, &hint)
     })
+}
+
+/// Reports a production pool that the failure of one zone takes down.
+fn zone_risk(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let message = pool
+        .is_production()
+        .then(|| resilience::fatal_zone(&snapshot.fleet, pool))??;
+    let hint = format!(
+        "spread the workers and at least 3 control planes over 3 zones with `pooldeck pool resize {}`",
+        pool.name
+    );
+    Some(alert(pool, AlertKind::ZoneRisk, message, &hint))
 }
 
 fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<Alert> {

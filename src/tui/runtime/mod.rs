@@ -382,6 +382,10 @@ impl EventLoop {
                     move || planning::plan(&*store, &status, &request, operator.as_ref(), now),
                 );
             }
+            Effect::WhatIf(ticket, failure) => self.worker.run(
+                move |result| Msg::Predicted(ticket, result),
+                move || crate::status::what_if::WhatIf::new(&status, &failure, now).map(Arc::new),
+            ),
             Effect::Submit(command) => {
                 let operator = self.options.operator.clone();
                 let report = if command.kind.is_direct() {

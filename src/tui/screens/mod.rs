@@ -18,6 +18,7 @@ pub mod server;
 pub mod servers;
 pub mod text_page;
 mod usage;
+pub mod what_if;
 
 use crossterm::event::Event;
 use ratatui::{buffer::Buffer, layout::Rect};

@@ -405,6 +405,10 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
         &or_dash(status.pool(name).map(|it| it.describe_etcd(pool))),
     );
     text.field(
+        "Survives",
+        &or_dash(status.pool(name).map(PoolRow::describe_resilience)),
+    );
+    text.field(
         "Endpoint",
         &format!("{} ({})", pool.api(), pool.endpoint.label()),
     );

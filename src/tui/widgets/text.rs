@@ -93,11 +93,7 @@ impl<'a> Paragraphs<'a> {
 
     /// Adds text after a coloured symbol.
     pub fn finding(&mut self, health: Health, text: &str) {
-        let symbol = if health == Health::Ok {
-            "✓"
-        } else {
-            health.symbol()
-        };
+        let symbol = health.mark();
         self.hanging(
             Span::styled(format!("{symbol} "), self.theme.health(health)),
             text,

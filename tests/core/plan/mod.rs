@@ -21,4 +21,5 @@ mod rollout;
 mod scripts;
 mod settings;
 mod size;
+mod what_if;
 mod workloads;

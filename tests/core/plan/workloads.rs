@@ -13,7 +13,7 @@ use super::{
     preview,
 };
 
-const HOST: &str = "kubernetes.io/hostname";
+pub const HOST: &str = "kubernetes.io/hostname";
 
 fn objects(file: &str) -> Vec<Value> {
     let path = format!(
@@ -24,7 +24,7 @@ fn objects(file: &str) -> Vec<Value> {
 }
 
 /// The control plane s01 and the workers s02 and s03 have 8 cores each. s03 has `disk=ssd`.
-fn web(workloads: &[Value]) -> TestFleet {
+pub fn web(workloads: &[Value]) -> TestFleet {
     let mut fixture =
         fleet_of(["s01", "s02", "s03", "s04"].map(server)).pool("web", "s01", &["s02", "s03"]);
     let mut status = from_objects(&[&objects("nodes")[..], workloads].concat(), now()).unwrap();
@@ -33,7 +33,7 @@ fn web(workloads: &[Value]) -> TestFleet {
     fixture
 }
 
-fn pod(app: &str, node: &str, cpu: &str, spec: &Value) -> Value {
+pub fn pod(app: &str, node: &str, cpu: &str, spec: &Value) -> Value {
     let mut spec = spec.clone();
     spec["nodeName"] = node.into();
     spec["containers"] = json!([{"name": "c", "env": [{"name": "KEY", "value": "hunter2"}], "resources": {"requests": {"cpu": cpu}}}]);

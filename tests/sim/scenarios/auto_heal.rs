@@ -12,6 +12,10 @@ use pooldeck::{
     plan::{Confirmation, WarningKind},
     run::Outcome,
     sim::fault::{ApiFault, ScriptFault},
+    status::{
+        FleetStatus,
+        what_if::{Failure, WhatIf},
+    },
     store::{
         command::CommandKind,
         decision::DecisionState::{Blocked, Idle, Proposed, Waiting},
@@ -90,6 +94,29 @@ async fn dead_worker_is_replaced_and_stays_quarantined_until_returned() {
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert!(!site.run(run).is_force_removed(&workers[1]));
     site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_if_predicts_which_pool_gets_the_last_spare() {
+    let (site, workers) = start(&[("web", 3), ("db", 3)], 1).await;
+    site.configure("web", |it| it.priority = 5);
+    let failure = Failure {
+        servers: vec![site.workers("db").remove(0), workers[0].clone()],
+        ..Failure::default()
+    };
+    let now = site.sim.clock.now();
+    let result = WhatIf::new(&FleetStatus::new(site.snapshot(), now), &failure, now).unwrap();
+    let [db, web] = [0, 1].map(|it| result.pools[it].healing.clone().unwrap());
+    assert!(db.is_contested && db.unreplaced == failure.servers[..1]);
+    assert_eq!((web.spares.len(), web.manual_because), (1, None));
+
+    for server in &failure.servers {
+        site.sim.power_off(server);
+    }
+    site.expect_runs(&REPLACEMENT).await;
+    assert!(site.workers("web").contains(web.spares.first().unwrap()));
+    site.expect_decision(AutoHeal, Blocked, "no available spare")
+        .await;
 }
 
 #[tokio::test(start_paused = true)]

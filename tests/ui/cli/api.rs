@@ -175,6 +175,31 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
 }
 
 #[test]
+fn what_if_shows_a_token_only_its_own_pools() {
+    let api = Api::new();
+    api.create_other_pool();
+    let fleet = api.snapshot().fleet;
+    let member = fleet.pools["other"].members.keys().next().unwrap();
+    let by_name = json!({"servers": [member]});
+    let by_zone = json!({"zones": [fleet.servers[member].zone]});
+    let all = api.token("eyes --role viewer");
+    let (status, result) = api.post(&all, "/v1/what-if", &by_name);
+    assert_eq!(
+        (status, &result["pools"][0]["name"]),
+        (200, &json!("other"))
+    );
+
+    let shop = api.token("shop --role viewer --pool shop");
+    assert_eq!(api.post(&shop, "/v1/what-if", &by_name).0, 404);
+    let (status, result) = api.post(&shop, "/v1/what-if", &by_zone);
+    let text = result.to_string();
+    assert!(
+        status == 200 && !text.contains("other") && !text.contains(member.as_str()),
+        "{text}"
+    );
+}
+
+#[test]
 fn tokens_are_refused_outside_their_role_and_scope() {
     let api = Api::new();
     api.create_other_pool();

@@ -77,6 +77,11 @@ impl Driver {
                 let plan = client::preview(&self.app.status().snapshot, request, self.now);
                 vec![Msg::Planned(*ticket, plan.map(Arc::new))]
             }
+            Effect::WhatIf(ticket, failure) => {
+                let result =
+                    pooldeck::status::what_if::WhatIf::new(self.app.status(), failure, self.now);
+                vec![Msg::Predicted(*ticket, result.map(Arc::new))]
+            }
             Effect::Submit(_) => vec![Msg::Submitted(Ok(COMMAND_KEY.to_owned()))],
             Effect::Subscribe(wanted) => {
                 let history = wanted
@@ -186,6 +191,7 @@ impl Driver {
             matches!(
                 effect,
                 Effect::Plan(..)
+                    | Effect::WhatIf(..)
                     | Effect::PreviewEnable(..)
                     | Effect::Subscribe(_)
                     | Effect::Copy(_)

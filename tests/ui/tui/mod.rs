@@ -18,3 +18,4 @@ mod runs;
 mod screens;
 mod stale_data;
 mod user_config;
+mod what_if;

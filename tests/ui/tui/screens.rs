@@ -36,6 +36,7 @@ const SCREENS: &[Route] = &[
     ("log", world, "3 Enter l"),
     ("alerts", world, "4"),
     ("history", world, "5"),
+    ("what_if", world, "W"),
     ("help", world, "?"),
     ("menu", world, "jj A"),
     ("find", world, ":web"),

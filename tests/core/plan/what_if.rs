@@ -1,0 +1,180 @@
+//! Failure predictions and the failures that a pool survives.
+
+use std::collections::BTreeSet;
+
+use pooldeck::{
+    model::{ErrorKind, Pool, Role, control_plane::Inspection},
+    status::{
+        AlertKind, FleetStatus, Health,
+        what_if::{Failure, PoolOutcome, WhatIf},
+    },
+    store::{memory::MemoryStore, snapshot::Snapshot},
+};
+use serde_json::{Value, json};
+
+use super::{
+    fixtures::{TestFleet, fleet_of, name, now, server},
+    workloads::{HOST, pod, web},
+};
+
+fn status(fixture: &TestFleet) -> FleetStatus {
+    let mut snapshot = Snapshot::empty(&MemoryStore::new().unwrap());
+    (snapshot.fleet, snapshot.observed) = (fixture.fleet.clone(), fixture.observed.clone());
+    FleetStatus::new(snapshot, now())
+}
+
+/// Predicts the failure of the named servers, and of the zones, whose names start with `r`.
+fn predict(fixture: &TestFleet, names: &str) -> PoolOutcome {
+    let (zones, servers): (Vec<_>, Vec<_>) = names.split(' ').partition(|it| it.starts_with('r'));
+    let failure = Failure {
+        zones: zones.into_iter().map(str::to_owned).collect(),
+        servers: servers.into_iter().map(name).collect(),
+    };
+    let mut result = WhatIf::new(&status(fixture), &failure, now()).unwrap();
+    result.pools.remove(0)
+}
+
+fn workloads(outcome: &PoolOutcome) -> Vec<String> {
+    let rows = outcome.workloads().rows.into_iter();
+    rows.map(|it| format!("{}: {}", it.name, it.result))
+        .collect()
+}
+
+fn replica(app: &str, node: &str, spec: &Value) -> Value {
+    let mut pod = pod(app, node, "1", spec);
+    pod["metadata"]["ownerReferences"][0]["kind"] = "ReplicaSet".into();
+    pod
+}
+
+/// A production pool with the control planes c1 to c3 and the workers w4 to w6, and the spare w7.
+/// `zones` has one digit for each, in that order.
+fn zoned(zones: &str) -> TestFleet {
+    let names = ["c1", "c2", "c3", "w4", "w5", "w6", "w7"];
+    let servers = names.iter().zip(zones.chars());
+    let mut fixture = fleet_of(servers.map(|(it, zone)| server(it).zone(&format!("r{zone}"))))
+        .pool("web", "c1", &names[1..6]);
+    let pool = fixture.fleet.pools.get_mut("web").unwrap();
+    for plane in ["c2", "c3"] {
+        pool.members.get_mut(plane).unwrap().role = Role::ControlPlane;
+    }
+    *pool = Pool {
+        control_planes: 3,
+        env: Some("Prod".to_owned()),
+        ..pool.clone()
+    };
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    cluster.inspection = Some(Inspection::healthy(pool, now()));
+    fixture
+}
+
+/// Returns what the pool survives, and its `zone-risk` alert.
+fn resilience(fixture: &TestFleet) -> (String, Option<String>) {
+    let status = status(fixture);
+    let alert = status
+        .alerts
+        .iter()
+        .find(|it| it.kind == AlertKind::ZoneRisk);
+    (
+        status.pools[0].describe_resilience(),
+        alert.map(|it| it.message.clone()),
+    )
+}
+
+#[test]
+fn failure_differs_from_a_drain() {
+    let plain = json!({});
+    let term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": "apart"}}});
+    let apart = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+    let tolerant =
+        json!({"tolerations": [{"key": "node.kubernetes.io/unreachable", "operator": "Exists"}]});
+    let fixture = web(&[
+        replica("apart", "s03", &apart),
+        pod("db", "s03", "1", &plain),
+        replica("page", "s02", &plain),
+        replica("page", "s03", &plain),
+        replica("sticky", "s03", &tolerant),
+    ]);
+    assert_eq!(
+        workloads(&predict(&fixture, "s03")),
+        [
+            "a/sticky: Unschedulable: tolerates the unreachable taint, so it stays on the failed node; no other replica",
+            "a/apart: Reschedules; no other replica",
+            "a/db: Waits until the Node is deleted, then reschedules; no other replica",
+            "a/page: Reschedules; 1 on other nodes",
+        ]
+    );
+    let without_api = predict(&fixture, "s01 s03");
+    assert_eq!(
+        (without_api.health(), &without_api.healing),
+        (Health::Down, &None)
+    );
+    assert!(
+        workloads(&without_api)
+            .iter()
+            .all(|it| it.contains("Not replaced"))
+    );
+}
+
+#[test]
+fn quorum_comes_from_etcd() {
+    let mut fixture = zoned("1231231");
+    assert_eq!(predict(&fixture, "r2").keeps_quorum, Some(true));
+    assert_eq!(predict(&fixture, "r2 c3").keeps_quorum, Some(false));
+
+    // All Nodes stay Ready while one etcd member is down.
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    let inspection = std::sync::Arc::make_mut(cluster.inspection.as_mut().unwrap());
+    let etcd = inspection.result.as_mut().unwrap().etcd.as_mut().unwrap();
+    etcd.as_mut().unwrap().members[0].status = Err("connection refused".to_owned());
+    assert_eq!(predict(&fixture, "r2").keeps_quorum, Some(false));
+    let survives = "any one worker; losing c2 loses etcd quorum".to_owned();
+    assert_eq!(resilience(&fixture), (survives, None));
+
+    fixture.observed.pools.get_mut("web").unwrap().inspection = None;
+    let unknown = predict(&fixture, "c2");
+    assert_eq!(
+        (unknown.keeps_quorum, unknown.health()),
+        (None, Health::Unknown)
+    );
+    assert_eq!(resilience(&fixture).0, "unknown");
+}
+
+#[test]
+fn spares_fail_with_their_zone_and_replace_control_planes_first() {
+    let fixture = zoned("1231231");
+    let healing = predict(&fixture, "r2").healing.unwrap();
+    assert_eq!(healing.spares, BTreeSet::from([name("w7")]));
+    assert_eq!(healing.unreplaced, [name("w5")]);
+    let healing = predict(&fixture, "r1").healing.unwrap();
+    assert_eq!(healing.unreplaced, ["c1", "w4"].map(name));
+}
+
+#[test]
+fn production_pool_that_one_zone_takes_down_raises_an_alert() {
+    assert_eq!(
+        resilience(&zoned("1231231")),
+        ("any one zone".to_owned(), None)
+    );
+    for (zones, outage) in [
+        ("1121231", "loses etcd quorum"),
+        ("1231111", "leaves no node for pods"),
+    ] {
+        let mut fixture = zoned(zones);
+        let survives = format!("any one server; losing r1 {outage}");
+        let alert = format!("losing zone r1 {outage}");
+        assert_eq!(resilience(&fixture), (survives.clone(), Some(alert)));
+        fixture.fleet.pools.get_mut("web").unwrap().env = None;
+        assert_eq!(resilience(&fixture), (survives, None));
+    }
+}
+
+#[test]
+fn unknown_zone_is_rejected_with_the_known_ones() {
+    let failure = Failure {
+        zones: vec!["r9".to_owned()],
+        ..Failure::default()
+    };
+    let error = WhatIf::new(&status(&zoned("1231231")), &failure, now()).unwrap_err();
+    assert_eq!(error.kind, ErrorKind::NotFound);
+    assert_eq!(error.hint.unwrap(), "the zones are r1, r2, r3");
+}
