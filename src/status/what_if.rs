@@ -318,12 +318,12 @@ impl PoolOutcome {
             .count();
         let stop = workloads().filter(|it| it.unaffected == 0).count();
         let placement = if pods.pending > 0 {
-            let pending = count(pods.pending as usize, "pod");
             let is_exact = workloads().all(|it| it.uncertain == 0);
-            let bound = if is_exact { "" } else { "at least " };
+            let bound = if is_exact { "" } else { "At least " };
+            let (pending, all) = (pods.pending, count(pods.pods as usize, "pod"));
             (
                 Health::Degraded,
-                format!("Unschedulable: {bound}{pending} of {}", pods.pods),
+                format!("{bound}{pending} of {all} cannot be rescheduled"),
             )
         } else if workloads().any(|it| it.uncertain > 0) {
             (Health::Unknown, "Some pods may not find a node".to_owned())

@@ -76,7 +76,10 @@ impl Rescheduling {
                 }
             }
         }
-        let unaffected = scheduled(status, |name, _| !result.drained.contains(name));
+        let unaffected = scheduled(status, |name, node| {
+            // A what-if must not count on replicas whose node is down already.
+            !result.drained.contains(name) && (node.ready || fate != NodeFate::Failed)
+        });
         let workloads = workloads
             .into_iter()
             .map(|(workload, impact)| WorkloadImpact {

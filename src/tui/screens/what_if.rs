@@ -31,13 +31,12 @@ use crate::{
     },
 };
 
-/// The part of the page that the movement keys act on.
+/// The table that has the cursor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Focus {
     #[default]
     Zones,
     Servers,
-    Result,
 }
 
 #[derive(Default)]
@@ -80,7 +79,6 @@ impl WhatIfPage {
                     .zones
                     .extend(self.zones.selected().cloned().flatten()),
                 Focus::Servers => failure.servers.extend(self.servers.selected().cloned()),
-                Focus::Result => failure = self.shown.clone(),
             }
         }
         self.shown = failure.clone();
@@ -157,11 +155,6 @@ impl WhatIfPage {
     fn sections(&self, ctx: &Context, width: u16) -> Vec<Section> {
         let theme = ctx.theme();
         let mut text = Paragraphs::new(theme, width.saturating_sub(PANEL_MARGIN));
-        let marker = if self.focus == Focus::Result {
-            "▶ "
-        } else {
-            ""
-        };
         let (failure, result) = match &self.result {
             Some((failure, Ok(result))) if *failure != Failure::default() => (failure, result),
             other => {
@@ -170,7 +163,7 @@ impl WhatIfPage {
                     Some(_) => text.plain("Select a zone or a server."),
                     None => text.plain("Simulating…"),
                 }
-                return vec![text.section(format!("{marker}What if"))];
+                return vec![text.section("What if")];
             }
         };
         for pool in &result.pools {
@@ -180,8 +173,7 @@ impl WhatIfPage {
             text.finding(health, &finding);
         }
         let servers = format::count(result.failed.len(), "server");
-        let mut sections =
-            vec![text.section(format!("{marker}If {} ({servers})", failure.describe()))];
+        let mut sections = vec![text.section(format!("If {} ({servers})", failure.describe()))];
         for pool in &result.pools {
             for (health, finding) in pool.findings() {
                 text.finding(health, &finding);
@@ -218,16 +210,19 @@ impl Screen for WhatIfPage {
     }
 
     fn hints(&self, _: &Context) -> Vec<Hint> {
-        let next = match self.focus {
-            Focus::Servers => "scroll the result",
-            Focus::Result if self.has_zones() => "zones",
-            Focus::Zones | Focus::Result => "servers",
+        let other = match self.focus {
+            Focus::Zones => Some("servers"),
+            Focus::Servers => self.has_zones().then_some("zones"),
         };
-        vec![
-            (Command::Mark, "fail or restore"),
-            (Command::Next, next),
-            (Command::Filter, "filter"),
-        ]
+        let mut hints = vec![(Command::Mark, "select")];
+        hints.extend(other.map(|it| (Command::Next, it)));
+        hints.extend(
+            self.scroll
+                .can_scroll()
+                .then_some((Command::PageDown, "scroll the result")),
+        );
+        hints.push((Command::Filter, "filter"));
+        hints
     }
 
     fn filter(&mut self) -> Option<&mut Filter> {
@@ -251,12 +246,9 @@ impl Screen for WhatIfPage {
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
-        let order = [Focus::Zones, Focus::Servers, Focus::Result];
-        let order = &order[usize::from(!self.has_zones())..];
-        let index = order.iter().position(|it| *it == self.focus).unwrap_or(0);
         match (command, self.focus) {
-            (Command::Next, _) => self.focus = order[(index + 1) % order.len()],
-            (Command::Previous, _) => self.focus = order[(index + order.len() - 1) % order.len()],
+            (Command::Next | Command::Previous, Focus::Zones) => self.focus = Focus::Servers,
+            (Command::Next | Command::Previous, _) if self.has_zones() => self.focus = Focus::Zones,
             (Command::Mark | Command::Open, Focus::Zones) => {
                 toggle(
                     &mut self.marked.zones,
@@ -266,7 +258,7 @@ impl Screen for WhatIfPage {
             (Command::Mark | Command::Open, Focus::Servers) => {
                 toggle(&mut self.marked.servers, self.servers.selected());
             }
-            (Command::PageUp | Command::PageDown, _) | (_, Focus::Result) => {
+            (Command::PageUp | Command::PageDown, _) => {
                 return self.scroll.on_command(command);
             }
             (_, Focus::Zones) if self.zones.on_command(command) => (),

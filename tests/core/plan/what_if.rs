@@ -103,6 +103,14 @@ fn failure_differs_from_a_drain() {
             "a/page: Reschedules; 1 on other nodes",
         ]
     );
+    let mut degraded = fixture.clone();
+    let cluster = degraded.observed.pools.get_mut("web").unwrap();
+    cluster.nodes.get_mut("s02").unwrap().ready = false;
+    assert!(
+        workloads(&predict(&degraded, "s03"))
+            .iter()
+            .all(|it| it.ends_with("no other replica"))
+    );
     let without_api = predict(&fixture, "s01 s03");
     assert_eq!(
         (without_api.health(), &without_api.healing),

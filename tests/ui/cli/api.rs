@@ -181,7 +181,7 @@ fn what_if_shows_a_token_only_its_own_pools() {
     let fleet = api.snapshot().fleet;
     let member = fleet.pools["other"].members.keys().next().unwrap();
     let by_name = json!({"servers": [member]});
-    let by_zone = json!({"zones": [fleet.servers[member].zone]});
+    let spare = json!({"servers": ["s02"]});
     let all = api.token("eyes --role viewer");
     let (status, result) = api.post(&all, "/v1/what-if", &by_name);
     assert_eq!(
@@ -191,7 +191,7 @@ fn what_if_shows_a_token_only_its_own_pools() {
 
     let shop = api.token("shop --role viewer --pool shop");
     assert_eq!(api.post(&shop, "/v1/what-if", &by_name).0, 404);
-    let (status, result) = api.post(&shop, "/v1/what-if", &by_zone);
+    let (status, result) = api.post(&shop, "/v1/what-if", &spare);
     let text = result.to_string();
     assert!(
         status == 200 && !text.contains("other") && !text.contains(member.as_str()),

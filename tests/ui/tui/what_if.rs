@@ -5,11 +5,11 @@ use super::driver::Driver;
 #[test]
 fn result_follows_the_cursor_until_a_row_is_marked() {
     let mut ui = Driver::at("W");
-    ui.shows("If r1 fails");
-    ui.press("j").shows("If r2 fails");
-    ui.press("Space k").shows("If r2 fails");
-    ui.press("/s04 Enter Space").shows("If r2, s04 fail");
-    ui.press("Space").shows("If r2 fails").wrote_nothing();
+    ui.shows("If a fails");
+    ui.press("j").shows("If b fails");
+    ui.press("Space k").shows("If b fails");
+    ui.press("/s04 Enter Space").shows("If b, s04 fail");
+    ui.press("Space").shows("If b fails").wrote_nothing();
 }
 
 #[test]
