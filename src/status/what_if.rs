@@ -21,7 +21,7 @@ use super::{
 use crate::{
     model::{
         AutomationMode, Capacity, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role,
-        ServerName, automation::is_mass_failure, etcd::Voters, pods::Resources,
+        ServerName, automation::is_mass_failure, etcd::Voters, name::natural_cmp, pods::Resources,
     },
     ops::replace,
     plan::{
@@ -478,7 +478,7 @@ pub struct ZoneCapacity {
 }
 
 impl ZoneCapacity {
-    /// Returns the unused capacity of `servers`, sorted by zone.
+    /// Returns the unused capacity of `servers`, sorted by zone with those in no zone last.
     pub fn of<'a>(status: &FleetStatus, servers: impl Iterator<Item = &'a ServerRow>) -> Vec<Self> {
         let snapshot = &status.snapshot;
         let mut zones: BTreeMap<&Option<String>, Vec<&ServerRow>> = BTreeMap::new();
@@ -517,6 +517,11 @@ impl ZoneCapacity {
                 unrequested: parts.map(|it| sum(it.into_iter())),
             }
         };
-        zones.into_iter().map(capacity).collect()
+        let mut zones: Vec<_> = zones.into_iter().map(capacity).collect();
+        zones.sort_by(|a, b| match (&a.zone, &b.zone) {
+            (Some(a), Some(b)) => natural_cmp(a, b),
+            (a, b) => b.cmp(a),
+        });
+        zones
     }
 }
