@@ -96,9 +96,16 @@ class WhatIf(Scenario):
         self.assertEqual(self.replacements(), expected)
 
     def test_4_timeline_shows_the_outage_and_its_end(self):
+        def outages():
+            entries = self.lab.json("timeline", "--since", "1h", "--pool", "web")["timeline"]
+            return {it["server"]: it["ended_at"] for it in entries if it["type"] == "outage"}
+
+        self.assertEqual(outages(), dict.fromkeys(FAILED))
+        self.stop_captain()
         for name in FAILED:
             self.lab.ctl("on", name)
         eventually("the pool is healthy", lambda: self.lab.json("pool", "show", "web")["state"] == "ready", 300, 3)
+        eventually("both outages have ended", lambda: outages().keys() == {*FAILED} and all(outages().values()), 120, 3)
         print(self.lab.pooldeck("timeline", "--since", "1h", "--pool", "web"), flush=True)
 
 
