@@ -83,11 +83,14 @@ fn operation(
         };
         Some(json!({"name": name, "in": "path", "required": true, "schema": schema}))
     });
+    let query = route.query.iter().map(|(name, text)| {
+        json!({"name": name, "in": "query", "description": text, "schema": {"type": "string"}})
+    });
     let mut operation = json!({
         "operationId": doc.id,
         "summary": doc.summary,
         "description": format!("Requires the {} role.", route.role),
-        "parameters": parameters.collect::<Vec<_>>(),
+        "parameters": parameters.chain(query).collect::<Vec<_>>(),
     });
     let success = &mut operation["responses"]["200"];
     success["description"] = "Success".into();

@@ -1,11 +1,11 @@
 //! An endpoint with its handler. The `OpenAPI` document is generated from the handler's types.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::{
     body::{Body, Bytes, to_bytes},
-    extract::{FromRequestParts, RawPathParams, Request},
-    http::{HeaderMap, Method, StatusCode, header},
+    extract::{FromRequestParts, Query, RawPathParams, Request},
+    http::{HeaderMap, Method, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator};
@@ -39,6 +39,8 @@ pub struct Route {
     pub role: TokenRole,
     /// `None` for an internal endpoint.
     pub doc: Option<RouteDoc>,
+    /// The name and description of each query parameter. All are optional strings.
+    pub query: &'static [(&'static str, &'static str)],
     /// The response must reflect the latest commit, instead of one up to a second old.
     needs_current_view: bool,
     handler: Handler,
@@ -67,6 +69,7 @@ impl Route {
             method,
             path,
             role: TokenRole::Viewer,
+            query: &[],
             doc: Some(RouteDoc {
                 id,
                 summary,
@@ -107,6 +110,7 @@ impl Route {
             method: Method::POST,
             path,
             role: TokenRole::Viewer,
+            query: &[],
             doc: None,
             needs_current_view: false,
             handler: Box::new(move |call, body| encode(&handler(call, decode(body)?)?)),
@@ -120,6 +124,11 @@ impl Route {
             needs_current_view: true,
             ..self
         }
+    }
+
+    /// Declares the endpoint's query parameters. A request with any other is rejected.
+    pub fn with_query(self, query: &'static [(&'static str, &'static str)]) -> Self {
+        Self { query, ..self }
     }
 
     /// Caches the response per view and pool scope. The response must depend on nothing else.
@@ -153,7 +162,7 @@ impl Route {
         let parameters = RawPathParams::from_request_parts(&mut parts, &()).await;
         let parameters = parameters.map_err(|_| ApiError::not_found("path", parts.uri.path()))?;
         let parameters = parameters.iter().map(|(_, it)| it.to_owned()).collect();
-        let headers = parts.headers;
+        let (headers, uri) = (parts.headers, parts.uri);
         // Nothing is buffered for a client without a token.
         let body = if self.method == Method::POST {
             let (service, headers) = (Arc::clone(&service), headers.clone());
@@ -177,6 +186,7 @@ impl Route {
                     token,
                     view,
                     parameters,
+                    query: self.parse_query(&uri)?,
                 })
             });
             let response = call.and_then(|call| self.respond(&call, headers, &body));
@@ -188,6 +198,19 @@ impl Route {
             })
         })
         .await
+    }
+
+    fn parse_query(&self, uri: &Uri) -> ApiResult<BTreeMap<String, String>> {
+        if self.query.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let is_declared = |name: &String| self.query.iter().any(|(it, _)| it == name);
+        match Query::<BTreeMap<String, String>>::try_from_uri(uri) {
+            Ok(Query(query)) if query.keys().all(is_declared) => Ok(query),
+            _ => Err(
+                Diagnostic::invalid_input("invalid query parameter", "see /openapi.json").into(),
+            ),
+        }
     }
 
     fn respond(&self, call: &Call, headers: HeaderMap, body: &[u8]) -> ApiResult<Response> {

@@ -1,6 +1,6 @@
 //! The state that all requests share, and what one authenticated request can do with it.
 
-use std::{str::FromStr, sync::Arc};
+use std::{collections::BTreeMap, str::FromStr, sync::Arc};
 
 use axum::http::{HeaderMap, StatusCode, header};
 use jiff::Timestamp;
@@ -105,6 +105,8 @@ pub struct Call {
     pub view: Arc<View>,
     /// The values of the path's placeholders, in order.
     pub parameters: Vec<String>,
+    /// The query parameters, by name. Empty unless the route declares some.
+    pub query: BTreeMap<String, String>,
 }
 
 impl Call {

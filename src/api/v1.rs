@@ -21,16 +21,26 @@ use super::{
 use crate::{
     client::access::{GrantListJson, KubeconfigJson, PoolAccess},
     json::{
-        AlertListJson, HistoryJson, PoolDetailJson, PoolListJson, RunDetailJson, RunListJson,
-        ServerDetailJson, ServerListJson, TokenJson, WhatIfJson,
+        AlertListJson, PoolDetailJson, PoolListJson, RunDetailJson, RunListJson, ServerDetailJson,
+        ServerListJson, TimelineJson, TokenJson, WhatIfJson,
     },
     model::{
         Diagnostic, ErrorKind, ServerName,
         access::{AccessRequest, AccessRole, parse_subject},
     },
+    status::timeline::TimelineFilter,
     status::what_if::{Failure, WhatIf, ZoneCapacity},
     store::record::key,
 };
+
+const TIMELINE_QUERY: [(&str, &str); 3] = [
+    (
+        "since",
+        "Omit what ended before this duration ago, such as 12h, or before an RFC 3339 time",
+    ),
+    ("pool", "Only this pool and the servers that were in it"),
+    ("server", "Only this server and the runs that involved it"),
+];
 
 #[rustfmt::skip]
 pub fn routes() -> Vec<Route> {
@@ -43,7 +53,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(get("/v1/pools"), ("listPools", "List pools and spare servers"), pools).cached(),
         Route::new(get("/v1/pools/{pool}"), ("getPool", "Show a pool"), pool),
         Route::new(get("/v1/alerts"), ("listAlerts", "List alerts, most severe first"), alerts).cached(),
-        Route::new(get("/v1/history"), ("getHistory", "Show the audit log"), history),
+        Route::new(get("/v1/timeline"), ("getTimeline", "List runs, commands, decisions, outages, reboots and alerts, newest first"), timeline).with_query(&TIMELINE_QUERY),
         Route::post("/v1/what-if", ("predictFailure", "Predict what happens to each pool if servers or zones fail"), what_if),
         Route::post("/v1/plans", ("createPlan", "Preview an operation without changing anything"), plans::create),
         Route::post("/v1/plans/{plan}/apply", ("applyPlan", "Start a run, unless the plan has become worse or exceeds the quota"), plans::apply).for_operators(),
@@ -105,9 +115,16 @@ fn alerts(call: &Call) -> ApiResult<AlertListJson> {
     })
 }
 
-fn history(call: &Call) -> ApiResult<HistoryJson> {
-    let (visible, entries) = (call.visible(), call.view.status.history.iter());
-    Ok(HistoryJson::new(entries.filter(|it| visible.history(it))))
+fn timeline(call: &Call) -> ApiResult<TimelineJson> {
+    let since = call.query.get("since");
+    let since = since.map(|it| TimelineFilter::parse_since(it, call.view.at));
+    let filter = TimelineFilter {
+        since: since.transpose()?,
+        pool: call.query.get("pool").map(|it| it.parse()).transpose()?,
+        server: call.query.get("server").map(|it| it.parse()).transpose()?,
+    };
+    let (visible, entries) = (call.visible(), filter.select(&call.view.status));
+    Ok(TimelineJson::new(entries.filter(|it| visible.timeline(it))))
 }
 
 /// Pools outside the token's scope compete for spares, but are not in the response.

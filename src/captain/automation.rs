@@ -57,6 +57,7 @@ pub fn submit_due(
         ),
         None,
     )
+    .about(Some(&decision.pool), decision.server.as_ref())
     .add_to(&mut commit, &format!("{name}-decision"))?;
     state.commit(commit)
 }

@@ -50,10 +50,12 @@ use crate::{
     plan::Site,
     rules::hold::{Hold, JobKind},
     run::{Direction, EventKind, Run},
-    services::{automation::Scanner, notifications::Notifier},
+    services::{automation::Scanner, notifications::Notifier, timeline::Recorder},
     store::{
-        FREE_TO_COMMIT, Store, StoreError,
+        Commit, FREE_TO_COMMIT, Store, StoreError,
         heartbeat::{ControllerStatus, GatewayStatus},
+        incident::INCIDENT_PREFIX,
+        json,
     },
 };
 
@@ -89,6 +91,7 @@ pub struct Controller<T, C> {
     manuals: ManualUploader,
     usage: UsageRecorder,
     scanner: Scanner,
+    timeline: Recorder,
     gateway: Option<GatewayStatus>,
     cache: CacheWriter,
     /// When a client or a run last needed the controller. Drives the idle exit.
@@ -141,6 +144,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             captains: None,
             manuals: ManualUploader::default(),
             scanner: Scanner::new((options.clock)()),
+            timeline: Recorder::new((options.clock)()),
             gateway: None,
             cache: CacheWriter::default(),
             last_needed: (options.clock)(),
@@ -371,6 +375,8 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         self.cache.heartbeat(&heartbeat);
         self.cache.backups(self.backup.schedule.latest());
         self.state.snapshot.captain = Some(heartbeat);
+        // Before the flush: once a new boot ID is stored, the next captain cannot see the reboot.
+        self.record_incidents(now)?;
         self.cache.flush(self.state.store.as_ref())?;
         if !self.exits_when_idle() || !lifecycle::is_idle(&self.state, self.options.idle_after, now)
         {
@@ -379,6 +385,27 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let idle_for = now.duration_since(self.last_needed);
         let limit = jiff::SignedDuration::try_from(self.options.idle_after).unwrap_or_default();
         Ok((limit < idle_for && self.engine.is_idle()).then_some(ExitReason::Idle))
+    }
+
+    /// Commits all changes to the timeline's outages, reboots and alerts at once.
+    fn record_incidents(&mut self, now: Timestamp) -> Result<(), StoreError> {
+        let mut commit = Commit::default();
+        for (name, incident) in self.timeline.changes(&self.state.snapshot, now) {
+            let value = incident.as_ref().map(json).transpose()?;
+            commit
+                .writes
+                .insert(format!("{INCIDENT_PREFIX}{name}"), value);
+        }
+        if commit.writes.is_empty() {
+            return Ok(());
+        }
+        match self.state.commit(commit) {
+            Ok(()) => self.timeline.on_committed(),
+            // Monitoring continues without the timeline, whose changes are retried.
+            Err(StoreError::Busy | StoreError::Full { .. }) => (),
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Passes the stored sudo password rejections to the transport. Otherwise every restart would
@@ -546,6 +573,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         let pinned = snapshot.fleet.machines.get(server);
         let before = snapshot.observed.servers.remove(server);
         let previous_boot = before.as_ref().and_then(boot_identity);
+        let last_seen = before.as_ref().and_then(|it| it.last_seen);
         let status = merge_probe(server, before, pinned, result, sent, now);
         let rebooted = previous_boot.zip(boot_identity(&status)).is_some_and(
             |((machine, old_boot), (new_machine, new_boot))| {
@@ -564,6 +592,9 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             self.prober.reschedule();
         }
         snapshot.observed.servers.insert(server.clone(), status);
+        if let Some(last_seen) = last_seen.filter(|_| rebooted) {
+            self.timeline.on_reboot(snapshot, server, last_seen, now);
+        }
         self.usage
             .sample_server(snapshot, server, &mut self.cache, now);
         if let (true, None, Some(machine)) = (healthy, snapshot.fleet.machines.get(server), machine)

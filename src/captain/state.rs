@@ -199,6 +199,7 @@ impl ControllerState {
         let action = command.kind.describe();
         if let Some(action) = action.filter(|_| !matches!(result, CommandResult::Run(_))) {
             AuditEntry::new(&command.by, command.at, action, rejection.as_deref())
+                .about_command(&command.kind, &self.snapshot)
                 .add_to(commit, name.trim_start_matches(key::COMMANDS))?;
         }
         command.result = Some(result);

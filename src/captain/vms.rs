@@ -475,6 +475,7 @@ fn record_step(
         let error = next.error.as_ref().map(Diagnostic::summary);
         let action = format!("add VM {} to the fleet as {name}", vm.vmid);
         AuditEntry::new(&vm.by, now, action, error.as_deref())
+            .about(None, Some(&vm.spec.name))
             .add_to(&mut commit, &format!("{:015}-{name}", now.as_millisecond()))?;
     }
     put_vm(state, &next, &mut commit)?;

@@ -271,6 +271,11 @@ pub enum FleetCommand {
     /// whether the spares suffice. Changes nothing.
     #[command(args = [flags::output(), flags::verbose()], after_help = example("what-if --zone r1"))]
     WhatIf(crate::status::what_if::Failure),
+    /// Show past runs, commands, automatic decisions, outages, reboots and alerts
+    ///
+    /// Lists them newest first. Outages, reboots and alerts are recorded only while a captain runs.
+    #[command(arg = flags::output(), after_help = example("timeline --since 12h --pool web"))]
+    Timeline(super::timeline::TimelineArgs),
     /// Check the store, captain and servers for inconsistencies
     ///
     /// Changes nothing. Exits with 1 if a check fails.
@@ -378,9 +383,6 @@ pub enum RunCommand {
         #[command(flatten)]
         state: StateFilter,
     },
-    /// Show the audit log of operator actions and run results
-    #[command(arg = flags::output(), after_help = example("run history"))]
-    History,
     /// Show the state of a run and its steps
     #[command(args = [flags::wait(), flags::verbose(), flags::output()])]
     #[command(after_help = example("run show 3 --wait"))]

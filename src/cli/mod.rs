@@ -40,6 +40,7 @@ mod status;
 mod store;
 mod style;
 mod table;
+mod timeline;
 mod token;
 mod top;
 mod vm;
@@ -79,6 +80,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Status => status::status(ctx),
         FleetCommand::Top(args) => top::top(ctx, args),
         FleetCommand::WhatIf(failure) => what_if::what_if(ctx, failure),
+        FleetCommand::Timeline(args) => timeline::timeline(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
     }
 }

@@ -17,11 +17,11 @@ use super::{
 use crate::{
     client::{self, OpenStore},
     commands,
-    json::{HistoryJson, LogLineJson, RunDetailJson, RunListJson, RunLogsJson},
+    json::{LogLineJson, RunDetailJson, RunListJson, RunLogsJson},
     model::{Diagnostic, PoolName, RunId},
     run::{Outcome, PRUNED, Run, StepState},
     status::{
-        HistoryEntry, events,
+        events,
         format::{elapsed, exact_age},
         progress::RunProgress,
         workloads::WorkloadTable,
@@ -35,7 +35,6 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &RunCommand) -> CliResult {
             ref pool,
             ref state,
         } => list(ctx, pool.as_ref(), state),
-        RunCommand::History => history(ctx),
         RunCommand::Show { id } => show(ctx, id),
         RunCommand::Logs { id } => logs(ctx, id),
         RunCommand::Manual { id, script } => manual::manual(ctx, id, script),
@@ -112,32 +111,6 @@ pub fn recent<'r>(runs: impl Iterator<Item = &'r Run>, now: Timestamp) -> Vec<St
         )
     };
     runs.take(5).map(line).collect()
-}
-
-fn history(ctx: &mut CliContext<'_>) -> CliResult {
-    let status = session::open(ctx)?.status()?;
-    if ctx.flags.json {
-        return ctx.print_json(&HistoryJson::new(status.history.iter()));
-    }
-    let now = ctx.now();
-    let heading = [
-        ("AGE", Right),
-        ("RUN", Right),
-        ("PLAN", Left),
-        ("USER", Left),
-        ("EVENT", Left),
-    ];
-    let cells = |entry: &HistoryEntry| {
-        [
-            exact_age(entry.at, now),
-            or_dash(entry.key.run()),
-            or_dash(entry.plan.as_ref()),
-            entry.by.clone(),
-            entry.description.clone(),
-        ]
-    };
-    let rows: Vec<_> = status.history.iter().map(cells).collect();
-    ctx.print_all(table(heading, &rows))
 }
 
 /// An open run needs a captain, but must be viewable even if none can start (on a full disk).

@@ -144,7 +144,7 @@ impl ApiClient {
                 Err(error) => {
                     return Err(http::error(error)
                         .context(url)
-                        .with_hint("the outcome is unknown; check `pooldeck run history`"));
+                        .with_hint("the outcome is unknown; check `pooldeck timeline`"));
                 }
             };
             causes.push(format!("{url}: {}", error.cause.unwrap_or(error.message)));

@@ -116,6 +116,7 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
             commit.reads.insert(token, revision);
         }
         AuditEntry::new(&command.by, at, message.clone(), None)
+            .about_command(&command.kind, &snapshot)
             .add_to(&mut commit, &unique_name(at))?;
         match store.commit(&commit) {
             Err(StoreError::Conflict(_)) if retries < MAX_CONFLICT_RETRIES => retries += 1,

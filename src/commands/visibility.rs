@@ -11,11 +11,15 @@ use crate::{
         token::{Token, TokenRole},
     },
     run::{Run, RunRecord},
-    status::{Alert, AlertTarget, HistoryEntry, HistoryKey},
+    status::{
+        Alert, AlertTarget,
+        timeline::{TimelineEntry, TimelineKey},
+    },
     store::{
         StoreError,
         audit::AUDIT_PREFIX,
         heartbeat::ControllerStatus,
+        incident::INCIDENT_PREFIX,
         json,
         kind::{Audience, RecordKind},
         metadata::AlertId,
@@ -25,7 +29,7 @@ use crate::{
     },
 };
 
-/// The read permissions of one token. `pool`, `server`, `run`, `alert`, `history` and `key` each
+/// The read permissions of one token. `pool`, `server`, `run`, `alert`, `timeline` and `key` each
 /// return whether the token may see that object.
 pub struct Visibility<'a> {
     token: &'a Token,
@@ -108,10 +112,11 @@ impl<'a> Visibility<'a> {
         self.is_global() || readings.into_iter().flatten().min() == Some(true)
     }
 
-    pub fn history(&self, entry: &HistoryEntry) -> bool {
+    pub fn timeline(&self, entry: &TimelineEntry) -> bool {
         match &entry.key {
-            HistoryKey::Run(id, _) => self.run_id(*id),
-            HistoryKey::Audit(name) => self.key(&format!("{AUDIT_PREFIX}{name}")),
+            TimelineKey::Run(id, _) => self.run_id(*id),
+            TimelineKey::Incident(name) => self.key(&format!("{INCIDENT_PREFIX}{name}")),
+            TimelineKey::Audit(name) => self.key(&format!("{AUDIT_PREFIX}{name}")),
         }
     }
 
@@ -125,6 +130,7 @@ impl<'a> Visibility<'a> {
         let Snapshot {
             commands,
             audit_log,
+            incidents,
             ..
         } = self.snapshot;
         match kind.policy().0 {
@@ -146,7 +152,14 @@ impl<'a> Visibility<'a> {
             Audience::Run => first.parse().is_ok_and(|id| self.run_id(RunId(id))),
             Audience::Alert => rest.parse().is_ok_and(|id| self.owns_alert(&id)),
             Audience::Subject => first == "fleet" || self.key(rest),
-            Audience::Actor => is_own(audit_log.get(rest).map(|it| &it.by)),
+            Audience::Actor => audit_log.get(rest).is_some_and(|it| {
+                let pool = it.pool.as_ref().filter(|_| it.by.is_automatic());
+                is_own(Some(&it.by)) || pool.is_some_and(|it| self.pool(it.as_str()))
+            }),
+            Audience::Incident => incidents.get(rest).is_some_and(|it| match &it.pool {
+                Some(pool) => self.pool(pool.as_str()),
+                None => it.server().is_some_and(|it| self.server(it.as_str())),
+            }),
         }
     }
 

@@ -18,6 +18,7 @@ mod power;
 mod run;
 mod server;
 mod status;
+mod timeline;
 mod token;
 mod usage;
 mod vm;
@@ -37,9 +38,10 @@ pub use self::{
     pool::{BackupListJson, PoolDetailJson, PoolListJson},
     pool_usage::PoolUsageJson,
     power::PowerJson,
-    run::{HistoryJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
+    run::{LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     status::StatusJson,
+    timeline::TimelineJson,
     token::{NewTokenJson, TokenJson, TokenListJson},
     usage::UsageReportJson,
     vm::{VmChangeJson, VmListJson},

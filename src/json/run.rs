@@ -11,7 +11,7 @@ use crate::{
     model::{Diagnostic, ServerName, drill::DrillReport},
     plan::{IfBlocked, pods::ActualPods},
     run::{BlockCause, BlockedDrain, BlockedPod, Outcome, Reply, Run, StepStatus},
-    status::{HistoryEntry, events},
+    status::events,
     store::{record::EmergencyStop, snapshot::Snapshot},
 };
 
@@ -264,40 +264,4 @@ pub struct RunLogsJson {
 pub struct LogLineJson {
     pub at: Timestamp,
     pub text: String,
-}
-
-/// Output of `run history`.
-#[derive(Serialize, JsonSchema)]
-pub struct HistoryJson {
-    /// Newest first.
-    history: Vec<HistoryEntryJson>,
-}
-
-impl HistoryJson {
-    pub fn new<'a>(entries: impl Iterator<Item = &'a HistoryEntry>) -> Self {
-        Self {
-            history: entries.map(Into::into).collect(),
-        }
-    }
-}
-
-#[derive(Serialize, JsonSchema)]
-struct HistoryEntryJson {
-    at: Timestamp,
-    by: String,
-    run: Option<u64>,
-    plan: Option<String>,
-    description: String,
-}
-
-impl From<&HistoryEntry> for HistoryEntryJson {
-    fn from(entry: &HistoryEntry) -> Self {
-        Self {
-            at: entry.at,
-            by: entry.by.clone(),
-            run: entry.key.run().map(|id| id.0),
-            plan: entry.plan.clone(),
-            description: entry.description.clone(),
-        }
-    }
 }

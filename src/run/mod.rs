@@ -107,7 +107,7 @@ pub struct Intervention {
     pub at: Timestamp,
     /// The operator or automatic rule responsible.
     pub by: String,
-    /// Past tense, for example `paused`.
+    /// For example `paused`. It differs from the outcome that follows: `cancel requested`.
     pub description: String,
 }
 
@@ -181,9 +181,9 @@ impl Intervention {
             EventKind::RollingBack { by, cause } => (
                 by,
                 match cause {
-                    RollbackCause::Cancel => "cancelled",
-                    RollbackCause::Rollback => "rolled back",
-                    RollbackCause::Failure => "rolled back after a failure",
+                    RollbackCause::Cancel => "cancel requested",
+                    RollbackCause::Rollback => "rollback requested",
+                    RollbackCause::Failure => "rollback started after a failure",
                 }
                 .to_owned(),
             ),

@@ -3,3 +3,4 @@
 pub mod automation;
 pub mod notifications;
 pub mod recovery;
+pub mod timeline;

@@ -16,7 +16,6 @@ pub mod fleet_map;
 pub mod format;
 pub mod hardware;
 mod health;
-mod history;
 pub mod onboarding;
 pub mod pool_usage;
 mod pools;
@@ -28,6 +27,7 @@ pub mod runbook;
 mod runs;
 mod servers;
 pub mod time_zone;
+pub mod timeline;
 pub mod upgrades;
 pub mod usage_csv;
 pub mod vms;
@@ -42,11 +42,11 @@ pub use self::{
     alerts::{Alert, AlertKind, AlertTarget, Area},
     certificates::{CertificateExpiry, certificate_expiries},
     health::Health,
-    history::{HistoryEntry, HistoryKey, outcome_health},
     onboarding::{OnboardingRow, Readiness, onboarding_rows},
     pools::{PoolRow, PoolState, ResourceTotals, Total},
-    runs::{run_activity, run_health},
+    runs::{open_run_of, run_activity, run_health},
     servers::{ServerCondition, ServerRow, is_recent},
+    timeline::outcome_health,
 };
 use crate::{
     model::{
@@ -75,7 +75,7 @@ pub struct FleetStatus {
     /// Open runs first, then newest first.
     pub runs: Vec<RunId>,
     /// Newest first.
-    pub history: Vec<HistoryEntry>,
+    pub timeline: Vec<timeline::TimelineEntry>,
     /// Width of the server name column in cells, from 6 to 24.
     pub name_width: u16,
     /// Number of enabled servers.
@@ -93,19 +93,7 @@ pub struct FleetStatus {
 impl FleetStatus {
     /// Derives all rows from `snapshot` as of `now`.
     pub fn new(snapshot: Snapshot, now: Timestamp) -> Self {
-        let activities = servers::activities(&snapshot, now);
-        let servers: Vec<ServerRow> = snapshot
-            .fleet
-            .servers
-            .keys()
-            .map(|name| ServerRow::new(&snapshot, activities.get(name).copied(), name, now))
-            .collect();
-        let pools: Vec<PoolRow> = snapshot
-            .fleet
-            .pools
-            .values()
-            .map(|pool| PoolRow::new(&snapshot, &servers, pool, now))
-            .collect();
+        let (servers, pools, alerts) = assess(&snapshot, now);
         let enabled = snapshot.fleet.servers.values();
         let enabled = enabled.filter(|server| server.enabled).count();
         let oldest = oldest_observation(&snapshot);
@@ -118,8 +106,7 @@ impl FleetStatus {
         let lengths = servers.iter().map(|row| row.name.as_str().len());
         let name_width = lengths.max().unwrap_or(0).clamp(6, 24);
         let name_width = u16::try_from(name_width).unwrap_or(24);
-        let history = history::entries(&snapshot);
-        let alerts = alerts::detect(&snapshot, &servers, &pools, now);
+        let timeline = timeline::entries(&snapshot);
         let mut runs: Vec<RunId> = snapshot.runs.keys().rev().copied().collect();
         runs.sort_by_key(|id| !snapshot.runs[id].is_open());
         let step_times = StepTimings::from_runs(&snapshot.runs, None);
@@ -130,7 +117,7 @@ impl FleetStatus {
             servers,
             alerts,
             runs,
-            history,
+            timeline,
             name_width,
             enabled,
             oldest,
@@ -227,7 +214,7 @@ impl FleetStatus {
     }
 
     pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
-        runs::open_run_of(&self.snapshot, pool)
+        open_run_of(&self.snapshot, pool)
     }
 
     /// Returns the runs of a pool, newest first.
@@ -238,13 +225,8 @@ impl FleetStatus {
 
     /// Returns the runs that involve a server, newest first.
     pub fn runs_on(&self, server: &ServerName) -> impl Iterator<Item = &Run> {
-        let touches = move |run: &&Run| {
-            let plan = run.plan();
-            // A pruned run has no steps; only its added and removed servers are known.
-            let mut moved = plan.summary.incoming.iter().chain(&plan.summary.outgoing);
-            plan.steps.iter().any(|it| it.target == *server) || moved.any(|it| it.server == *server)
-        };
-        self.snapshot.runs.values().rev().filter(touches)
+        let runs = self.snapshot.runs.values().rev();
+        runs.filter(move |run| timeline::involves(run, server))
     }
 
     pub fn spares(&self) -> impl Iterator<Item = &ServerRow> {
@@ -294,6 +276,25 @@ impl FleetStatus {
         }
         zones
     }
+}
+
+/// Returns the servers, pools and alerts of [`FleetStatus`], for a caller that keeps its snapshot.
+pub fn assess(snapshot: &Snapshot, now: Timestamp) -> (Vec<ServerRow>, Vec<PoolRow>, Vec<Alert>) {
+    let activities = servers::activities(snapshot, now);
+    let servers: Vec<ServerRow> = snapshot
+        .fleet
+        .servers
+        .keys()
+        .map(|name| ServerRow::new(snapshot, activities.get(name).copied(), name, now))
+        .collect();
+    let pools: Vec<PoolRow> = snapshot
+        .fleet
+        .pools
+        .values()
+        .map(|pool| PoolRow::new(snapshot, &servers, pool, now))
+        .collect();
+    let alerts = alerts::detect(snapshot, &servers, &pools, now);
+    (servers, pools, alerts)
 }
 
 fn oldest_observation(snapshot: &Snapshot) -> Option<Timestamp> {

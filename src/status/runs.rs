@@ -66,7 +66,7 @@ pub fn run_activity(snapshot: &Snapshot, run: &Run) -> String {
     }
 }
 
-pub(super) fn open_run_of<'a>(snapshot: &'a Snapshot, pool: &PoolName) -> Option<&'a Run> {
+pub fn open_run_of<'a>(snapshot: &'a Snapshot, pool: &PoolName) -> Option<&'a Run> {
     let mut runs = snapshot.runs.values();
     runs.find(|run| run.is_open() && run.plan().request.pool() == Some(pool))
 }

@@ -283,6 +283,29 @@ impl ServerRow {
         }
     }
 
+    /// Describes what is wrong with the server, without its age or pool: `SSH unreachable`.
+    pub fn failure(&self) -> &str {
+        if let Some(fault) = &self.fault {
+            return &fault.cause;
+        }
+        match self.condition {
+            ServerCondition::Down => "NotReady and SSH unreachable",
+            ServerCondition::ConnectFailed(kind) => match kind {
+                ConnectErrorKind::Unreachable => "SSH unreachable",
+                ConnectErrorKind::Disconnected => "SSH disconnected",
+                ConnectErrorKind::Authentication => "SSH authentication failing",
+                ConnectErrorKind::HostKeyUnknown => "SSH host key unknown",
+                ConnectErrorKind::HostKeyChanged => "SSH host key mismatch",
+                ConnectErrorKind::InvalidResponse => "invalid probe response",
+                ConnectErrorKind::MachineIdMismatch => "machine ID mismatch",
+                other => other.label(),
+            },
+            ServerCondition::NotCordoned => "not cordoned during maintenance",
+            ServerCondition::NotListed => "not listed in the inventory",
+            other => other.label(),
+        }
+    }
+
     /// Summarizes what the server needs: `12`, `12, reboot`, `reboot` or `0`. `None` if unknown.
     pub fn updates_label(&self) -> Option<String> {
         super::upgrades::updates_label(self.os_updates, self.reboot_required)

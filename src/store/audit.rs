@@ -5,8 +5,11 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Commit, Store, StoreError, record::unique_name};
-use crate::model::Actor;
+use super::{
+    Commit, Store, StoreError, command::CommandKind, metadata::MetadataUpdate, record::unique_name,
+    snapshot::Snapshot,
+};
+use crate::model::{Actor, PoolName, ServerName, vm::VmCommand};
 
 /// Key prefix of [`AuditEntry`] records.
 pub const AUDIT_PREFIX: &str = "audit/";
@@ -28,6 +31,11 @@ pub struct AuditEntry {
     pub action: String,
     /// Why the action was rejected, or `None` if it succeeded.
     pub rejection: Option<String>,
+    /// The pool that the action concerns, or that its server was in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<PoolName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server: Option<ServerName>,
 }
 
 impl AuditEntry {
@@ -46,7 +54,55 @@ impl AuditEntry {
             at,
             action: truncate(action),
             rejection: rejection.map(first_line).map(truncate),
+            pool: None,
+            server: None,
         }
+    }
+
+    /// Sets the pool and the server that the timeline lists the entry under.
+    #[must_use]
+    pub fn about(self, pool: Option<&PoolName>, server: Option<&ServerName>) -> Self {
+        Self {
+            pool: pool.cloned(),
+            server: server.cloned(),
+            ..self
+        }
+    }
+
+    /// Calls [`Self::about`] with the pool and the server that a command names.
+    #[must_use]
+    pub fn about_command(self, kind: &CommandKind, snapshot: &Snapshot) -> Self {
+        use CommandKind as Kind;
+        use MetadataUpdate as Update;
+        let fleet = &snapshot.fleet;
+        let of_run = |id| snapshot.runs.get(id)?.plan().request.pool();
+        let (pool, server) = match kind {
+            Kind::Confirm(plan) => (plan.request.pool(), None),
+            Kind::Pause(id) | Kind::Resume(id) | Kind::Cancel(id) | Kind::Rollback(id) => {
+                (of_run(id), None)
+            }
+            Kind::Decide(answer) => (of_run(&answer.run), Some(&answer.server)),
+            Kind::SetPool(update) => (Some(&update.pool), None),
+            Kind::CollectLogs(request) => (Some(&request.pool), None),
+            Kind::Trust(server)
+            | Kind::Forget(server)
+            | Kind::Release(server)
+            | Kind::Power { server, .. }
+            | Kind::Vm(VmCommand::Reconnect(server) | VmCommand::Delete { name: server, .. })
+            | Kind::UpdateMetadata(
+                Update::EndQuarantine(server)
+                | Update::Maintain { server, .. }
+                | Update::EndMaintenance(server),
+            ) => (None, Some(server)),
+            Kind::UpdateMetadata(
+                Update::Acknowledge { alert, .. } | Update::Unacknowledge(alert),
+            ) => (
+                fleet.pools.get(alert.subject()).map(|it| &it.name),
+                fleet.servers.get(alert.subject()).map(|it| &it.name),
+            ),
+            _ => (None, None),
+        };
+        self.about(pool.or_else(|| Some(&fleet.pool_of(server?)?.name)), server)
     }
 
     /// Commits the entry by itself, for an action that does not change the store.

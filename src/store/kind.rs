@@ -23,6 +23,7 @@ pub enum RecordKind {
     Command,
     Started,
     Audit,
+    Incident,
     Token,
     Captain,
     Reader,
@@ -50,8 +51,11 @@ pub enum Audience {
     Subject,
     /// The token that submitted the command, even among tokens without a scope.
     Submitter,
-    /// The token that acted, and tokens without a scope.
+    /// The token that acted, and tokens without a scope. For an automatic action, also the tokens
+    /// that can see its pool.
     Actor,
+    /// Tokens that can see the pool that the record names, or its server if it names no pool.
+    Incident,
     /// The token itself, and admins.
     Owner,
 }
@@ -97,6 +101,7 @@ impl RecordKind {
             Self::Line => (Audience::Run, Regenerated),
             Self::Command | Self::Logs => (Audience::Submitter, Regenerated),
             Self::Audit => (Audience::Actor, Lost("the audit log")),
+            Self::Incident => (Audience::Incident, Lost("past outages and alerts")),
             Self::Token => (Audience::Owner, Lost("API tokens")),
             Self::Usage => (Audience::Subject, Lost("usage history")),
         }

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    Note, ServerName,
+    Note, PoolName, RunId, ServerName,
     error::{Diagnostic, ErrorKind},
     name::is_label,
 };
@@ -63,6 +63,30 @@ pub struct Acknowledged {
     pub severity: Severity,
     #[serde(flatten)]
     pub note: Note,
+}
+
+/// The object that an alert concerns. `Display` gives its name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
+pub enum AlertTarget {
+    #[strum(to_string = "fleet")]
+    Fleet,
+    #[strum(to_string = "{0}")]
+    Pool(PoolName),
+    #[strum(to_string = "{0}")]
+    Server(ServerName),
+    #[strum(to_string = "run {0}")]
+    Run(RunId),
+}
+
+impl AlertTarget {
+    pub const fn type_name(&self) -> &'static str {
+        match self {
+            Self::Fleet => "fleet",
+            Self::Pool(_) => "pool",
+            Self::Server(_) => "server",
+            Self::Run(_) => "run",
+        }
+    }
 }
 
 /// How serious an alert is.

@@ -17,6 +17,7 @@ pub mod etcd_url;
 pub mod failover;
 pub mod heartbeat;
 pub mod host;
+pub mod incident;
 pub mod kind;
 mod lease;
 pub mod location;
@@ -45,7 +46,7 @@ use crate::{
 pub type Revision = u64;
 
 /// Increment it when tables, keys or JSON records change incompatibly.
-const FORMAT_VERSION: u32 = 11;
+const FORMAT_VERSION: u32 = 12;
 
 /// A value and its revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

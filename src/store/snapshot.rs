@@ -13,6 +13,7 @@ use super::{
     command::Command,
     failover::{FailoverRecord, HostRole},
     heartbeat::ControllerStatus,
+    incident::Incident,
     kind::RecordKind,
     metadata::{Acknowledged, AlertId},
     record::{EmergencyStop, InventoryRecord, RecoveryRecord, ServerRecord, cache_key, key},
@@ -57,6 +58,8 @@ pub struct Snapshot {
     pub failover: FailoverRecord,
     pub acknowledged: BTreeMap<AlertId, Acknowledged>,
     pub audit_log: BTreeMap<String, AuditEntry>,
+    /// Ongoing and past outages, reboots and alerts, in the order of their recording.
+    pub incidents: BTreeMap<String, Incident>,
     /// API tokens, including expired ones.
     pub tokens: BTreeMap<TokenName, Token>,
     /// The store's location, for display.
@@ -174,6 +177,7 @@ impl Snapshot {
             RecordKind::Quarantine => apply(&mut fleet.quarantined, name, rest, value)?,
             RecordKind::Acknowledged => apply(&mut self.acknowledged, name, rest, value)?,
             RecordKind::Audit => apply(&mut self.audit_log, name, rest, value)?,
+            RecordKind::Incident => apply(&mut self.incidents, name, rest, value)?,
             RecordKind::Token => apply(&mut self.tokens, name, rest, value)?,
             RecordKind::Run => self.apply_run_record(name, rest, value)?,
             // The others are read where they are used, or are in the cache.
@@ -374,6 +378,7 @@ impl Snapshot {
             failover: FailoverRecord::default(),
             acknowledged: BTreeMap::new(),
             audit_log: BTreeMap::new(),
+            incidents: BTreeMap::new(),
             tokens: BTreeMap::new(),
             location: store.location(),
             revision: 0,

@@ -18,6 +18,7 @@ use super::{
     screens::{
         Screen, ScreenKind, alerts::AlertList, help, history::HistoryList, menu::Menu,
         overview::Overview, review::Review, run::RunPage, runs::RunList, servers::ServerList,
+        time_axis,
     },
     theme::to_ascii,
 };
@@ -224,6 +225,7 @@ impl App {
         if changes.is_empty() {
             return;
         }
+        self.ctx.cursor = None;
         for change in changes {
             match change {
                 Navigation::Push(screen) => self.stack.push(screen),
@@ -287,7 +289,7 @@ impl App {
     }
 
     fn on_command(&mut self, command: Command) {
-        if self.on_filter_command(command) {
+        if self.on_cursor_command(command) || self.on_filter_command(command) {
             return;
         }
         let is_tab = self.stack.is_empty();
@@ -305,6 +307,7 @@ impl App {
             Command::Next if is_tab => self.show_tab(self.tab + 1),
             Command::Previous if is_tab => self.show_tab(self.tab + TABS.len() - 1),
             Command::Range => {
+                ctx.cursor = None;
                 ctx.range = match ctx.range {
                     HistoryRange::Hour => HistoryRange::Day,
                     HistoryRange::Day => HistoryRange::Month,
@@ -327,6 +330,21 @@ impl App {
                 None => act_on(&screen.target(ctx), ctx, command),
             },
         }
+    }
+
+    /// Moves or hides the cursor of a page's charts. Returns whether that consumed the command.
+    fn on_cursor_command(&mut self, command: Command) -> bool {
+        let has_charts =
+            !self.subscription.history.is_empty() || self.subscription.pool_usage.is_some();
+        let (screen, ctx) = self.top();
+        ctx.cursor = match command {
+            _ if !has_charts || screen.kind() != ScreenKind::Page => return false,
+            Command::Earlier => time_axis::move_cursor(ctx, -1),
+            Command::Later => time_axis::move_cursor(ctx, 1),
+            Command::Back if ctx.cursor.is_some() => None,
+            _ => return false,
+        };
+        true
     }
 
     /// Starts, ends or clears the screen's filter. Returns whether that consumed the command.
@@ -354,6 +372,7 @@ impl App {
     fn show_tab(&mut self, index: usize) {
         self.tab = index % TABS.len();
         self.stack.clear();
+        self.ctx.cursor = None;
         self.refresh();
     }
 

@@ -86,6 +86,8 @@ pub struct Context {
     pub output: BTreeMap<(RunId, StepId), Vec<OutputLine>>,
     /// The period that all charts show.
     pub range: HistoryRange,
+    /// The past time whose values the charts show, if any.
+    pub cursor: Option<Timestamp>,
     /// A message above the key hints, cleared by the next key press.
     pub notice: Option<(Health, String)>,
     pub pending: Option<Pending>,
@@ -113,6 +115,7 @@ impl Context {
             pool_usage: None,
             output: BTreeMap::new(),
             range: HistoryRange::default(),
+            cursor: None,
             notice: None,
             pending: None,
             read_error: None,

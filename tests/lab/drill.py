@@ -59,7 +59,7 @@ class Drill(Scenario):
         self.assert_access(view, ["get pods -A"], ["create configmap a", "get secrets -A"])
         lifetime = datetime.fromisoformat(view["grant"]["expires"]) - datetime.now(timezone.utc)
         self.assertAlmostEqual(lifetime.total_seconds(), 3600, delta=120)
-        self.assertIn(view["grant"]["id"], self.lab.pooldeck("run", "history"))
+        self.assertIn(view["grant"]["id"], self.lab.pooldeck("timeline"))
         token = view["kubeconfig"].split("token: ")[1].split()[0]
         for file in self.lab.state.glob("*"):
             self.assertFalse(file.is_file() and token.encode() in file.read_bytes(), file)

@@ -93,7 +93,7 @@ class Service(FaultScenario):
         self.assertIn("ann", self.remote("shop", "pool", "list-grants", "web"))
         self.remote("shop", "pool", "revoke-grant", "web", "ann")
         self.remote("wall", "pool", "kubeconfig", "web", code=1)
-        self.assertRegex(self.lab.pooldeck("run", "history"), r"token:shop.*download the kubeconfig of web")
+        self.assertRegex(self.lab.pooldeck("timeline"), r"token:shop.*download the kubeconfig of web")
         self.assertNotIn(self.tokens["shop"], self.log.read_text())
 
 

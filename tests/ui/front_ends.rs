@@ -18,9 +18,9 @@ const SECRET: &str = "issues a secret, which must not pass through the store";
 const EXEMPT: [(&str, &[&str]); 3] = [
     (READS, &[
         "addon list", "addon show", "addon sources", "alert list", "completions", "diff", "doctor", "fleet show",
-        "pool export", "pool list", "pool list-backups", "pool show", "pool usage", "run history", "run list", "run logs",
+        "pool export", "pool list", "pool list-backups", "pool show", "pool usage", "run list", "run logs",
         "run manual", "run show", "schema", "server list", "server show", "status", "store status", "token list",
-        "top", "vm list", "wall",
+        "timeline", "top", "vm list", "wall",
     ]),
     (LOCAL, &[
         "addon add", "apply", "captain", "demo", "init", "inventory check", "inventory enable", "inventory export",

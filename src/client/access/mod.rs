@@ -150,7 +150,9 @@ impl PoolAccess<'_> {
     fn audit(&self, action: String) -> Result<(), Diagnostic> {
         // Unlike the audit log, the captain's log has no entry limit.
         tracing::info!("{}: {action}", self.by);
-        let written = AuditEntry::new(self.by, Timestamp::now(), action, None).write(self.store);
+        let written = AuditEntry::new(self.by, Timestamp::now(), action, None)
+            .about(Some(&self.pool.name), None)
+            .write(self.store);
         written.map_err(|error| Diagnostic::from(error).context("failed to write the audit log"))
     }
 }

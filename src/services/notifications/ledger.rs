@@ -7,9 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Message, MessageStatus, Notice, ReceiverKind};
 use crate::{
-    model::{PoolName, ServerState, power::BmcStatus},
-    status::{Alert, AlertKind, AlertTarget, FleetStatus, Health, ServerRow},
-    store::metadata::{AlertId, Severity},
+    model::{PoolName, ServerName, ServerState, power::BmcStatus},
+    status::{
+        Alert, AlertKind, AlertTarget, FleetStatus, Health, ServerRow, is_recent, open_run_of,
+    },
+    store::{
+        metadata::{AlertId, Severity},
+        snapshot::Snapshot,
+    },
 };
 
 /// Keeps a message within the size limits of chat services.
@@ -19,7 +24,10 @@ const MAX_OUTBOX: usize = 1000;
 
 /// The fleet's alerts at one moment, and how far the observations behind them can be trusted.
 pub struct Evaluation<'a> {
-    status: &'a FleetStatus,
+    snapshot: &'a Snapshot,
+    /// Sorted by name.
+    servers: &'a [ServerRow],
+    all: &'a [Alert],
     alerts: BTreeMap<&'a AlertTarget, Vec<&'a Alert>>,
     started: Option<Timestamp>,
     now: Timestamp,
@@ -28,16 +36,40 @@ pub struct Evaluation<'a> {
 impl<'a> Evaluation<'a> {
     /// Observations from before the captain `started` neither fire nor resolve an alert.
     pub fn new(status: &'a FleetStatus, started: Timestamp, now: Timestamp) -> Self {
+        Self::of(
+            &status.snapshot,
+            &status.servers,
+            &status.alerts,
+            started,
+            now,
+        )
+    }
+
+    /// Like [`Self::new`], for the result of [`crate::status::assess`].
+    pub(crate) fn of(
+        snapshot: &'a Snapshot,
+        servers: &'a [ServerRow],
+        all: &'a [Alert],
+        started: Timestamp,
+        now: Timestamp,
+    ) -> Self {
         let mut alerts = BTreeMap::<_, Vec<_>>::new();
-        for alert in &status.alerts {
+        for alert in all {
             alerts.entry(&alert.target).or_default().push(alert);
         }
         Self {
-            status,
+            snapshot,
+            servers,
+            all,
             alerts,
             started: Some(started),
             now,
         }
+    }
+
+    pub(crate) fn server(&self, name: &ServerName) -> Option<&'a ServerRow> {
+        let index = self.servers.binary_search_by(|row| row.name.cmp(name));
+        self.servers.get(index.ok()?)
     }
 
     fn alerts_of(&self, target: &AlertTarget) -> &[&'a Alert] {
@@ -51,8 +83,9 @@ impl<'a> Evaluation<'a> {
             .find(|it| it.id == notice.id)
     }
 
-    fn is_observed(&self, target: &AlertTarget) -> bool {
-        let snapshot = &self.status.snapshot;
+    /// Returns whether this captain has tried to observe the target.
+    pub(crate) fn is_observed(&self, target: &AlertTarget) -> bool {
+        let snapshot = self.snapshot;
         let at = match target {
             AlertTarget::Server(name) => snapshot
                 .observed
@@ -71,15 +104,14 @@ impl<'a> Evaluation<'a> {
 
     /// Whether the absence of an alert means that its cause is gone. Alerts also disappear when
     /// data is missing, during a run, and behind a worse condition.
-    fn is_conclusive(&self, target: &AlertTarget) -> bool {
-        let status = self.status;
+    pub(crate) fn is_conclusive(&self, target: &AlertTarget) -> bool {
         match target {
             AlertTarget::Fleet | AlertTarget::Run(_) => self.is_observed(target),
             AlertTarget::Pool(name) => {
-                status.pool(name).is_none()
-                    || self.is_watched(name) && status.open_run_of(name).is_none()
+                !self.snapshot.fleet.pools.contains_key(name)
+                    || self.is_watched(name) && open_run_of(self.snapshot, name).is_none()
             }
-            AlertTarget::Server(name) => status.server(name).is_none_or(|row| {
+            AlertTarget::Server(name) => self.server(name).is_none_or(|row| {
                 row.state == ServerState::Disabled
                     || self.is_observed(target)
                         && self.is_healthy(row)
@@ -88,14 +120,36 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Returns whether this captain has seen a pool's API server respond, or a server respond and
+    /// its Node, if it has one, be Ready. Unlike [`Self::is_conclusive`], it ignores runs and other faults.
+    pub(crate) fn is_up(&self, target: &AlertTarget) -> bool {
+        let (fleet, observed) = (&self.snapshot.fleet, &self.snapshot.observed);
+        match target {
+            AlertTarget::Fleet | AlertTarget::Run(_) => true,
+            AlertTarget::Pool(name) => self.is_watched(name),
+            AlertTarget::Server(name) => {
+                let is_ready = |pool: &PoolName| {
+                    let node = observed
+                        .pools
+                        .get(pool)
+                        .and_then(|it| it.nodes.get(name.as_str()));
+                    self.is_watched(pool) && node.is_some_and(|it| it.ready)
+                };
+                let ssh = observed.servers.get(name);
+                ssh.is_some_and(|it| it.error.is_none() && self.started <= it.last_seen)
+                    && fleet.pool_of(name).is_none_or(|it| is_ready(&it.name))
+            }
+        }
+    }
+
     fn is_watched(&self, pool: &PoolName) -> bool {
-        self.status
-            .cluster(pool, self.now)
-            .is_some_and(|it| self.started <= it.last_seen)
+        let cluster = self.snapshot.observed.pools.get(pool);
+        let seen = cluster.and_then(|it| it.last_seen.filter(|_| it.error.is_none()));
+        self.started <= seen && seen.is_some_and(|at| is_recent(at, self.now))
     }
 
     fn is_healthy(&self, row: &ServerRow) -> bool {
-        let ssh = self.status.snapshot.observed.servers.get(&row.name);
+        let ssh = self.snapshot.observed.servers.get(&row.name);
         ssh.is_some_and(|it| it.error.is_none())
             && row.health < Health::Changing
             && !row.in_maintenance()
@@ -104,7 +158,7 @@ impl<'a> Evaluation<'a> {
     }
 
     fn knows_bmc(&self, target: &AlertTarget, row: &ServerRow) -> bool {
-        let (fleet, observed) = (&self.status.snapshot.fleet, &self.status.snapshot.observed);
+        let (fleet, observed) = (&self.snapshot.fleet, &self.snapshot.observed);
         fleet
             .servers
             .get(&row.name)
@@ -117,12 +171,12 @@ impl<'a> Evaluation<'a> {
     }
 
     fn in_maintenance(&self, target: &AlertTarget) -> bool {
-        matches!(target, AlertTarget::Server(name) if self.status.server(name).is_some_and(ServerRow::in_maintenance))
+        matches!(target, AlertTarget::Server(name) if self.server(name).is_some_and(ServerRow::in_maintenance))
     }
 
     fn message(&self, status: MessageStatus, alerts: Vec<Notice>) -> Message {
         Message {
-            fleet: self.status.snapshot.fleet.id.clone(),
+            fleet: self.snapshot.fleet.id.clone(),
             status,
             at: self.now,
             alerts,
@@ -247,7 +301,7 @@ impl Ledger {
     fn track_pending(&mut self, evaluation: &Evaluation<'_>, min_severity: Severity) {
         let incidents = self.tracks_incidents();
         let mut eligible = BTreeSet::new();
-        for alert in &evaluation.status.alerts {
+        for alert in evaluation.all {
             let key = self.key(&alert.target, &alert.id);
             let is_reported = self
                 .firing

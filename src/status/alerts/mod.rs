@@ -15,40 +15,16 @@ mod vms;
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::{Health, PoolRow, ServerCondition, ServerRow};
+pub use crate::store::metadata::AlertTarget;
 use crate::{
-    model::{Note, PoolName, RunId, ServerName, addon::AddonName, health::FaultKind},
+    model::{Note, ServerName, addon::AddonName, health::FaultKind},
     store::{
         metadata::{AlertId, Severity},
         snapshot::Snapshot,
     },
 };
-
-/// The object that an alert concerns. `Display` gives its name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
-pub enum AlertTarget {
-    #[strum(to_string = "fleet")]
-    Fleet,
-    #[strum(to_string = "{0}")]
-    Pool(PoolName),
-    #[strum(to_string = "{0}")]
-    Server(ServerName),
-    #[strum(to_string = "run {0}")]
-    Run(RunId),
-}
-
-impl AlertTarget {
-    pub const fn type_name(&self) -> &'static str {
-        match self {
-            Self::Fleet => "fleet",
-            Self::Pool(_) => "pool",
-            Self::Server(_) => "server",
-            Self::Run(_) => "run",
-        }
-    }
-}
 
 /// The rule that raised an alert. `Display` gives the second half of the [`AlertId`].
 #[derive(Debug, Clone, PartialEq, Eq, strum::Display)]

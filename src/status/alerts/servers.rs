@@ -116,22 +116,7 @@ fn describe_failure(row: &ServerRow, now: Timestamp) -> String {
     if let Some(fault) = &row.fault {
         return format!("{} (pool {})", fault.cause, fault.pool);
     }
-    let failure = match row.condition {
-        ServerCondition::Down => "NotReady and SSH unreachable",
-        ServerCondition::ConnectFailed(kind) => match kind {
-            ConnectErrorKind::Unreachable => "SSH unreachable",
-            ConnectErrorKind::Disconnected => "SSH disconnected",
-            ConnectErrorKind::Authentication => "SSH authentication failing",
-            ConnectErrorKind::HostKeyUnknown => "SSH host key unknown",
-            ConnectErrorKind::HostKeyChanged => "SSH host key mismatch",
-            ConnectErrorKind::InvalidResponse => "invalid probe response",
-            ConnectErrorKind::MachineIdMismatch => "machine ID mismatch",
-            other => other.label(),
-        },
-        ServerCondition::NotCordoned => "not cordoned during maintenance",
-        ServerCondition::NotListed => "not listed in the inventory",
-        other => other.label(),
-    };
+    let failure = row.failure();
     let age = row
         .since
         .map(|since| format!(" for {}", format::age(now.duration_since(since))));

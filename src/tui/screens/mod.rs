@@ -17,6 +17,7 @@ pub mod runs;
 pub mod server;
 pub mod servers;
 pub mod text_page;
+pub mod time_axis;
 mod usage;
 pub mod what_if;
 

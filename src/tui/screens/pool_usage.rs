@@ -8,11 +8,12 @@ use ratatui::{
     widgets::Widget,
 };
 
-use super::{Hint, Screen, WIDE, or_dash};
+use super::{Hint, Screen, WIDE, or_dash, time_axis::TimeAxis};
 use crate::{
     model::{
         PoolName,
-        pool_usage::{Grouping, Metric, StartupTimes, UNLABELLED, UsageSample},
+        pool_usage::{Grouping, Metric, StartupTimes, UNLABELLED, UsageSample, step},
+        usage::UsageScope,
     },
     status::{
         Health, format,
@@ -26,7 +27,9 @@ use crate::{
         keymap::Command,
         widgets::{
             amount_chart::AmountChart,
-            caption, cells, columns, gauge, panel, render_lines, render_panel,
+            caption, cells,
+            chart::plot_area,
+            columns, gauge, panel, render_lines, render_panel,
             table::{Column, KeyedTable},
             take_bottom, take_top,
             text::Paragraphs,
@@ -98,6 +101,7 @@ impl Screen for PoolUsagePage {
         vec![
             (Command::Next, "next view"),
             (Command::Range, "range"),
+            (Command::Earlier, "past"),
             (Command::Copy, "copy CSV"),
             (Command::Actions, "actions"),
         ]
@@ -170,7 +174,15 @@ impl Screen for PoolUsagePage {
                 let height = (area.height / 2).max(area.height.saturating_sub(table.height()));
                 let row = table.selected().and_then(|name| find_row(report, name));
                 let charts = take_top(&mut area, height);
-                render_charts(ctx, report, row.unwrap_or(&report.total), charts, buf);
+                let axis = TimeAxis::new(ctx, &UsageScope::Pool(self.name.clone()));
+                render_charts(
+                    ctx,
+                    &axis,
+                    report,
+                    row.unwrap_or(&report.total),
+                    charts,
+                    buf,
+                );
                 render_groups(theme, report, table, area, buf);
             }
             (_, None) => (),
@@ -227,6 +239,7 @@ fn notes(ctx: &Context, pool: &PoolName, report: &UsageReport, width: u16) -> Ve
 
 fn render_charts(
     ctx: &Context,
+    axis: &TimeAxis<'_>,
     report: &UsageReport,
     row: &GroupRow,
     area: Rect,
@@ -258,16 +271,25 @@ fn render_charts(
     } else {
         "req"
     };
+    let value = |metric| match axis.cursor_time() {
+        Some(_) => amount_text(metric, axis.read(&row.series(metric), step(report.range))),
+        None => row.current_text(metric),
+    };
+    let period = axis.cursor_time().map_or_else(
+        || theme.muted(report.range.label()),
+        |time| Span::styled(time, theme.accent),
+    );
+    let mut labels = Rect::ZERO;
     for (area, (title, filled, line, style)) in columns::<3>(area).into_iter().zip(charts) {
         let legend = vec![
             Span::styled("■ ", style),
-            row.current_text(filled).into(),
+            value(filled).into(),
             theme.muted(" used "),
-            format!("─ {}", row.current_text(line)).into(),
+            format!("─ {}", value(line)).into(),
             theme.muted(format!(" {requested}")),
         ];
         let block = panel(theme, title)
-            .title(caption(theme.muted(report.range.label())).right_aligned())
+            .title(caption(period.clone()).right_aligned())
             .title_bottom(caption(legend));
         let chart = AmountChart {
             theme,
@@ -276,8 +298,18 @@ fn render_charts(
             line: &row.series(line),
             style,
         };
-        chart.render(render_panel(block, area, buf), buf);
+        let mut inner = render_panel(block, area, buf);
+        labels = take_bottom(&mut inner, 1);
+        chart.render(inner, buf);
+        axis.render_overlay(plot_area(inner), buf);
+        axis.render_labels(plot_area(labels), buf);
     }
+    let row = Rect {
+        x: area.x + 1,
+        width: area.width.saturating_sub(2),
+        ..labels
+    };
+    axis.render_entry(row, buf);
 }
 
 fn render_groups(

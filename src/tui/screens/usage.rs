@@ -2,20 +2,23 @@
 
 use ratatui::{
     buffer::Buffer,
-    layout::Rect,
+    layout::{Margin, Rect},
     text::{Line, Span},
     widgets::Widget,
 };
 
-use super::{WIDE, or_dash};
+use super::{WIDE, or_dash, time_axis::TimeAxis};
 use crate::{
-    model::usage::{Resource, UsageScope, Utilization},
+    model::usage::{Ratio, Resource, UsageScope, Utilization},
     status::{ResourceTotals, Total},
     tui::{
+        Theme,
         context::Context,
         keymap::Command,
         widgets::{
-            caption, chart::Chart, columns, gauge, panel, render_lines, render_panel, take_top,
+            caption,
+            chart::{Chart, plot_area},
+            columns, gauge, panel, render_lines, render_panel, take_top,
         },
     },
 };
@@ -42,7 +45,8 @@ impl UsagePanels {
             (Resource::Memory, "Memory", "GiB"),
             (Resource::Disk, "Disk", "GiB"),
         ];
-        let theme = ctx.theme();
+        let (theme, axis) = (ctx.theme(), TimeAxis::new(ctx, &self.scope));
+        let border = |area: Rect| area.rows().next_back().unwrap_or_default();
         for (index, (area, (resource, name, unit))) in areas.into_iter().zip(resources).enumerate()
         {
             let ratio = self.usage.get(resource);
@@ -53,57 +57,34 @@ impl UsagePanels {
                 UsageScope::Pool(name) => format!("{name}: "),
                 UsageScope::Server(name) => format!("{name}: "),
             };
-            let mut title = Line::from(format!(
-                "{subject}{name} {}",
-                ratio.map_or("unknown".to_owned(), |it| format!("{}%", it.percent()))
-            ));
-            let requested = totals
-                .and_then(requested_percent)
-                .map(|it| Span::raw(format!(", requested {it}%")));
-            let space = usize::from(area.width).saturating_sub(title.width() + 4);
-            title.extend(requested.filter(|it| it.width() <= space));
-            let range = vec![
-                Span::styled(ctx.key(Command::Range), theme.accent),
-                theme.muted(format!(" last {}", ctx.range.label())),
-            ];
-            let mut inner = render_panel(
-                panel(theme, title).title_bottom(caption(range).right_aligned()),
-                area,
-                buf,
-            );
+            let series = ctx.series(&self.scope, resource);
+            let percent = |it: Option<u64>| it.map_or("unknown".to_owned(), |it| format!("{it}%"));
+            let mut title = Line::from(format!("{subject}{name} "));
+            if let Some(time) = axis.cursor_time() {
+                title.push_span(percent(axis.read(&series, ctx.range.step())));
+                title.push_span(Span::styled(format!(" at {time}"), theme.accent));
+            } else {
+                title.push_span(percent(ratio.map(|it| it.percent().into())));
+                let requested = totals
+                    .and_then(requested_percent)
+                    .map(|it| Span::raw(format!(", requested {it}%")));
+                let space = usize::from(area.width).saturating_sub(title.width() + 4);
+                title.extend(requested.filter(|it| it.width() <= space));
+            }
+            // The hints fit below the value axis, so that they leave the time axis free.
+            let hint = match index {
+                0 => Some((Command::Range, ctx.range.label())),
+                1 => Some((Command::Earlier, "past")),
+                _ => None,
+            };
+            let mut block = panel(theme, title);
+            if let Some((command, label)) = hint {
+                let key = Span::styled(ctx.key(command), theme.accent);
+                block = block.title_bottom(caption(vec![key, theme.muted(format!(" {label}"))]));
+            }
+            let mut inner = render_panel(block, area, buf);
             if self.detailed {
-                let amount =
-                    |value: Option<u64>| or_dash(value.map(|it| gauge::amount(resource, it)));
-                let total = |total: Option<Total>| amount(total.map(|it| it.value));
-                let row = |label: &str, part: String, whole: String, basis: &str| {
-                    Line::from(vec![
-                        theme.muted(format!("{label:9}")),
-                        format!("{part:>5} / {whole} ").into(),
-                        theme.muted(basis),
-                    ])
-                };
-                let basis = if ratio.is_some_and(|it| it.partial) {
-                    "reporting"
-                } else {
-                    "capacity"
-                };
-                let capacity = ratio
-                    .map(|it| it.total)
-                    .or_else(|| Some(totals?.capacity?.value));
-                let mut lines = vec![row(
-                    "used",
-                    amount(ratio.map(|it| it.used)),
-                    amount(capacity),
-                    &format!("{unit} {basis}"),
-                )];
-                lines.extend(totals.map(|it| {
-                    row(
-                        "requested",
-                        total(it.requested),
-                        total(it.allocatable),
-                        "allocatable",
-                    )
-                }));
+                let lines = amounts(theme, (resource, unit), ratio, totals);
                 render_lines(
                     lines,
                     take_top(&mut inner, 1 + u16::from(self.totals.is_some())),
@@ -112,12 +93,56 @@ impl UsagePanels {
             }
             Chart {
                 theme,
-                series: &ctx.series(&self.scope, resource),
+                series: &series,
                 style: theme.resource(resource),
             }
             .render(inner, buf);
+            axis.render_overlay(plot_area(inner), buf);
+            axis.render_labels(plot_area(border(area).inner(Margin::new(2, 0))), buf);
         }
+        axis.render_entry(border(area).inner(Margin::new(1, 0)), buf);
     }
+}
+
+/// Returns the used and requested amounts of a resource, in its `unit`.
+fn amounts(
+    theme: &Theme,
+    (resource, unit): (Resource, &str),
+    ratio: Option<Ratio>,
+    totals: Option<&ResourceTotals>,
+) -> Vec<Line<'static>> {
+    let amount = |value: Option<u64>| or_dash(value.map(|it| gauge::amount(resource, it)));
+    let total = |total: Option<Total>| amount(total.map(|it| it.value));
+    let row = |label: &str, part: String, whole: String, basis: &str| {
+        Line::from(vec![
+            theme.muted(format!("{label:9}")),
+            format!("{part:>5} / {whole} ").into(),
+            theme.muted(basis),
+        ])
+    };
+    let basis = if ratio.is_some_and(|it| it.partial) {
+        "reporting"
+    } else {
+        "capacity"
+    };
+    let capacity = ratio
+        .map(|it| it.total)
+        .or_else(|| Some(totals?.capacity?.value));
+    let mut lines = vec![row(
+        "used",
+        amount(ratio.map(|it| it.used)),
+        amount(capacity),
+        &format!("{unit} {basis}"),
+    )];
+    lines.extend(totals.map(|it| {
+        row(
+            "requested",
+            total(it.requested),
+            total(it.allocatable),
+            "allocatable",
+        )
+    }));
+    lines
 }
 
 /// Returns pod requests as a share of allocatable, rounded up like the planner's figure.

@@ -2,10 +2,8 @@
 
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, widgets::Widget};
 
-use super::chart::{Chart, bar_heights};
+use super::chart::{AXIS_WIDTH, Chart, bar_heights, plot_area};
 use crate::{model::pool_usage::Metric, status::pool_usage::amount_text, tui::Theme};
-
-const AXIS_WIDTH: u16 = 5;
 
 /// One series as a filled area and another as a line. Both are oldest first, and `None` is a gap.
 pub struct AmountChart<'a> {
@@ -32,11 +30,7 @@ impl Widget for AmountChart<'_> {
             };
             self.theme.muted(format!("{label:>4}┤")).render(row, buf);
         }
-        let plot = Rect {
-            x: area.x + AXIS_WIDTH,
-            width: area.width - AXIS_WIDTH,
-            ..area
-        };
+        let plot = plot_area(area);
         // An empty area says "no data", which would be wrong next to a line.
         if self.area.iter().any(Option::is_some) || peak.is_none() {
             let chart = Chart {

@@ -10,7 +10,16 @@ use ratatui::{
 
 use crate::tui::Theme;
 
-const AXIS_WIDTH: u16 = 5;
+pub(super) const AXIS_WIDTH: u16 = 5;
+
+/// Returns the part of a chart's area that is to the right of its value axis.
+pub fn plot_area(area: Rect) -> Rect {
+    Rect {
+        x: area.x + AXIS_WIDTH,
+        width: area.width.saturating_sub(AXIS_WIDTH),
+        ..area
+    }
+}
 
 /// A filled area chart with a percentage axis.
 pub struct Chart<'a> {
@@ -34,12 +43,7 @@ impl Widget for Chart<'_> {
             };
             self.theme.muted(format!("{label:>4}┤")).render(row, buf);
         }
-        let plot = Rect {
-            x: area.x + AXIS_WIDTH,
-            width: area.width - AXIS_WIDTH,
-            ..area
-        };
-        self.render_plot(plot, buf);
+        self.render_plot(plot_area(area), buf);
     }
 }
 

@@ -115,9 +115,9 @@ fn audit_log(site: &TestSite) -> Vec<String> {
     // Commands are pruned after an hour; the audit log must not depend on them.
     snapshot.commands.clear();
     let world = FleetStatus::new(snapshot, site.sim.clock.now());
-    let entries = world.history.iter().rev();
+    let entries = world.timeline.iter().rev();
     entries
-        .map(|entry| format!("{} {}", entry.by, entry.description))
+        .filter_map(|entry| Some(format!("{} {}", entry.by.as_ref()?, entry.description)))
         .collect()
 }
 

@@ -16,7 +16,10 @@ use pooldeck::{
     plan::IfBlocked,
     run::Outcome,
     sim::{ScriptFault, host::SimDisk},
-    status::{FleetStatus, HistoryEntry},
+    status::{
+        FleetStatus,
+        timeline::{EntryType, TimelineEntry},
+    },
     store::{
         Store,
         command::{CommandKind, CommandResult},
@@ -103,8 +106,10 @@ async fn new_pool_reports_no_error_before_its_api_exists() {
     captain.abort();
 }
 
-fn history(site: &TestSite, snapshot: &Snapshot) -> Vec<HistoryEntry> {
-    FleetStatus::new(snapshot.clone(), site.sim.clock.now()).history
+fn history(site: &TestSite, snapshot: &Snapshot) -> Vec<TimelineEntry> {
+    let mut timeline = FleetStatus::new(snapshot.clone(), site.sim.clock.now()).timeline;
+    timeline.retain(|it| it.kind == EntryType::Run);
+    timeline
 }
 
 fn stored_run_bytes(site: &TestSite) -> usize {

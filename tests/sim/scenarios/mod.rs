@@ -41,6 +41,7 @@ mod ssh_agent;
 mod state_backup;
 mod store_full;
 mod tenants;
+mod timeline;
 mod two_stores;
 mod unreachable;
 mod usage;

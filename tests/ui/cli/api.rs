@@ -161,7 +161,7 @@ fn team_creates_and_grows_a_pool_up_to_its_quota() {
     let destroy = json!({"operation": "pool-destroy", "pool": "shop-a"});
     let (status, unconfirmed) = api.plan_and_apply(&shop, &destroy);
     assert_eq!(status, 409, "{unconfirmed}");
-    let history = api.get(&shop, "/v1/history").1;
+    let history = api.get(&shop, "/v1/timeline").1;
     assert!(history.contains("exceeds the quota"), "{history}");
 
     let metrics = api.get(&shop, "/metrics").1;
@@ -283,6 +283,42 @@ fn tokens_are_refused_outside_their_role_and_scope() {
             .1
             .to_string()
     };
+    // Both incidents concern a server that is now a spare, which every token can see.
+    let mut commit = pooldeck::store::Commit::default();
+    for (pool, message) in [("other", "hidden outage"), ("shop", "own outage")] {
+        let incident = json!({
+            "kind": "outage", "target": {"Server": "s09"}, "pool": pool, "severity": "critical",
+            "message": message, "started_at": jiff::Timestamp::now(),
+            "ended_at": jiff::Timestamp::now(), "count": 1,
+        });
+        commit
+            .writes
+            .insert(format!("incident/{pool}"), Some(incident.to_string()));
+    }
+    api.store.commit(&commit).unwrap();
+    eventually("the API has the incidents", || {
+        api.get(&viewer, "/v1/timeline?since=1h&pool=other")
+            .1
+            .contains("hidden outage")
+            .then_some(())
+    });
+    for text in [
+        api.get(&shop, "/v1/timeline").1,
+        api.cli(&shop, "timeline").stdout,
+    ] {
+        assert!(
+            text.contains("own outage") && !text.contains("hidden"),
+            "{text}"
+        );
+    }
+    assert!(
+        !api.get(&viewer, "/v1/timeline?pool=other")
+            .1
+            .contains("own outage")
+    );
+    for query in ["since=soon", "pools=other"] {
+        assert_eq!(api.get(&viewer, &format!("/v1/timeline?{query}")).0, 400);
+    }
     let lines = |token| {
         api.post(token, "/internal/cache", &json!("line/00000001/"))
             .1
@@ -296,7 +332,7 @@ fn tokens_are_refused_outside_their_role_and_scope() {
         "/v1/pools",
         "/v1/servers",
         "/v1/runs",
-        "/v1/history",
+        "/v1/timeline",
         "/metrics",
     ] {
         assert!(api.get(&viewer, path).1.contains("other"), "{path}");
@@ -446,7 +482,7 @@ fn cli_works_through_the_api_and_skips_a_standby() {
     let logs = api.cli(&shop, "run logs 2");
     assert!(logs.stdout.contains("claimed for pool shop"), "{logs:?}");
     assert_eq!(api.cli(&shop, "pool set shop --env DEV").code, 0);
-    let history = api.fleet.run("run history").stdout;
+    let history = api.fleet.run("timeline").stdout;
     assert!(
         history
             .lines()

@@ -92,7 +92,7 @@ const COMMANDS: [(&str, Requires); 80] = [
     ("pool reconfigure web", Requires::Name),
     ("pool destroy web", Requires::Name),
     ("run list", Requires::Nothing),
-    ("run history", Requires::Nothing),
+    ("timeline", Requires::Nothing),
     ("run show 1", Requires::Nothing),
     ("run logs 1", Requires::Nothing),
     ("run manual 1", Requires::Nothing),

@@ -61,7 +61,7 @@ fn downloads_use_strict_ssh_and_are_audited() {
     ] {
         assert!(args.contains(option), "{option}: {args}");
     }
-    let history = fleet.run("run history").stdout;
+    let history = fleet.run("timeline").stdout;
     assert!(
         history.contains("download the kubeconfig of web"),
         "{history}"
@@ -114,7 +114,7 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
     }
     let revoked = fleet.json("pool revoke-grant web ann");
     assert_eq!(revoked["grants"].as_array().unwrap().len(), 1);
-    let history = fleet.run("run history").stdout;
+    let history = fleet.run("timeline").stdout;
     for entry in [
         "grant access to web as ann-1234",
         "revoke access to web: ann-1234",

@@ -114,13 +114,24 @@ fn output_matches_schema() {
     check("pool show web", "PoolDetailJson");
     check("pool destroy web --plan-only", "PlanJson");
     check("run list", "RunListJson");
-    check("run history", "HistoryJson");
-    let history = &fleet.json("run history")["history"];
+    check("timeline", "TimelineJson");
+    let history = &fleet.json("timeline --since 1h --pool web")["timeline"];
+    let entries = history.as_array().unwrap().iter();
     assert_eq!(
-        history.as_array().map(Vec::len),
-        Some(2),
+        entries.filter(|it| it["type"] == "run").count(),
+        2,
         "expected a confirmation and a result: {history}"
     );
+    let future = fleet.json("timeline --since 2999-01-01T00:00:00Z");
+    let mut entries = future["timeline"].as_array().unwrap().iter();
+    assert!(entries.all(|it| it["ended_at"].is_null()), "{future}");
+    for invalid in ["--since yesterday", "--pool typo", "--server typo"] {
+        assert_ne!(
+            fleet.run(&format!("timeline {invalid}")).code,
+            0,
+            "{invalid}"
+        );
+    }
     check("stop", "MessageJson");
     check("resume", "MessageJson");
     check("pool set web --env LAB", "MessageJson");

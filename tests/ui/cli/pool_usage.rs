@@ -110,7 +110,7 @@ fn logs_are_private_bounded_and_report_what_is_missing() {
     assert!(kubelet.contains("abcdef.(redacted)") && !kubelet.contains(TOKEN));
     let store = SqliteStore::open_read_only(&dir.join("store.db")).unwrap();
     assert_eq!(store.read_cache("logs/").unwrap().len(), 0);
-    let history = fleet.run("run history").stdout;
+    let history = fleet.run("timeline").stdout;
     assert!(history.contains("collect the logs of web"), "{history}");
 
     rack.power_off(&"s01".parse().unwrap());

@@ -106,6 +106,6 @@ fn pruned_run_is_listed_without_details() {
             "{output:?}"
         );
     }
-    let history = fleet.run("run history").stdout;
+    let history = fleet.run("timeline").stdout;
     assert!(history.contains("confirmed: create web"), "{history}");
 }

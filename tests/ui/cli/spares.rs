@@ -26,7 +26,7 @@ fn fleet_settings_are_validated_merged_and_audited() {
     );
     assert!(
         fleet
-            .run("run history")
+            .run("timeline")
             .stdout
             .contains("set reserve-spares=2")
     );

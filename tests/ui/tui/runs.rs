@@ -207,3 +207,58 @@ fn force_dialog_scrolls_through_a_full_node() {
         .shows("db/pg-110")
         .shows("to confirm");
 }
+
+/// Adds the outages of `count` servers of `web`, which began five minutes ago and lasted for two.
+fn with_outages(count: usize) -> pooldeck::status::FleetStatus {
+    use pooldeck::store::{
+        incident::{Incident, IncidentKind},
+        metadata::{AlertTarget, Severity},
+    };
+    fixture::changed(|it| {
+        for index in 0..count {
+            let incident = Incident {
+                kind: IncidentKind::Outage,
+                target: AlertTarget::Server(name(&format!("x{index}"))),
+                pool: "web".parse().ok(),
+                severity: Severity::Critical,
+                message: "lost power".to_owned(),
+                started_at: fixture::ago(300),
+                ended_at: Some(fixture::ago(180)),
+                count: 1,
+            };
+            it.incidents.insert(index.to_string(), incident);
+        }
+    })
+}
+
+#[test]
+fn history_shows_a_large_outage_in_one_row() {
+    Driver::on(with_outages(5), "5")
+        .shows("x0: lost")
+        .shows("x4: lost")
+        .shows("2m00s");
+    Driver::on(with_outages(30), "5 /outage Enter")
+        .shows("30 servers")
+        .press("Enter")
+        .shows("x9: lost")
+        .shows("x8: lost")
+        .shows("from 12:36 to 12:38");
+    Driver::on(with_outages(30), "5 /x17 Enter").shows("x17: lost");
+}
+
+#[test]
+fn chart_cursor_reads_past_values_and_events() {
+    let mut ui = Driver::on(with_outages(1), "jj Enter");
+    ui.shows("╵12:20").lacks("lost power");
+    // The fixture's points at 12:36:00 and 12:36:30 are 30% and 31%.
+    ui.press("[ [ [ [ [")
+        .shows("CPU 30% at 12:36")
+        .shows("x0: lost power, 2m00s");
+    ui.press(&"[ ".repeat(20)).shows("CPU unknown at 12:16");
+    ui.press(&"[ ".repeat(60)).shows("at 11:42");
+    ui.press("Esc").lacks("at 11:42").shows("› web");
+    // The outage belongs to another pool.
+    Driver::on(with_outages(1), "j Enter [ [ [ [ [")
+        .shows("at 12:36")
+        .lacks("lost power");
+}
