@@ -22,13 +22,13 @@ pub fn clock_is_below(now: Timestamp) -> bool {
     now.as_second().div_euclid(3600).rem_euclid(2) == 1
 }
 
-/// Returns the page to show. If `pinned` is not zero, only the first `pinned` pages rotate.
-pub fn page(now: Timestamp, page_seconds: u32, pages: usize, pinned: usize) -> usize {
-    let shown = if pinned > 0 { pinned.min(pages) } else { pages };
-    wrap_index(
-        now.as_second().div_euclid(i64::from(page_seconds.max(1))),
-        shown.max(1),
-    )
+/// Returns the page to show. If any pages are `pinned`, only those rotate.
+pub fn page(now: Timestamp, page_seconds: u32, pages: usize, pinned: &[usize]) -> usize {
+    let turn = now.as_second().div_euclid(i64::from(page_seconds.max(1)));
+    match pinned {
+        [] => wrap_index(turn, pages.max(1)),
+        _ => pinned[wrap_index(turn, pinned.len())],
+    }
 }
 
 /// Night is 21:00 to 07:00 in `zone`.

@@ -3,8 +3,6 @@
 //! It is built from [`FleetStatus`], so the wall and the dashboard agree. Passers-by can read a
 //! wall, so the view holds no addresses, SSH users, paths or keys.
 
-use std::cmp::Reverse;
-
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,7 +15,7 @@ use crate::{
     },
     run::Run,
     status::{
-        FleetStatus, Health, PoolRow,
+        AlertKind, FleetStatus, Health, PoolRow,
         fleet_map::{FleetMap, MapServer},
         format,
         progress::RunProgress,
@@ -27,7 +25,7 @@ use crate::{
 };
 
 /// Incremented on every incompatible change.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 /// Size limit for readers.
 pub const MAX_VIEW_BYTES: usize = 1 << 20;
 /// Limit on alerts and, separately, on runs.
@@ -55,7 +53,7 @@ pub struct WallView {
     pub memory: WallUsage,
     /// Above 1,000 servers, holds only the least healthy of each group of neighbours.
     pub map: FleetMap,
-    /// Down and degraded pools first, then by name.
+    /// Sorted by name, so that a change of health moves no tile.
     pub pools: Vec<WallPool>,
     /// Unacknowledged alerts, most severe first, truncated.
     pub alerts: Vec<WallAlert>,
@@ -88,10 +86,7 @@ impl WallView {
                     .collect(),
             })
         };
-        let mut rows: Vec<_> = status.pools.iter().collect();
-        // Routine changes must not reorder the tiles.
-        rows.sort_by_key(|row| Reverse(row.health.max(Health::Unknown)));
-        let pools = rows.iter().enumerate().map(|(index, row)| {
+        let pools = status.pools.iter().enumerate().map(|(index, row)| {
             let scope = (index < MAX_POOLS_WITH_TRENDS).then(|| UsageScope::Pool(row.name.clone()));
             WallPool::new(status, row, usage(row.usage, scope))
         });
@@ -102,6 +97,10 @@ impl WallView {
         let alerts = unacknowledged().map(|alert| WallAlert {
             health: alert.health,
             subject: alert.subject.clone(),
+            label: match &alert.kind {
+                AlertKind::Backup => "backup due".to_owned(),
+                kind => redactor.redact(&kind.to_string()).replace('-', " "),
+            },
             text: redactor.redact(format::first_line(&alert.message)),
         });
         let runs = status
@@ -249,6 +248,8 @@ impl WallPool {
 pub struct WallAlert {
     pub health: Health,
     pub subject: String,
+    /// The kind of alert in a word or two, such as `down` or `pods pending`.
+    pub label: String,
     pub text: String,
 }
 

@@ -33,6 +33,11 @@ impl Font {
         (GLYPH_HEIGHT * self.half_rows).div_ceil(2)
     }
 
+    /// Returns whether the letters would touch those in the next row.
+    pub const fn fills_last_row(self) -> bool {
+        self.half_rows.is_multiple_of(2)
+    }
+
     /// Draws `text` in capitals in the centre of `area`.
     pub fn render(self, text: &str, style: Style, area: Rect, buf: &mut Buffer) {
         let rows: Vec<_> = (0..GLYPH_HEIGHT)

@@ -12,6 +12,7 @@ use ratatui::{
 };
 
 use super::{
+    font::Font,
     health_panel, render_large,
     tile::{self, Tile},
 };
@@ -19,12 +20,17 @@ use crate::{
     status::{Health, format},
     tui::widgets::{
         PANEL_MARGIN, caption, cells, fleet_map::FleetMapView, gauge, panel, render_lines,
-        render_panel, take_bottom, text::Paragraphs,
+        render_panel, take_bottom, take_top, text::Paragraphs,
     },
-    wall::{WallModel, WallView, schedule, view::WallRun},
+    wall::{
+        WallModel, WallView, schedule,
+        view::{WallAlert, WallPool, WallRun},
+    },
 };
 
 const MIN_PANEL_HEIGHT: u16 = 7;
+/// The rows of an alert whose letters are as high as the digits of a large tile, with its message.
+const ALERT_HEIGHT: u16 = 6;
 /// The approximate width of a server on the map, with its name and gauge.
 const MAP_SERVER_WIDTH: u16 = 24;
 
@@ -63,8 +69,8 @@ fn panel_height(view: &WallView, map_width: u16, area: Rect) -> u16 {
         .values()
         .map(|it| it.len().div_ceil(per_row))
         .sum();
-    // Leaves room for one run, so that starting it does not move the tiles.
-    let activity = view.alerts.len() + view.runs.len().max(1);
+    // Independent of the alerts and runs, so that they do not move the tiles.
+    let activity = usize::from(ALERT_HEIGHT) * 2;
     let most = (area.height * 3 / 8).max(MIN_PANEL_HEIGHT);
     let least = (area.height / 5).max(MIN_PANEL_HEIGHT);
     let wanted = (cells(map.max(activity)) + 5).clamp(least, most);
@@ -96,17 +102,11 @@ fn render_pools(
         .max_by_key(|rows| (width / per_page.div_ceil(*rows)).min(height / rows * 3 - 1))?;
 
     let pages = tiles.len().div_ceil(per_page);
-    let down = view
-        .pools
-        .iter()
-        .filter(|it| it.health == Health::Down)
-        .count();
-    let page = schedule::page(
-        model.now,
-        model.page_seconds,
-        pages,
-        down.div_ceil(per_page),
-    );
+    let has_outage = |pools: &[WallPool]| pools.iter().any(|it| it.health == Health::Down);
+    let pinned: Vec<_> = (view.pools.chunks(per_page).enumerate())
+        .filter_map(|(page, pools)| has_outage(pools).then_some(page))
+        .collect();
+    let page = schedule::page(model.now, model.page_seconds, pages, &pinned);
     // The last page overlaps the previous one, so that it is full.
     let tiles = &tiles[(page * per_page).min(tiles.len() - per_page)..];
     for (index, row) in Layout::vertical(vec![Fill(1); rows])
@@ -124,7 +124,7 @@ fn render_pools(
         format!(
             "page {}/{pages}{}",
             page + 1,
-            if down > 0 { " pinned" } else { "" }
+            if pinned.is_empty() { "" } else { " pinned" }
         )
     })
 }
@@ -152,22 +152,6 @@ fn render_map(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) 
 fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffer) {
     let theme = model.theme();
     let (health, summary) = model.alert_summary(view);
-    let rows = usize::from(area.height - 2);
-    let wrapped = |width| {
-        let mut text = Paragraphs::new(theme, width);
-        for alert in &view.alerts {
-            text.hanging(
-                theme.badge(alert.health, &format!("{} ", alert.subject)),
-                &alert.text,
-                Style::new(),
-            );
-        }
-        text.lines
-    };
-    let mut lines = wrapped(area.width - PANEL_MARGIN);
-    if lines.len() > rows {
-        lines = wrapped(u16::MAX);
-    }
     // A solid frame for every warning would make critical alerts easy to miss.
     let frame = if health == Health::Down {
         health
@@ -178,20 +162,64 @@ fn render_alerts(model: &WallModel, view: &WallView, area: Rect, buf: &mut Buffe
     if view.acknowledged > 0 {
         block = block.title_bottom(caption(format!("{} acknowledged", view.acknowledged)));
     }
+    let mut inner = block.inner(area);
+    if view.alerts.is_empty() {
+        render_large(model, &summary, theme.health(health), inner, buf);
+    }
+    // If not all alerts fit in block letters, half of the panel lists the others in plain text.
+    let fitting = inner.height / ALERT_HEIGHT;
+    let (large, rows) = match cells(view.alerts.len()) {
+        count @ 1.. if count <= fitting => (count, inner.height / count),
+        // The smallest block letters and a message take four rows.
+        _ if fitting < 2 => (1, 4),
+        _ => (fitting / 2, ALERT_HEIGHT),
+    };
+    let mut shown = 0;
+    for alert in &view.alerts {
+        if inner.is_empty() {
+            break;
+        }
+        if shown < usize::from(large) {
+            render_headline(model, alert, rows, &mut inner, buf);
+        }
+        let mut text = Paragraphs::new(theme, inner.width);
+        let subject = theme.badge(alert.health, &format!("{} ", alert.subject));
+        text.hanging(subject.clone(), &alert.text, Style::new());
+        // A message wraps only into rows that no other alert needs.
+        if text.lines.len() + view.alerts.len() - shown - 1 > usize::from(inner.height) {
+            text.lines = vec![Line::from(vec![subject, alert.text.clone().into()])];
+        }
+        let height = cells(text.lines.len());
+        render_lines(text.lines, take_top(&mut inner, height), buf);
+        shown += 1;
+    }
     let total = view.critical.saturating_add(view.warnings);
-    if let hidden @ 1.. = total.saturating_sub(view.alerts.len().min(rows)) {
+    if let hidden @ 1.. = total.saturating_sub(shown) {
         block = block.title_bottom(caption(format!("{hidden} more")).right_aligned());
     }
-    let mut inner = render_panel(block, area, buf);
-    let free = inner.height.saturating_sub(cells(lines.len()));
-    if free >= 3 || lines.is_empty() {
-        let mut below = take_bottom(&mut inner, free);
-        if free > 3 {
-            (below.y, below.height) = (below.y + 1, free - 1);
+    block.render(area, buf);
+}
+
+/// Draws an alert's subject and label in block letters, or only its subject if both do not fit.
+/// Takes fewer than `rows` from the top of `area`, which leaves one for the message.
+fn render_headline(
+    model: &WallModel,
+    alert: &WallAlert,
+    rows: u16,
+    area: &mut Rect,
+    buf: &mut Buffer,
+) {
+    let height = rows.min(area.height).saturating_sub(1);
+    let headlines = [
+        format!("{} {}", alert.subject, alert.label),
+        alert.subject.clone(),
+    ];
+    for text in headlines {
+        if let Some(font) = Font::fit(&text, area.width, height, model.has_half_blocks()) {
+            let style = model.theme().health(alert.health);
+            return font.render(&text, style, take_top(area, font.height()), buf);
         }
-        render_large(model, &summary, theme.health(health), below, buf);
     }
-    render_lines(lines, inner, buf);
 }
 
 fn render_run(model: &WallModel, run: &WallRun, area: Rect, buf: &mut Buffer) {

@@ -162,12 +162,22 @@ impl<'a> Tile<'a> {
         let rows = (height * 2 / 5)
             .max(if half_blocks { 3 } else { 5 })
             .min(height.saturating_sub(1));
-        let (widest, digits) = match (width >= (rows * 6).max(34), percent) {
-            (true, Some(percent)) => ("MEM 100%", format!("{name} {percent}%")),
+        let number = percent.map_or("-".to_owned(), |it| it.to_string());
+        let is_wide = width >= (rows * 6).max(34);
+        let (widest, digits) = match (is_wide, percent) {
+            (true, Some(_)) => ("MEM 100%", format!("{name} {number}%")),
             (true, None) => ("MEM 100%", format!("{name} -")),
-            (false, Some(percent)) => ("100", percent.to_string()),
-            (false, None) => ("100", "-".to_owned()),
+            (false, _) => ("100", number),
         };
+        // A narrow tile has the label above the digits, and as high as they are if both fit.
+        let shared = rows.min(height.saturating_sub(2) / 2);
+        let label_font = Font::fit("MEM", width, shared, half_blocks).filter(|_| !is_wide);
+        if let Some(font) = label_font {
+            let label = take_top(&mut area, font.height());
+            font.render(name, theme.resource(resource), label, buf);
+            take_top(&mut area, u16::from(font.fills_last_row()));
+        }
+        let rows = label_font.map_or(rows, |_| shared);
         match Font::fit(widest, width, rows, half_blocks) {
             Some(font) => font.render(&digits, style, take_top(&mut area, font.height()), buf),
             None => render_large(self.model, &digits, style, take_top(&mut area, 1), buf),

@@ -52,7 +52,8 @@ fn pools_are_paged_only_if_they_do_not_fit() {
     assert_eq!(shown(view.clone(), 160, 45, 1), 20);
     assert_eq!(shown(view.clone(), 80, 24, 1), 6);
     assert_eq!(shown(view.clone(), 80, 24, 4), 20);
-    view.pools[0].health = Health::Down;
+    view.pools[13].health = Health::Down;
+    assert!(text(&model_with(view.clone()), 80, 24).contains(" p13 "));
     assert_eq!(shown(view, 80, 24, 4), 6, "an outage pins its page");
 }
 

@@ -197,7 +197,7 @@ fn invalid_file_is_reported_and_last_view_is_kept() {
         "[]",
         "{\"format\":\"x\"}",
         "\u{0}\u{1}",
-        "{\"format\":2}",
+        "{\"format\":3}",
     ];
     for text in cuts.chain(others.map(str::to_owned)) {
         drop(fs::remove_file(&file));
