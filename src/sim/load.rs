@@ -44,6 +44,15 @@ impl LoadCurve {
         }
     }
 
+    /// Returns the curve of the same host without its workload.
+    #[must_use]
+    pub const fn idle(self) -> Self {
+        Self {
+            workload: Workload::Idle,
+            ..self
+        }
+    }
+
     /// Returns a plausible fraction of the disk in use.
     pub fn disk(self) -> f64 {
         let typical = match self.workload {

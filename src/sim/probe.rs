@@ -17,6 +17,7 @@ const OUTPUT_CAPACITY: usize = 2048;
 
 /// Returns a server's probe output.
 pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeOutput {
+    let is_drained = is_drained(world, server);
     let Some(machine) = world.machines.get_mut(server) else {
         return ProbeOutput {
             text: String::new(),
@@ -26,7 +27,7 @@ pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeO
     let mut lines = ProbeWriter(String::with_capacity(OUTPUT_CAPACITY));
     lines.0.push_str("pooldeck-probe-1\n");
     machine_lines(&mut lines, machine, now);
-    usage_lines(&mut lines, machine, now, world.clock.start());
+    usage_lines(&mut lines, machine, is_drained, now, world.clock.start());
     network_lines(&mut lines, machine);
     workload_lines(&mut lines, machine);
     kubelet_lines(&mut lines, machine);
@@ -39,11 +40,12 @@ pub fn text(world: &mut SimState, server: &ServerName, now: Timestamp) -> ProbeO
 
 /// Returns a server's response to `assets/transport/sample.sh`.
 pub fn sample(world: &mut SimState, server: &ServerName, now: Timestamp) -> String {
+    let is_drained = is_drained(world, server);
     let Some(machine) = world.machines.get_mut(server) else {
         return String::new();
     };
     let mut lines = ProbeWriter(String::new());
-    usage_lines(&mut lines, machine, now, world.clock.start());
+    usage_lines(&mut lines, machine, is_drained, now, world.clock.start());
     let listeners = machine.foreign.listeners.iter();
     let ports: Vec<_> = listeners.filter(|it| it.starts_with("tcp ")).collect();
     let (kubelet, address) = (machine.boot.kubelet, machine.hardware.address);
@@ -239,9 +241,28 @@ fn workload_lines(lines: &mut ProbeWriter, machine: &SimHost) {
     }
 }
 
+/// Returns whether the server is a cordoned worker that runs no pod of a Deployment.
+fn is_drained(world: &SimState, server: &ServerName) -> bool {
+    world.clusters.values().any(|cluster| {
+        let node = cluster.nodes.get(server.as_str());
+        node.is_some_and(|it| it.cordoned.is_some() && !it.control_plane)
+            && !cluster.pods.iter().any(|pod| {
+                pod.owner == super::cluster::PodController::Deployment
+                    && pod.node.as_deref() == Some(server.as_str())
+            })
+    })
+}
+
 /// Advances the host's CPU counters to `now` and reports its usage.
-fn usage_lines(lines: &mut ProbeWriter, machine: &mut SimHost, now: Timestamp, start: Timestamp) {
-    let (cpu, memory) = LoadCurve::of(machine).at(now, start);
+fn usage_lines(
+    lines: &mut ProbeWriter,
+    machine: &mut SimHost,
+    is_drained: bool,
+    now: Timestamp,
+    start: Timestamp,
+) {
+    let curve = LoadCurve::of(machine);
+    let (cpu, memory) = if is_drained { curve.idle() } else { curve }.at(now, start);
     let capacity = machine.hardware.capacity;
     let uptime = u64::try_from(now.duration_since(machine.boot.since).as_millis()).unwrap_or(0);
     let times = &mut machine.boot.cpu_times;

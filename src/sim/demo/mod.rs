@@ -3,6 +3,7 @@
 //! The store is real, so other pooldeck processes can attach to it.
 
 mod operator;
+mod past_incidents;
 mod past_pool_usage;
 mod past_runs;
 mod past_usage;

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, ops::Range};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::site::OUTAGE_AGE;
+use super::{
+    past_incidents::{POWER_FAILURE, failed_worker},
+    site::OUTAGE_AGE,
+};
 use crate::{
     model::{
         Fleet, Role,
@@ -27,27 +30,37 @@ pub fn entries(world: &SimState, fleet: &Fleet) -> BTreeMap<String, Option<Strin
     let now = world.clock.start();
     let enabled = fleet.servers.values().filter(|server| server.enabled);
     let hosts = enabled.filter_map(|server| world.machines.get(&server.name));
-    let mut entries = usage::entries(&UsageScope::Fleet, &history(hosts, now));
+    let mut entries = usage::entries(&UsageScope::Fleet, &history(hosts, now, None));
     for pool in fleet.pools.values() {
         let hosts = pool
             .with_role(Role::Worker)
             .filter_map(|(name, _)| world.machines.get(name));
         entries.extend(usage::entries(
             &UsageScope::Pool(pool.name.clone()),
-            &history(hosts, now),
+            &history(hosts, now, None),
         ));
     }
     let mut by_curve = BTreeMap::new();
     for (name, host) in &world.machines {
         let history = by_curve
             .entry((LoadCurve::of(host), host.power))
-            .or_insert_with(|| history([host], now));
+            .or_insert_with(|| history([host], now, None));
         entries.extend(usage::entries(&UsageScope::Server(name.clone()), history));
+    }
+    if let Some((name, host)) = failed_worker(fleet).and_then(|it| world.machines.get_key_value(it))
+    {
+        let history = history([host], now, Some(&POWER_FAILURE));
+        entries.extend(usage::entries(&UsageScope::Server(name.clone()), &history));
     }
     entries
 }
 
-fn history<'a>(hosts: impl IntoIterator<Item = &'a SimHost>, now: Timestamp) -> UsageHistory {
+/// Returns the combined history of `hosts`, without the samples whose age is in `outage`.
+fn history<'a>(
+    hosts: impl IntoIterator<Item = &'a SimHost>,
+    now: Timestamp,
+    outage: Option<&Range<SignedDuration>>,
+) -> UsageHistory {
     let mut capacities = BTreeMap::<_, [u64; 3]>::new();
     for host in hosts {
         let [cpu, memory, disk] = capacities
@@ -59,6 +72,9 @@ fn history<'a>(hosts: impl IntoIterator<Item = &'a SimHost>, now: Timestamp) -> 
     }
     let mut history = UsageHistory::default();
     for (age, interval) in sample_ages() {
+        if outage.is_some_and(|it| it.contains(&age)) {
+            continue;
+        }
         let up = capacities
             .iter()
             .filter(|((_, power), _)| *power || OUTAGE_AGE < age);

@@ -1,15 +1,15 @@
 //! Fills a new demo store as if a captain had been running for a month.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::SignedDuration;
 
-use super::{past_pool_usage, past_runs, past_usage, site::OUTAGE_AGE};
+use super::{past_incidents, past_pool_usage, past_runs, past_usage, site::OUTAGE_AGE};
 use crate::{
     external::ssh,
     model::{
         AutomationMode, AutomationSettings, Bytes, Capacity, ConnectErrorKind, Observed, Pool,
-        Server, ServerStatus,
+        Role, Server, ServerStatus, packages::PackageReport,
     },
     sim::{
         api,
@@ -18,6 +18,7 @@ use crate::{
         load::{LoadCurve, share},
         probe, proxmox,
         simulator::SimState,
+        steps::packages::updates_line,
     },
     store::{
         Commit, Store, StoreError, json,
@@ -26,7 +27,7 @@ use crate::{
     },
 };
 
-/// Writes the inventory, observations, usage history and past runs, unless the store has been used.
+/// Writes the inventory, observations, usage history and timeline, unless the store has been used.
 pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     if store.get(key::INVENTORY)?.is_some() {
         return Ok(());
@@ -90,6 +91,7 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     commit
         .writes
         .insert(key::INVENTORY.to_owned(), Some(json(&inventory)?));
+    past_incidents::record(&fleet, now, &mut commit)?;
     past_runs::record(fleet, observed, now, &mut commit)?;
     store.write_cache(&cache)?;
     store.commit(&commit)
@@ -121,6 +123,14 @@ fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
     let now = world.clock.start();
     let host = world.machines.get(&server.name)?;
     let (curve, is_down) = (LoadCurve::of(host), !host.power);
+    // The captain would check for updates only after half an hour.
+    let is_worker = host
+        .disk
+        .kubernetes
+        .as_ref()
+        .is_some_and(|it| it.role == Role::Worker);
+    let mut packages = PackageReport::parse(&updates_line(host), now);
+    packages.continue_from(None, false);
     let last_seen = if is_down { now - OUTAGE_AGE } else { now };
     let output = probe::text(world, &server.name, last_seen);
     let (facts, mut usage) = ssh::probe::parse(&output.text, last_seen).ok()?;
@@ -139,6 +149,6 @@ fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
         usage: Some(usage),
         preflight: None,
         discovery: None,
-        packages: None,
+        packages: is_worker.then(|| Arc::new(packages)),
     })
 }

@@ -90,6 +90,9 @@ const WARNINGS: [[&str; 3]; 3] = [
     ],
 ];
 
+/// Pending on some workers of `web`.
+const OS_UPDATES: [&str; 5] = ["libssl3", "openssl", "tzdata", "curl", "libcurl4"];
+
 pub fn validate(options: DemoOptions) -> Result<(), Diagnostic> {
     if (MIN_SERVERS..=MAX_SERVERS).contains(&options.servers) {
         return Ok(());
@@ -166,6 +169,13 @@ pub fn build(
             {
                 host.disk
                     .record_backup(clock.start() - SignedDuration::from_hours(50));
+            }
+        }
+        let web = pools.iter().filter(|pool| pool.name.as_str() == "web");
+        let members = web.flat_map(|pool| pool.with_role(Role::Worker));
+        for ((name, _), count) in members.zip([2, 5, 3]) {
+            if let Some(host) = world.machines.get_mut(name) {
+                host.disk.os_updates = OS_UPDATES[..count].to_vec();
             }
         }
         build_unmanaged_cluster(world);

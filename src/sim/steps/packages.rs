@@ -12,9 +12,7 @@ pub const CONTAINERD_VERSIONS: [&str; 2] = ["2.3.7-1", "2.3.8-1"];
 /// Returns the report of `check-packages.sh`. The repository has one newer patch release of Kubernetes.
 pub fn report(world: &SimState, call: &ScriptCall) -> Result<Vec<u8>, ScriptExit> {
     let host = world.machines.get(&call.server);
-    let disk = &host
-        .ok_or_else(|| ScriptExit::unknown("no such server"))?
-        .disk;
+    let host = host.ok_or_else(|| ScriptExit::unknown("no such server"))?;
     let mut lines = Vec::new();
     if call.env("POOLDECK_CHECK").contains("containerd") {
         let version = crate::model::release::parse_version(call.env("POOLDECK_VERSION"));
@@ -23,12 +21,14 @@ pub fn report(world: &SimState, call: &ScriptCall) -> Result<Vec<u8>, ScriptExit
         );
         lines.extend(CONTAINERD_VERSIONS.map(|it| format!("containerd.io {it}")));
     }
-    lines.push(format!(
-        "updates {} {}",
-        disk.os_updates.len(),
-        disk.os_updates.join(" ")
-    ));
+    lines.push(updates_line(host));
     Ok(lines.join("\n").into_bytes())
+}
+
+/// Returns the line of the report that lists the pending OS updates.
+pub fn updates_line(host: &SimHost) -> String {
+    let updates = &host.disk.os_updates;
+    format!("updates {} {}", updates.len(), updates.join(" "))
 }
 
 pub async fn update_os(shell: &Shell) -> Result<(), ScriptExit> {
