@@ -11,7 +11,11 @@ use pooldeck::{
         FleetStatus,
         timeline::{self, EntryType, TimelineEntry, TimelineFilter},
     },
-    store::{command::CommandKind, incident::INCIDENT_PREFIX, metadata::Severity},
+    store::{
+        command::CommandKind,
+        incident::{INCIDENT_PREFIX, IncidentKind},
+        metadata::{AlertId, Severity},
+    },
 };
 use tokio::time::sleep;
 
@@ -113,7 +117,8 @@ async fn restart_neither_repeats_nor_ends_an_incident() {
     let before = site.snapshot().incidents;
     let ongoing = |site: &TestSite| {
         let incidents = site.snapshot().incidents.into_values();
-        let ongoing = incidents.filter(|it| it.ended_at.is_none());
+        let unrelated = IncidentKind::Alert(AlertId::new("lab", "backup"));
+        let ongoing = incidents.filter(|it| it.ended_at.is_none() && it.kind != unrelated);
         let targets: Vec<_> = ongoing.map(|it| it.target.to_string()).collect();
         [down.as_str(), denied.as_str(), "lab"].map(|name| targets.iter().any(|it| it == name))
     };
