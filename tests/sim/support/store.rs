@@ -13,7 +13,7 @@ use pooldeck::{
     sim::{Simulator, prng::CANARY},
     store::{
         Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
-        memory::MemoryStore, record::cache_key, snapshot::Snapshot,
+        incident::INCIDENT_PREFIX, memory::MemoryStore, record::cache_key, snapshot::Snapshot,
     },
 };
 
@@ -145,7 +145,15 @@ impl CheckedStore {
         {
             self.invariants.check_new_run(&view, run);
         }
-        self.invariants.check_state(&view);
+        // Incidents affect no invariant. The check takes the simulator's started scripts, which
+        // may belong to another store.
+        if !commit
+            .writes
+            .keys()
+            .all(|it| it.starts_with(INCIDENT_PREFIX))
+        {
+            self.invariants.check_state(&view);
+        }
         Ok(())
     }
 

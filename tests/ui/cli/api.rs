@@ -283,6 +283,32 @@ fn tokens_are_refused_outside_their_role_and_scope() {
             .1
             .to_string()
     };
+    let lines = |token| {
+        api.post(token, "/internal/cache", &json!("line/00000001/"))
+            .1
+    };
+    assert_eq!(lines(&shop), json!({}));
+    assert_ne!(lines(&viewer), json!({}));
+    assert!(replica(&viewer).contains("pool/other"));
+    assert!(!replica(&shop).contains("other") && !replica(&shop).contains("s03"));
+    assert!(!replica(&shop).contains(&Token::digest(&shop)));
+    for path in [
+        "/v1/pools",
+        "/v1/servers",
+        "/v1/runs",
+        "/v1/timeline",
+        "/metrics",
+    ] {
+        assert!(api.get(&viewer, path).1.contains("other"), "{path}");
+        assert!(!api.get(&shop, path).1.contains("other"), "{path}");
+    }
+}
+
+#[test]
+fn timeline_hides_the_incidents_of_other_pools() {
+    let api = Api::new();
+    let viewer = api.token("eyes --role viewer");
+    let shop = api.token("shop --role operator --pool shop");
     // Both incidents concern a server that is now a spare, which every token can see.
     let mut commit = pooldeck::store::Commit::default();
     for (pool, message) in [("other", "hidden outage"), ("shop", "own outage")] {
@@ -318,25 +344,6 @@ fn tokens_are_refused_outside_their_role_and_scope() {
     );
     for query in ["since=soon", "pools=other"] {
         assert_eq!(api.get(&viewer, &format!("/v1/timeline?{query}")).0, 400);
-    }
-    let lines = |token| {
-        api.post(token, "/internal/cache", &json!("line/00000001/"))
-            .1
-    };
-    assert_eq!(lines(&shop), json!({}));
-    assert_ne!(lines(&viewer), json!({}));
-    assert!(replica(&viewer).contains("pool/other"));
-    assert!(!replica(&shop).contains("other") && !replica(&shop).contains("s03"));
-    assert!(!replica(&shop).contains(&Token::digest(&shop)));
-    for path in [
-        "/v1/pools",
-        "/v1/servers",
-        "/v1/runs",
-        "/v1/timeline",
-        "/metrics",
-    ] {
-        assert!(api.get(&viewer, path).1.contains("other"), "{path}");
-        assert!(!api.get(&shop, path).1.contains("other"), "{path}");
     }
 }
 
