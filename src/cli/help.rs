@@ -13,7 +13,7 @@ use crate::plan::command::PROGRAM;
 #[rustfmt::skip]
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "init", "inventory"]),
-    ("Monitor", &["status", "alert", "top", "what-if", "wall"]),
+    ("Monitor", &["status", "alert", "timeline", "top", "what-if", "wall"]),
     ("Manage pools", &["pool", "addon", "apply", "diff", "run"]),
     ("Manage servers", &["server", "vm"]),
     ("Troubleshoot", &["doctor", "stop", "resume", "recover"]),
@@ -35,6 +35,7 @@ const GUESSES: &[(&[&str], &[&str])] = &[
     (&["cluster", "clusters"], &["pool list"]),
     (&["logs"], &["pool logs NAME", "run logs ID"]),
     (&["usage"], &["top", "pool usage NAME"]),
+    (&["history"], &["timeline"]),
     (&["pool top", "server top"], &["top --pool NAME", "top --server NAME"]),
     (&["config", "kubeconfig", "pool get-credentials"], &["pool kubeconfig NAME --merge"]),
     (&["backup", "pool backups"], &["pool backup NAME", "pool list-backups NAME"]),
