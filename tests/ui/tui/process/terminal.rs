@@ -167,6 +167,14 @@ fn quit_restores_the_terminal() {
 }
 
 #[test]
+fn burst_of_keys_is_read_to_its_end() {
+    let mut pty = Pty::start(pty::dashboard("default"));
+    pty.until(OVERVIEW);
+    pty.press(&format!("{}2", "j".repeat(3000)));
+    pty.until(SERVERS);
+}
+
+#[test]
 fn rapid_resizes_end_with_a_correct_frame() {
     let mut pty = Pty::start(pty::dashboard("default"));
     pty.until(OVERVIEW);
