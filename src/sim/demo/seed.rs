@@ -1,6 +1,6 @@
 //! Fills a new demo store as if a captain had been running for a month.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
 
@@ -9,7 +9,7 @@ use crate::{
     external::ssh,
     model::{
         AutomationMode, AutomationSettings, Bytes, Capacity, ConnectErrorKind, Observed, Pool,
-        Role, Server, ServerStatus, packages::PackageReport,
+        Server, ServerStatus, packages::PackageReport,
     },
     sim::{
         api,
@@ -18,7 +18,7 @@ use crate::{
         load::{LoadCurve, share},
         probe, proxmox,
         simulator::SimState,
-        steps::packages::updates_line,
+        steps::packages,
     },
     store::{
         Commit, Store, StoreError, json,
@@ -50,7 +50,7 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     site.sim.with(|world| -> Result<(), StoreError> {
         cache = past_usage::entries(world, &fleet);
         for (name, server) in &fleet.servers {
-            let status = observe(world, server).unwrap_or_default();
+            let status = observe(world, server, fleet.pool_of(name)).unwrap_or_default();
             // The captain would pin each machine ID in a commit of its own.
             if !fleet.machines.contains_key(name) {
                 let machine = status.facts.as_ref().and_then(|it| it.machine.clone());
@@ -119,19 +119,17 @@ fn automation(pool: &Pool) -> AutomationSettings {
 }
 
 /// Returns the server's status at the start of the demo.
-fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
+fn observe(world: &mut SimState, server: &Server, pool: Option<&Pool>) -> Option<ServerStatus> {
     let now = world.clock.start();
     let host = world.machines.get(&server.name)?;
     let (curve, is_down) = (LoadCurve::of(host), !host.power);
-    // The captain would check for updates only after half an hour.
-    let is_worker = host
-        .disk
-        .kubernetes
-        .as_ref()
-        .is_some_and(|it| it.role == Role::Worker);
-    let mut packages = PackageReport::parse(&updates_line(host), now);
-    packages.continue_from(None, false);
     let last_seen = if is_down { now - OUTAGE_AGE } else { now };
+    let packages = pool.map(|pool| {
+        let version = pool
+            .is_control_plane(&server.name)
+            .then_some(pool.version.as_str());
+        PackageReport::parse(&packages::report_text(host, version), last_seen).into()
+    });
     let output = probe::text(world, &server.name, last_seen);
     let (facts, mut usage) = ssh::probe::parse(&output.text, last_seen).ok()?;
     usage.cpu = Some(share(
@@ -149,6 +147,6 @@ fn observe(world: &mut SimState, server: &Server) -> Option<ServerStatus> {
         usage: Some(usage),
         preflight: None,
         discovery: None,
-        packages: is_worker.then(|| Arc::new(packages)),
+        packages,
     })
 }

@@ -13,22 +13,24 @@ pub const CONTAINERD_VERSIONS: [&str; 2] = ["2.3.7-1", "2.3.8-1"];
 pub fn report(world: &SimState, call: &ScriptCall) -> Result<Vec<u8>, ScriptExit> {
     let host = world.machines.get(&call.server);
     let host = host.ok_or_else(|| ScriptExit::unknown("no such server"))?;
+    let reads_repositories = call.env("POOLDECK_CHECK").contains("containerd");
+    let version = reads_repositories.then(|| call.env("POOLDECK_VERSION"));
+    Ok(report_text(host, version).into_bytes())
+}
+
+/// Returns the lines of a report. With the pool's Kubernetes `version`, they include its repositories.
+pub fn report_text(host: &SimHost, version: Option<&str>) -> String {
     let mut lines = Vec::new();
-    if call.env("POOLDECK_CHECK").contains("containerd") {
-        let version = crate::model::release::parse_version(call.env("POOLDECK_VERSION"));
+    if let Some(version) = version {
+        let version = crate::model::release::parse_version(version);
         lines.extend(
             version.map(|it| format!("kubeadm {}.{}.{}-1.1", it.major, it.minor, it.patch + 1)),
         );
         lines.extend(CONTAINERD_VERSIONS.map(|it| format!("containerd.io {it}")));
     }
-    lines.push(updates_line(host));
-    Ok(lines.join("\n").into_bytes())
-}
-
-/// Returns the line of the report that lists the pending OS updates.
-pub fn updates_line(host: &SimHost) -> String {
     let updates = &host.disk.os_updates;
-    format!("updates {} {}", updates.len(), updates.join(" "))
+    lines.push(format!("updates {} {}", updates.len(), updates.join(" ")));
+    lines.join("\n")
 }
 
 pub async fn update_os(shell: &Shell) -> Result<(), ScriptExit> {
