@@ -41,6 +41,7 @@ pub(super) fn sample(
     let load = load_per_request(world, pool, at);
     let pods = bound.iter().map(|(pod, node, images)| PodRecord {
         name: &pod.name,
+        node: pod.node.as_deref().unwrap_or_default(),
         label: pod.name.split_once('/').and_then(|(it, _)| label_of(it)),
         requests: (pod.millicores, pod.memory).into(),
         gpus: pod.gpus.into(),

@@ -103,6 +103,7 @@ impl UsagePoll {
             let inherited = self.namespace_labels.get(namespace).map(String::as_str);
             Some(PodRecord {
                 name,
+                node: pod.node.as_deref()?,
                 label: own_label.map(|(_, value)| value).or(inherited),
                 requests: pod.template.requests,
                 gpus: count_gpus(&pod.template.extended),

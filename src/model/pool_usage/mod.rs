@@ -14,7 +14,9 @@ use serde::Serialize;
 pub use self::{
     group::{Amounts, GroupUsage, Groups, MAX_GROUPS, Metric, OTHER, UNLABELLED, largest_first},
     history::{HistoryPoint, POINTS, point_index, step},
-    sample::{ClaimRecord, ImageUse, NodePods, PodRecord, UsageSample, metrics_not_installed},
+    sample::{
+        ClaimRecord, ImageUse, NodePods, PodRecord, PodUsage, UsageSample, metrics_not_installed,
+    },
     startup::{PodStartup, StartupBucket, StartupTimes},
 };
 use super::{Diagnostic, PoolName, labels::is_label_key, usage::HistoryRange};

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::{GroupUsage, Grouping, Groups, MAX_GROUPS, Metric, StartupTimes, UNLABELLED, group};
 use crate::model::{Bytes, Diagnostic, ErrorKind, NodeStatus, PoolName, pods::Resources};
 
+/// Keeps the list of pods small even if names have their maximum length.
+const MAX_POD_NAME_BYTES: usize = 200_000;
+const MAX_PODS: usize = 2000;
 const MAX_IMAGES: usize = 200;
 /// Kubernetes does not limit the length of an image reference.
 const MAX_IMAGE_CHARS: usize = 300;
@@ -21,6 +24,7 @@ const MAX_IMAGE_CHARS: usize = 300;
 pub struct PodRecord<'a> {
     /// `namespace/name`.
     pub name: &'a str,
+    pub node: &'a str,
     /// The value of the usage label on the pod, or else on its namespace.
     pub label: Option<&'a str>,
     pub requests: Resources,
@@ -31,6 +35,38 @@ pub struct PodRecord<'a> {
     /// Without duplicates.
     pub images: &'a [String],
     pub startup_seconds: Option<u32>,
+}
+
+/// What one pod requests and uses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodUsage {
+    /// `namespace/name`.
+    pub name: String,
+    pub node: String,
+    /// The value of the usage label on the pod, or else on its namespace.
+    pub label: Option<String>,
+    pub requests: Resources,
+    /// `None` if the metrics API does not list the pod.
+    pub used: Option<Resources>,
+}
+
+impl PodUsage {
+    /// Returns the key of the pod's group in [`UsageSample::groups`], before any limit.
+    pub fn group(&self, grouping: Grouping) -> &str {
+        let namespace = self.name.split_once('/').map_or("", |(it, _)| it);
+        group_name(grouping, namespace, self.label.as_deref())
+    }
+
+    /// Returns millicores or bytes, or `None` if the value is unknown or is not CPU or memory.
+    pub fn amount(&self, metric: Metric) -> Option<u64> {
+        match metric {
+            Metric::CpuUsed => self.used.map(|it| it.millicores),
+            Metric::MemoryUsed => self.used.map(|it| it.memory.0),
+            Metric::CpuRequested => Some(self.requests.millicores),
+            Metric::MemoryRequested => Some(self.requests.memory.0),
+            Metric::GpuRequested | Metric::StorageRequested | Metric::StorageUsed => None,
+        }
+    }
 }
 
 /// A PersistentVolumeClaim.
@@ -82,6 +118,9 @@ pub struct UsageSample {
     /// Most pods first.
     pub nodes: Vec<NodePods>,
     pub startup: Option<StartupTimes>,
+    /// Up to 2,000 pods, largest first.
+    #[serde(default)]
+    pub pods: Vec<PodUsage>,
 }
 
 impl UsageSample {
@@ -126,6 +165,7 @@ impl UsageSample {
             image_count,
             nodes,
             startup: StartupTimes::new(started.collect()),
+            pods: largest_pods(pods),
         }
     }
 
@@ -219,6 +259,26 @@ fn sum(
     }
     let owned = groups.into_iter().map(|(name, it)| (name.to_owned(), it));
     owned.collect()
+}
+
+/// Returns the pods that use or request the most, counting 4 GiB of memory like one core.
+fn largest_pods(pods: &[PodRecord<'_>]) -> Vec<PodUsage> {
+    let size = |it: Resources| it.millicores.max(it.memory.0 >> 22);
+    let mut pods: Vec<_> = pods.iter().collect();
+    pods.sort_by_key(|pod| Reverse(size(pod.requests).max(pod.used.map_or(0, size))));
+    let mut bytes = 0;
+    let listed = pods.into_iter().take(MAX_PODS).take_while(|pod| {
+        bytes += pod.name.len() + pod.node.len() + pod.label.map_or(0, str::len);
+        bytes <= MAX_POD_NAME_BYTES
+    });
+    let listed = listed.map(|pod| PodUsage {
+        name: pod.name.to_owned(),
+        node: pod.node.to_owned(),
+        label: pod.label.map(str::to_owned),
+        requests: pod.requests,
+        used: pod.used,
+    });
+    listed.collect()
 }
 
 /// Returns the most used images, and the number of all.

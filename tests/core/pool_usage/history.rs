@@ -34,6 +34,7 @@ fn at(seconds: i64) -> Timestamp {
 fn sample(seconds: i64, pods: &[Pod]) -> UsageSample {
     let images = ["=evil(),1".to_owned()];
     let records = pods.iter().map(|&(name, requested, used)| PodRecord {
+        node: "s01",
         name,
         label: name.split('/').nth(1),
         requests: (requested, Bytes(1 << 30)).into(),
@@ -110,6 +111,18 @@ fn pods_without_metrics_make_usage_a_lower_bound_or_unknown() {
     let report = report(&recorded([sample(0, &pods)]), Hour, 0);
     let used = report.rows().map(|it| it.current_text(Metric::CpuUsed));
     assert_eq!(used.collect::<Vec<_>>(), ["≥2", "≥2", "-"]);
+}
+
+#[test]
+fn only_the_largest_pods_are_listed() {
+    for (name_length, listed) in [(10, 2000), (247, 404)] {
+        let names: Vec<_> = (0..3000)
+            .map(|n| format!("a/{n:00$}", name_length - 2))
+            .collect();
+        let pods = names.iter().zip(1000..).map(|(it, n)| (&**it, n, None));
+        let pods = sample(0, &pods.collect::<Vec<_>>()).pods;
+        assert_eq!((pods.len(), &pods[0].name), (listed, &names[2999]));
+    }
 }
 
 #[test]
