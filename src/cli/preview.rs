@@ -86,6 +86,9 @@ fn body(
             lines.extend(item(style, Tone::Plain, symbol, &text));
         }
     }
+    for effect in &review.effects {
+        lines.extend(item(style, Tone::Plain, "", effect));
+    }
     lines.extend(figures(review));
     lines.extend(workloads(&review.workloads, ctx.flags.verbose, style));
     if let Some(server) = &summary.pods.safer_removal {

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, error::Error as _};
 
 use clap::{
     Arg, ArgAction, ArgMatches, Args,
+    builder::ValueParser,
     error::{ContextKind, ContextValue, ErrorKind as ClapError},
 };
 
@@ -42,6 +43,8 @@ pub struct Spec {
 pub struct Field {
     /// The name of the struct's field, which is also its key in an API body.
     pub id: String,
+    /// The CLI's spelling, such as `--pod-cidr`. `None` for a positional argument.
+    pub flag: Option<String>,
     pub kind: FieldKind,
     pub help: String,
     pub required: bool,
@@ -50,6 +53,7 @@ pub struct Field {
     pub choices: Vec<String>,
     /// The heading in `--help`, if any.
     pub section: Option<String>,
+    parser: ValueParser,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -178,6 +182,7 @@ impl Field {
             .filter(|_| kind != FieldKind::Flag);
         Self {
             id: arg.get_id().to_string(),
+            flag: arg.get_long().map(|it| format!("--{it}")),
             kind,
             help: arg.get_help().map(ToString::to_string).unwrap_or_default(),
             required: arg.is_required_set(),
@@ -186,7 +191,26 @@ impl Field {
                 .map(|it| it.get_name().to_owned())
                 .collect(),
             section: arg.get_help_heading().map(str::to_owned),
+            parser: arg.get_value_parser().clone(),
         }
+    }
+
+    /// Parses one value without regard to the other fields.
+    ///
+    /// # Errors
+    /// If the value is malformed. The error does not name the field.
+    pub fn check(&self, value: &str) -> Result<(), Diagnostic> {
+        let arg = Arg::new("value").value_parser(self.parser.clone());
+        let command = clap::Command::new("check").arg(arg);
+        let Err(error) = command.try_get_matches_from(["check", "--", value]) else {
+            return Ok(());
+        };
+        let cause = error.source();
+        let diagnostic = cause.and_then(|it| it.downcast_ref::<Diagnostic>().cloned());
+        Err(diagnostic.unwrap_or_else(|| {
+            let message = cause.map_or_else(|| "invalid value".to_owned(), ToString::to_string);
+            Diagnostic::new(ErrorKind::InvalidInput, message)
+        }))
     }
 }
 

@@ -91,7 +91,7 @@ impl From<&Plan> for PlanJson {
             excluded: summary.excluded.iter().map(Into::into).collect(),
             rollback: summary.rollback.clone(),
             unknown: summary.unknown.clone(),
-            notes: [&summary.cautions[..], &summary.notes].concat(),
+            notes: [&summary.effects[..], &summary.cautions, &summary.notes].concat(),
             near_match: summary.near_match.as_ref().map(Into::into),
             confirm: match summary.confirm.clone() {
                 Confirmation::Yes => ConfirmationJson::Yes,

@@ -143,7 +143,8 @@ pub struct PatchingUpdate {
     #[arg(long, help_heading = "Patching")]
     pub window: Option<String>,
     /// Update and reboot the servers that need it: off (initially), propose, or auto within the window
-    #[arg(long, value_name = "MODE", help_heading = "Patching")]
+    #[arg(long, value_name = "MODE", hide_possible_values = true)]
+    #[arg(help_heading = "Patching")]
     pub auto_patch: Option<AutomationMode>,
     /// Raise an alert when a server has needed updates or a reboot for this long (initially 30d)
     #[arg(long, value_name = "DURATION", help_heading = "Patching")]

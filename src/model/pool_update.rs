@@ -197,7 +197,7 @@ impl Pool {
 #[command(next_help_heading = "Autoscaling")]
 pub struct AutomationUpdate {
     /// Repair or replace NotReady workers: off, propose (initially) or auto
-    #[arg(long, value_name = "MODE")]
+    #[arg(long, value_name = "MODE", hide_possible_values = true)]
     #[arg(help_heading = "Auto-heal")]
     pub auto_heal: Option<AutomationMode>,
     /// Grace period before a NotReady worker is healed (initially 5m)
@@ -209,7 +209,7 @@ pub struct AutomationUpdate {
     #[arg(help_heading = "Auto-heal")]
     pub priority: Option<i32>,
     /// Add and remove workers as pod requests change: off (initially), propose or auto
-    #[arg(long, value_name = "MODE")]
+    #[arg(long, value_name = "MODE", hide_possible_values = true)]
     pub autoscale: Option<AutomationMode>,
     /// Fewest worker cores that autoscaling keeps
     #[arg(long, value_name = "N")]
@@ -246,7 +246,7 @@ pub struct AutomationUpdate {
     #[arg(long, value_name = "DURATION")]
     pub scale_down_delay_after_add: Option<Interval>,
     /// Renew certificates 30 days before they expire: off, propose (initially) or auto
-    #[arg(long, value_name = "MODE")]
+    #[arg(long, value_name = "MODE", hide_possible_values = true)]
     #[arg(help_heading = "Certificate renewal")]
     pub renew_certs: Option<AutomationMode>,
 }

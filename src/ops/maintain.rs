@@ -92,7 +92,7 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
     summary.unknown = pods::unknown(context, pool, &drained);
     let until = request.until.strftime("%-d %b %H:%M UTC");
     summary.notes = vec![format!("until {until}: {}", request.reason)];
-    summary.cautions = vec![format!(
+    summary.effects = vec![format!(
         "{name} stays cordoned until you run `pooldeck server return {name}`"
     )];
     removal::warn_stalled_drains(summary, context, pool, &drained);

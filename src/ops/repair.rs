@@ -59,7 +59,7 @@ impl Operation for Repair {
         summary.cautions.push(format!("{name}: {cause}"));
         match remedy {
             NodeRemedy::Restart | NodeRemedy::RenewCertificate => {
-                summary.cautions.push("restarts containerd and the kubelet; containers keep running".to_owned());
+                summary.effects.push("restarts containerd and the kubelet; containers keep running".to_owned());
             }
             NodeRemedy::RestartNetwork | NodeRemedy::Register => summary.cautions.push(
                 "recreates its CNI and kube-proxy pods; other pods restart only if its pod CIDR has changed".to_owned(),

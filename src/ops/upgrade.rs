@@ -360,13 +360,16 @@ impl Upgrade {
             summary.cautions.extend(end_of_life);
         }
         if upgrades_control_plane(pool, targets) {
-            let removed_apis = if self.allow_removed_apis {
-                "does not check for removed APIs"
+            let check = if self.allow_removed_apis {
+                summary
+                    .cautions
+                    .push("the run does not check for removed APIs".to_owned());
+                ""
             } else {
-                "checks for removed APIs in use"
+                "checks for removed APIs in use, "
             };
-            summary.cautions.extend([
-                format!("the run first {removed_apis}, backs up the pool and pulls the images"),
+            summary.effects.extend([
+                format!("the run first {check}backs up the pool and pulls the images"),
                 "kubeadm also upgrades etcd, CoreDNS and kube-proxy, and renews the certificates; add-ons are not upgraded".to_owned(),
             ]);
         }

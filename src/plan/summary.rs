@@ -43,6 +43,9 @@ pub struct PlanSummary {
     pub cannot_shrink: Option<Diagnostic>,
     /// Advice to read before confirming. Unlike a warning, a new one does not invalidate the plan.
     pub cautions: Vec<String>,
+    /// What the run is meant to do, beyond its title, such as `installs metallb 0.15.2`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<String>,
     /// Background information, such as repositories and reservations.
     pub notes: Vec<String>,
     /// An alternative that changes fewer servers and falls up to 5% short.

@@ -64,12 +64,7 @@ impl FleetMap {
     /// Returns the zones in natural order, with `r2` before `r10`.
     pub fn sorted_zones(&self) -> Vec<(&String, &Vec<MapServer>)> {
         let mut zones: Vec<_> = self.zones.iter().collect();
-        zones.sort_by_cached_key(|&(name, _)| {
-            (
-                name.trim_end_matches(|it: char| it.is_ascii_digit()),
-                name.len(),
-            )
-        });
+        zones.sort_by(|a, b| crate::model::name::natural_cmp(a.0, b.0));
         zones
     }
 

@@ -76,6 +76,8 @@ pub struct PlanReview {
     pub risks: Vec<Finding>,
     /// Checks that passed on observed state, each of about 34 characters or less.
     pub checks: Vec<Finding>,
+    /// What the run is meant to do, beyond its title. These are not risks.
+    pub effects: Vec<String>,
     pub workloads: WorkloadTable,
     pub changes: Vec<Change>,
     /// CPU, then memory: requests in percent of allocatable, as `(before, after)`. A figure is
@@ -101,6 +103,7 @@ impl PlanReview {
         Self {
             risks: risks(plan),
             checks: checks(plan),
+            effects: sentences(&summary.effects),
             workloads: WorkloadTable::predicted(plan),
             changes: changes(plan, temporary),
             requested: requested(plan),
@@ -168,9 +171,14 @@ fn risks(plan: &Plan) -> Vec<Finding> {
     }
     degraded.extend_from_slice(&summary.cautions);
     let uncertain: u32 = pods.workloads().iter().map(|it| it.uncertain).sum();
+    let advice = if pods.workloads().iter().any(|it| it.depends_on_order) {
+        "; add a worker or scale workloads down first"
+    } else {
+        ""
+    };
     let uncertain = (uncertain > 0).then(|| {
         format!(
-            "{} may not reschedule",
+            "{} may not reschedule{advice}",
             format::count(uncertain as usize, "pod")
         )
     });

@@ -1,23 +1,25 @@
-//! Menu actions that issue and revoke limited kubeconfigs.
+//! Menu actions that save the admin kubeconfig, and issue and revoke limited ones.
 
 use std::path::PathBuf;
 
 use super::{
     Effect,
     actions::Action,
+    keymap::Command,
     screens::{
         dialog::{Dialog, Outcome},
         text_page::TextPage,
     },
+    widgets::{choice::Choice, field::Field},
 };
 use crate::model::{
     PoolName,
-    access::{AccessRequest, parse_subject},
+    access::{AccessRequest, AccessRole, parse_subject},
     automation::parse_duration,
 };
 
-pub fn actions(pool: &PoolName) -> [Action; 2] {
-    [issue(pool.clone()), revoke(pool.clone())]
+pub fn actions(pool: &PoolName) -> [Action; 3] {
+    [admin(pool), issue(pool.clone()), revoke(pool.clone())]
 }
 
 /// Shows the file, the real expiry and any warning, which a one-line notice would cut off.
@@ -26,6 +28,20 @@ pub fn issued(notes: String) -> TextPage {
         text.plain(&notes);
         vec![text.section("Kubeconfig issued")]
     })
+}
+
+fn admin(pool: &PoolName) -> Action {
+    let (name, title) = (pool.clone(), format!("Save the admin kubeconfig of {pool}"));
+    let text = "Writes a new file that gives full control of the cluster and cannot be revoked. For other people, issue a limited kubeconfig instead.";
+    let dialog = Dialog::new(title, text, move |_, values| {
+        Ok(Outcome::Apply(Effect::IssueKubeconfig(
+            name.clone(),
+            None,
+            values[0].into(),
+        )))
+    });
+    let file = Field::text("File", "").with_value(&format!("{pool}-admin.conf"));
+    Action::dialog(dialog.field(file.required(true))).key(Command::Kubeconfig)
 }
 
 fn issue(pool: PoolName) -> Action {
@@ -43,18 +59,27 @@ fn issue(pool: PoolName) -> Action {
             .preview()
             .map(|(label, value)| format!("{label}: {value}"));
         let preview = format!("{}\nNew file: {}", fields.join("\n"), file.display());
-        let effect = Effect::IssueKubeconfig(pool.clone(), request, file);
+        let effect = Effect::IssueKubeconfig(pool.clone(), Some(request), file);
         Ok(confirmation(title.clone(), &preview, effect))
     });
-    Action::dialog(
-        dialog
-            .field("User", "such as alice")
-            .field("Role", "view, edit or admin")
-            .field("Namespace", "all")
-            .field("TTL", "10m to 720h")
-            .value(format!("{:#}", AccessRequest::DEFAULT_TTL))
-            .field("File", "POOL-USER.conf in the current directory"),
-    )
+    let check = |user: &str, namespace: Option<&str>, ttl| {
+        AccessRequest::new(user, AccessRole::View, namespace, ttl)
+    };
+    let ttl = AccessRequest::DEFAULT_TTL;
+    let roles = Choice::one(<AccessRole as clap::ValueEnum>::value_variants());
+    let fields = [
+        Field::text("User", "such as alice")
+            .required(true)
+            .checked(move |it| check(it, None, ttl)),
+        Field::choice("Role", "", roles),
+        Field::text("Namespace", "all").checked(move |it| check("user", Some(it), ttl)),
+        Field::text("TTL", "10m to 720h")
+            .with_value(&format!("{ttl:#}"))
+            .required(true)
+            .checked(move |it| check("user", None, parse_duration(it)?)),
+        Field::text("File", "POOL-USER.conf in the current directory"),
+    ];
+    Action::dialog(fields.into_iter().fold(dialog, Dialog::field))
 }
 
 fn revoke(pool: PoolName) -> Action {
@@ -66,7 +91,7 @@ fn revoke(pool: PoolName) -> Action {
         let effect = Effect::RevokeAccess(pool.clone(), subject);
         Ok(confirmation(title.clone(), &preview, effect))
     });
-    Action::dialog(dialog.field("User or grant", "such as alice"))
+    Action::dialog(dialog.field(Field::text("User or grant", "such as alice").required(true)))
 }
 
 fn confirmation(title: String, preview: &str, effect: Effect) -> Outcome {

@@ -15,6 +15,8 @@ use super::{
         dialog::Dialog,
         enable::{self, EnableReview},
         picker::Picker,
+        pods::{PodScope, PodsPage},
+        pool,
         pool_usage::PoolUsagePage,
         review::Review,
         run::RunPage,
@@ -35,11 +37,42 @@ use crate::{
     },
 };
 
+/// A heading of the action menu. Groups appear in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+pub enum Group {
+    /// Responds to a run, an alert or a proposal.
+    Respond,
+    Size,
+    Software,
+    Access,
+    Inspect,
+    Maintain,
+    Power,
+    Settings,
+    Backups,
+    /// Acts on the node that is selected on a pool's page.
+    Node,
+    Delete,
+    Fleet,
+    Runs,
+}
+
+impl Group {
+    /// The length of the longest heading.
+    pub const WIDTH: u16 = 8;
+
+    /// Puts each of `actions` in this group.
+    fn of(self, actions: impl IntoIterator<Item = Action>) -> impl Iterator<Item = Action> {
+        actions.into_iter().map(move |it| it.group(self))
+    }
+}
+
 /// An entry of the action menu.
 pub struct Action {
     pub label: String,
     /// Opens the screen without the menu.
     pub shortcut: Option<Command>,
+    pub group: Option<Group>,
     pub screen: Box<dyn Screen>,
 }
 
@@ -48,6 +81,7 @@ impl Action {
         Self {
             label: label.into(),
             shortcut: None,
+            group: None,
             screen: Box::new(screen),
         }
     }
@@ -72,7 +106,14 @@ impl Action {
         Some(Self::command(ctx, label, "", command))
     }
 
-    fn key(self, shortcut: Command) -> Self {
+    pub fn group(self, group: Group) -> Self {
+        Self {
+            group: Some(group),
+            ..self
+        }
+    }
+
+    pub(super) fn key(self, shortcut: Command) -> Self {
         Self {
             shortcut: Some(shortcut),
             ..self
@@ -155,50 +196,53 @@ impl Target {
         status.pool(name).map(|row| row.name.clone())
     }
 
-    /// Returns the actions that are possible now, most common first.
+    /// Returns the actions that are possible now, by group.
     pub fn actions(&self, ctx: &Context) -> Vec<Action> {
         let mut actions = self.own_actions(ctx);
-        actions.push(forms::all_commands(ctx, self));
+        actions.push(forms::all_commands(ctx, self).group(Group::Fleet));
+        actions.sort_by_key(|it| it.group);
         actions
     }
 
     fn own_actions(&self, ctx: &Context) -> Vec<Action> {
         let status = &ctx.status;
-        let mut actions = automation::proposals(ctx, self);
+        let mut actions: Vec<_> = Group::Respond
+            .of(automation::proposals(ctx, self))
+            .collect();
         match self {
             Self::Fleet => (),
-            Self::Addon(pool, name) => return addons::actions(ctx, pool, name),
+            Self::Addon(pool, name) => {
+                return Group::Software
+                    .of(addons::actions(ctx, pool, name))
+                    .collect();
+            }
             Self::Pool(name, server) => {
                 actions.extend(for_pool(ctx, name));
-                actions.extend(
-                    server
-                        .iter()
-                        .flat_map(|it| for_servers(ctx, &[it.clone()].into(), Some(name))),
-                );
+                let of_server =
+                    |it: &ServerName| for_servers(ctx, &[it.clone()].into(), Some(name));
+                actions.extend(Group::Node.of(server.iter().flat_map(of_server)));
             }
             Self::Servers(servers) => {
                 actions.extend(for_servers(ctx, servers, self.pool(status).as_ref()));
             }
-            Self::Run(id, server) => actions.extend(
-                status
+            Self::Run(id, server) => {
+                let of_run = status
                     .run(*id)
-                    .into_iter()
-                    .flat_map(|run| for_run(ctx, run, server.as_ref())),
-            ),
+                    .map(|run| for_run(ctx, run, server.as_ref()));
+                actions.extend(Group::Respond.of(of_run.unwrap_or_default()));
+            }
             Self::Alert(id) => {
                 if let Some(alert) = status.alert(id) {
-                    actions.extend(acknowledgement(ctx, alert));
+                    let action = acknowledgement(ctx, alert).map(|it| it.key(Command::Acknowledge));
+                    actions.extend(Group::Respond.of(action));
                     actions.extend(Self::from(alert).own_actions(ctx));
                 }
             }
         }
-        let general = self
-            .pool(status)
-            .map(|name| resize(status, &name))
-            .into_iter();
-        for action in general
-            .chain([Action::new("New pool", Picker::create(Vec::new())).key(Command::NewPool)])
-        {
+        let new_pool = Action::new("New pool", Picker::create(Vec::new()));
+        let new_pool = new_pool.key(Command::NewPool).group(Group::Fleet);
+        let general = self.pool(status).map(|name| resize(status, &name));
+        for action in general.into_iter().chain([new_pool]) {
             if actions.iter().all(|it| it.shortcut != action.shortcut) {
                 actions.push(action);
             }
@@ -212,17 +256,16 @@ impl Target {
                 _ => Vec::new(),
             };
             let page = super::screens::what_if::WhatIfPage::new(failed);
-            actions.push(Action::new("What if a zone or server fails", page).key(Command::WhatIf));
+            actions.push(
+                Action::new("What if a zone or server fails", page)
+                    .key(Command::WhatIf)
+                    .group(Group::Inspect),
+            );
         }
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
-            actions.extend(forms::named(
-                ctx,
-                "Fleet settings".to_owned(),
-                "fleet set",
-                &[],
-                &[],
-            ));
-            actions.extend(super::tokens::actions(ctx));
+            let settings = forms::named(ctx, "Fleet settings".to_owned(), "fleet set", &[], &[]);
+            actions.extend(Group::Fleet.of(settings));
+            actions.extend(Group::Fleet.of(super::tokens::actions(ctx)));
         }
         actions.extend(super::vms::actions(ctx, self));
         actions
@@ -245,6 +288,7 @@ fn resize(status: &FleetStatus, name: &PoolName) -> Action {
         Picker::resize(status, name, Vec::new()),
     )
     .key(Command::Resize)
+    .group(Group::Size)
 }
 
 fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
@@ -253,18 +297,17 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         return Vec::new();
     };
     let mut actions = Vec::new();
-    actions.extend(
-        status
-            .open_run_of(name)
-            .map(|run| Action::new(format!("Follow run {}", run.id()), RunPage::new(run.id()))),
-    );
+    actions.extend(status.open_run_of(name).map(|run| {
+        Action::new(format!("Follow run {}", run.id()), RunPage::new(run.id()))
+            .group(Group::Respond)
+    }));
     actions.push(resize(status, name));
-    actions.push(Action::new(
-        format!("Add-ons of {name}"),
-        AddonsPage::new(name.clone()),
-    ));
     actions.extend(forms::for_pool(ctx, pool));
-    actions.push(super::upgrades::action(ctx, pool));
+    let addons = Action::new(format!("Add-ons of {name}"), AddonsPage::new(name.clone()));
+    actions.extend(Group::Software.of([
+        super::upgrades::action(ctx, pool),
+        addons.key(Command::Addons),
+    ]));
     actions.extend(pool.backups.as_ref().and_then(|backups| {
         let from = backups.target.destination.to_string();
         let fixed = [
@@ -274,22 +317,33 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         ];
         let label = format!("Test the latest backup of {name}");
         forms::named(ctx, label, "pool restore", &fixed, &["identity"])
+            .map(|it| it.group(Group::Backups))
     }));
     let (label, fixed) = (
         format!("Change control planes of {name}"),
         [("pool", name.to_string())],
     );
-    actions.extend(forms::named(
+    actions.extend(Group::Size.of(forms::named(
         ctx,
         label,
         "pool resize",
         &fixed,
         &["control_planes"],
-    ));
-    let usage = PoolUsagePage::new(name.clone());
-    actions.push(Action::new(format!("Show usage of {name}"), usage).key(Command::Usage));
-    actions.push(super::logs::action(name));
-    actions.extend(access::actions(name));
+    )));
+    let (details, usage) = (
+        pool::details_page(name.clone()),
+        PoolUsagePage::new(name.clone()),
+    );
+    actions.extend(Group::Inspect.of([
+        Action::new(format!("Show details and settings of {name}"), details).key(Command::Details),
+        Action::new(format!("Show usage of {name}"), usage).key(Command::Usage),
+        Action::new(
+            format!("Show pods of {name}"),
+            PodsPage::new(name.clone(), PodScope::All),
+        ),
+        super::logs::action(name),
+    ]));
+    actions.extend(Group::Access.of(access::actions(name)));
     let (verb, text) = if pool.protected {
         ("Unprotect", "")
     } else {
@@ -299,12 +353,15 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         )
     };
     let update = Box::new(PoolUpdate::protect(name.clone(), !pool.protected));
-    actions.push(Action::command(
-        ctx,
-        format!("{verb} {name}"),
-        text,
-        CommandKind::SetPool(update),
-    ));
+    actions.push(
+        Action::command(
+            ctx,
+            format!("{verb} {name}"),
+            text,
+            CommandKind::SetPool(update),
+        )
+        .group(Group::Settings),
+    );
     actions
 }
 
@@ -323,29 +380,82 @@ fn for_servers(
         return Vec::new();
     }
     let (subject, list) = (names(servers), servers.iter().cloned().collect::<Vec<_>>());
-    let mut actions = onboarding(ctx, &rows);
+    let mut actions: Vec<_> = Group::Respond.of(onboarding(ctx, &rows)).collect();
+    actions.extend(Group::Size.of(membership(status, &rows, pool)));
+    let mut upkeep = Vec::new();
+    if let [row] = rows[..] {
+        actions.extend(Group::Respond.of(adopt(ctx, row)));
+        upkeep.extend(maintenance(ctx, row));
+        upkeep.extend(automation::for_server(ctx, row));
+        upkeep.extend(repairs(ctx, row));
+        let all = [
+            PowerAction::Status,
+            PowerAction::On,
+            PowerAction::Cycle,
+            PowerAction::Off,
+        ];
+        actions.extend(Group::Power.of(all.into_iter().filter_map(|action| {
+            let server = row.name.clone();
+            Action::if_allowed(
+                ctx,
+                format!("Power {action} {server}"),
+                CommandKind::Power { server, action },
+            )
+        })));
+        actions.extend(Group::Inspect.of(pool.map(|pool| {
+            let pods = PodsPage::new(pool.clone(), PodScope::Node(row.name.to_string()));
+            Action::new(format!("Show pods on {subject}"), pods)
+        })));
+    }
     if let Some(pool) = pool {
-        if rows.iter().all(|row| row.role == Some(Role::Worker)) {
-            actions.push(Action::new(
-                format!("Remove {subject} from {pool}"),
-                Picker::resize(status, pool, list.clone()),
-            ));
-        }
         let names: Vec<_> = list.iter().map(ServerName::as_str).collect();
         let fixed = [("pool", pool.to_string()), ("servers", names.join(" "))];
-        actions.extend(forms::named(
+        upkeep.extend(forms::named(
             ctx,
             format!("Reboot {subject}"),
             "pool reboot",
             &fixed,
             &[],
         ));
-        if let [row] = rows[..]
-            && row.role == Some(Role::Worker)
-        {
+    }
+    if rows.iter().all(|row| row.is_spare()) {
+        let pools = status.pools.iter().map(|row| Some(row.name.clone()));
+        upkeep.extend(pools.chain([None]).map(|pool| {
+            let label = format!(
+                "Prewarm {subject} for {}",
+                pool.as_ref().map_or("a new pool", PoolName::as_str)
+            );
+            let servers = list.clone();
+            Action::new(label, Review::new(Prewarm { servers, pool }))
+        }));
+    }
+    actions.extend(Group::Maintain.of(upkeep));
+    actions.push(
+        Action::command(
+            ctx,
+            format!("Probe {subject} now"),
+            "Connects over SSH and reads the current state.",
+            CommandKind::Check(list),
+        )
+        .group(Group::Inspect),
+    );
+    actions
+}
+
+/// Returns the actions that remove or move workers of `pool`, or add spares to a pool.
+fn membership(status: &FleetStatus, rows: &[&ServerRow], pool: Option<&PoolName>) -> Vec<Action> {
+    let list: Vec<_> = rows.iter().map(|row| row.name.clone()).collect();
+    let (subject, mut actions) = (names(&list), Vec::new());
+    let resize =
+        |label, pool: &PoolName| Action::new(label, Picker::resize(status, pool, list.clone()));
+    if let Some(pool) = pool
+        && rows.iter().all(|row| row.role == Some(Role::Worker))
+    {
+        actions.push(resize(format!("Remove {subject} from {pool}"), pool).key(Command::Remove));
+        if let [server] = &list[..] {
             actions.extend(status.pools.iter().filter(|to| to.name != *pool).map(|to| {
                 let request = Move {
-                    server: row.name.clone(),
+                    server: server.clone(),
                     from: pool.clone(),
                     to: to.name.clone(),
                 };
@@ -357,61 +467,14 @@ fn for_servers(
         }
     }
     if rows.iter().all(|row| row.is_spare()) {
-        actions.push(
-            Action::new(
-                format!("New pool with {subject}"),
-                Picker::create(list.clone()),
-            )
-            .key(Command::NewPool),
+        let create = Action::new(
+            format!("New pool with {subject}"),
+            Picker::create(list.clone()),
         );
-        let add = |pool: &PoolName| {
-            Action::new(
-                format!("Add {subject} to {pool}"),
-                Picker::resize(status, pool, list.clone()),
-            )
-        };
-        actions.extend(status.pools.iter().map(|row| add(&row.name)));
-        let pools = status.pools.iter().map(|row| Some(row.name.clone()));
-        actions.extend(pools.chain([None]).map(|pool| {
-            let label = format!(
-                "Prewarm {subject} for {}",
-                pool.as_ref().map_or("a new pool", PoolName::as_str)
-            );
-            Action::new(
-                label,
-                Review::new(Prewarm {
-                    servers: list.clone(),
-                    pool,
-                }),
-            )
-        }));
+        actions.push(create.key(Command::NewPool));
+        let pools = status.pools.iter().map(|row| &row.name);
+        actions.extend(pools.map(|pool| resize(format!("Add {subject} to {pool}"), pool)));
     }
-    if let [row] = rows[..] {
-        actions.extend(adopt(ctx, row));
-        actions.extend(maintenance(ctx, row));
-        actions.extend(automation::for_server(ctx, row));
-        actions.extend(repairs(ctx, row));
-        let all = [
-            PowerAction::Status,
-            PowerAction::On,
-            PowerAction::Cycle,
-            PowerAction::Off,
-        ];
-        actions.extend(all.into_iter().filter_map(|action| {
-            let server = row.name.clone();
-            Action::if_allowed(
-                ctx,
-                format!("Power {action} {server}"),
-                CommandKind::Power { server, action },
-            )
-        }));
-    }
-    actions.push(Action::command(
-        ctx,
-        format!("Probe {subject} now"),
-        "Connects over SSH and reads the current state.",
-        CommandKind::Check(list),
-    ));
     actions
 }
 
@@ -486,7 +549,7 @@ fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
         return Vec::new();
     }
     if row.maintenance.is_none() {
-        return Vec::from_iter(window("Start"));
+        return Vec::from_iter(window("Start").map(|it| it.key(Command::Maintenance)));
     }
     let label = format!("End maintenance of {name}");
     let end = match row.pool.clone() {
@@ -504,7 +567,10 @@ fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
             CommandKind::UpdateMetadata(MetadataUpdate::EndMaintenance(name.clone())),
         ),
     };
-    [end].into_iter().chain(window("Extend")).collect()
+    [end.key(Command::Maintenance)]
+        .into_iter()
+        .chain(window("Extend"))
+        .collect()
 }
 
 fn repairs(ctx: &Context, row: &ServerRow) -> Vec<Action> {

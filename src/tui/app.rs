@@ -28,6 +28,17 @@ use crate::{
     store::command::{COMMAND_RESULT_TIMEOUT, CommandResult},
 };
 
+/// The keys of actions that only a selected pool has.
+const POOL_COMMANDS: [Command; 7] = [
+    Command::Usage,
+    Command::Details,
+    Command::Upgrade,
+    Command::Addons,
+    Command::Kubeconfig,
+    Command::AutoHeal,
+    Command::Backup,
+];
+
 /// The whole state of the dashboard.
 pub struct App {
     ctx: Context,
@@ -470,7 +481,10 @@ fn act_on(target: &Target, ctx: &mut Context, command: Command) {
             None if matches!(command, Command::Resize | Command::Kubectl) => {
                 ctx.warn("Select a pool or one of its servers first.");
             }
-            None if command == Command::Usage => ctx.warn("Select a pool first."),
+            None if POOL_COMMANDS.contains(&command) => ctx.warn("Select a pool first."),
+            None if command == Command::Maintenance => {
+                ctx.warn("Select one idle worker or spare first.");
+            }
             None if command == Command::Enable => {
                 ctx.warn("Select servers that are ready to enable on the Servers tab first.");
             }

@@ -92,14 +92,8 @@ fn tab_bar(ctx: &Context, active: usize, space: usize) -> Line<'static> {
                 line.push_span(theme.muted(format!(" {key} ")));
                 line.extend(labels.then(|| Span::raw(format!("{label} "))));
             }
-            if command == Command::Alerts
-                && let (count @ 1.., _) = ctx.status.alert_counts()
-            {
-                let worst = ctx.status.alerts[0].health.max(Health::Degraded);
-                line.push_span(Span::styled(
-                    format!("{}{count} ", worst.symbol()),
-                    theme.health(worst),
-                ));
+            if command == Command::Alerts {
+                line.extend(alert_counts(ctx));
             }
         }
         line
@@ -107,6 +101,27 @@ fn tab_bar(ctx: &Context, active: usize, space: usize) -> Line<'static> {
     Some(bar(true))
         .filter(|line| line.width() <= space)
         .unwrap_or_else(|| bar(false))
+}
+
+/// Counts the unacknowledged alerts: the critical ones, and then the others.
+fn alert_counts(ctx: &Context) -> impl Iterator<Item = Span<'static>> {
+    let open = ctx
+        .status
+        .alerts
+        .iter()
+        .filter(|it| it.acknowledged.is_none());
+    let critical = open.clone().filter(|it| it.health == Health::Down).count();
+    let counts = [
+        (Health::Down, critical),
+        (Health::Degraded, open.count() - critical),
+    ];
+    let shown = counts.into_iter().filter(|(_, count)| *count > 0);
+    shown.map(|(health, count)| {
+        Span::styled(
+            format!("{}{count} ", health.symbol()),
+            ctx.theme().health(health),
+        )
+    })
 }
 
 fn breadcrumb(ctx: &Context, tab: usize, path: &[String], space: usize) -> Line<'static> {

@@ -40,8 +40,8 @@ pub enum Effect {
     Mouse(bool),
     /// Runs k9s or a kubectl shell in the foreground.
     LaunchTool(PoolName),
-    /// Issues a kubeconfig into a new file.
-    IssueKubeconfig(PoolName, AccessRequest, PathBuf),
+    /// Writes a limited kubeconfig, or the admin's if there is no request, to a new file.
+    IssueKubeconfig(PoolName, Option<AccessRequest>, PathBuf),
     /// Revokes the grants of this user, or the grant with this ID.
     RevokeAccess(PoolName, String),
     Repaint,

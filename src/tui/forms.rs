@@ -1,18 +1,24 @@
 //! The forms that the command registry defines.
 
 use super::{
-    actions::{Action, Target},
+    actions::{Action, Group, Target},
     context::Context,
+    keymap::Command,
     screens::{
         dialog::{Dialog, Outcome},
         menu::Menu,
         review::Review,
     },
+    widgets::{
+        choice::Choice,
+        field::{self, FieldNames},
+    },
 };
 use crate::{
     commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, find, registry},
-    model::{Diagnostic, Pool},
-    status::format,
+    model::{Diagnostic, Pool, name::natural_cmp, note::parse_expiry},
+    plan::control_planes::CONTROL_PLANES,
+    status::{format, upgrades::AvailableUpgrades},
 };
 
 /// Returns the pool's entries of the action menu. A command has one for each section of its options.
@@ -30,13 +36,29 @@ pub fn for_pool(ctx: &Context, pool: &Pool) -> Vec<Action> {
             };
             if actions.iter().all(|it: &Action| it.label != label) {
                 let fixed = [("pool", name.to_string())];
-                actions.push(action(ctx, label, spec, &fixed, |it| {
-                    it.section == *section
-                }));
+                let (group, shortcut) = placement(spec, section.as_deref());
+                let action = action(ctx, label, spec, &fixed, |it| it.section == *section);
+                actions.push(Action {
+                    shortcut,
+                    ..action.group(group)
+                });
             }
         }
     }
     actions
+}
+
+/// Returns the menu group and the key of one section of a pool's command.
+fn placement(spec: &Spec, section: Option<&str>) -> (Group, Option<Command>) {
+    match (spec.path, section) {
+        ("pool upgrade", _) => (Group::Software, Some(Command::Upgrade)),
+        ("pool backup", _) => (Group::Backups, Some(Command::Backup)),
+        ("pool restore", _) | ("pool set", Some("Backups")) => (Group::Backups, None),
+        ("pool set", Some("Auto-heal")) => (Group::Settings, Some(Command::AutoHeal)),
+        ("pool destroy", _) => (Group::Delete, None),
+        (path, _) if path.starts_with("pool set") => (Group::Settings, None),
+        _ => (Group::Maintain, None),
+    }
 }
 
 /// Returns the form of the command at `path` with the fields in `shown`, or with all if that is
@@ -69,26 +91,28 @@ pub fn all_commands(ctx: &Context, target: &Target) -> Action {
         _ => Vec::new(),
     };
     let initial: Vec<_> = pool.into_iter().chain(subject).collect();
-    let forms = registry().iter().map(|spec| {
-        let names_new_pool = matches!(spec.path, "pool create" | "pool adopt");
-        let initial = initial
-            .iter()
-            .filter(|it| !names_new_pool || it.0 != "pool");
-        let initial: Vec<_> = initial.cloned().collect();
-        let dialog = form(
-            ctx,
-            spec.path.to_owned(),
-            spec,
-            &[],
-            spec.fields(),
-            &initial,
-        );
-        Action::dialog(dialog)
+    let menu = Menu::lazy("All commands", move |ctx| {
+        let forms = registry().iter().map(|spec| {
+            let initial = initial
+                .iter()
+                .filter(|it| !names_new_pool(spec) || it.0 != "pool");
+            let initial: Vec<_> = initial.cloned().collect();
+            Action::dialog(form(
+                ctx,
+                spec.path.to_owned(),
+                spec,
+                &[],
+                &spec.fields(),
+                &initial,
+            ))
+        });
+        forms.collect()
     });
-    Action::new(
-        "All commands",
-        Menu::new("All commands".into(), forms.collect()),
-    )
+    Action::new("All commands", menu)
+}
+
+fn names_new_pool(spec: &Spec) -> bool {
+    matches!(spec.path, "pool create" | "pool adopt")
 }
 
 fn action(
@@ -99,13 +123,14 @@ fn action(
     is_shown: impl Fn(&Field) -> bool,
 ) -> Action {
     let mut fields = spec.fields();
-    fields.retain(|it| is_shown(it) && fixed.iter().all(|(id, _)| it.id != *id));
+    // The menu has its own entry for listing upgrades.
+    fields.retain(|it| it.id != "list" && is_shown(it) && fixed.iter().all(|(id, _)| it.id != *id));
     if fields.is_empty()
         && let Ok(Intent::Run(request)) = resolve(ctx, spec, &fixed_values(fixed))
     {
         return Action::new(label, Review::new(request));
     }
-    Action::dialog(form(ctx, label, spec, fixed, fields, &[]))
+    Action::dialog(form(ctx, label, spec, fixed, &fields, &[]))
 }
 
 fn form(
@@ -113,20 +138,32 @@ fn form(
     title: String,
     spec: &'static Spec,
     fixed: &[(&str, String)],
-    fields: Vec<Field>,
+    fields: &[Field],
     initial: &[(&str, String)],
 ) -> Dialog {
     let value_of =
         |values: &[(&str, String)], id: &str| Some(values.iter().find(|it| it.0 == id)?.1.clone());
     let pool = value_of(fixed, "pool").and_then(|it| ctx.status.snapshot.fleet.pools.get(&*it));
-    let current = spec
+    let now = spec
         .current
         .zip(pool)
         .map(|(describe, pool)| format!("\nNow: {}.", describe(pool)));
-    let text = format!("{}.{}", spec.summary(), current.unwrap_or_default());
-    let (fixed, shown, next_title) = (fixed_values(fixed), fields.clone(), title.clone());
+    let text = format!("{}.{}", spec.summary(), now.unwrap_or_default());
+    let (fixed, shown, next_title) = (fixed_values(fixed), fields.to_vec(), title.clone());
+    let current = |field: &Field| current_choice(pool?, spec, &field.id);
+    let unchanged: Vec<_> = fields.iter().map(current).collect();
     let mut dialog = Dialog::new(title, &text, move |ctx, texts| {
-        let intent = read(fixed.clone(), &shown, texts).and_then(|it| resolve(ctx, spec, &it));
+        // Sending only the changes keeps a concurrent change of another setting.
+        let texts = texts.iter().zip(&unchanged);
+        let texts = texts.map(|(text, old)| {
+            if old.as_deref() == Some(*text) {
+                ""
+            } else {
+                *text
+            }
+        });
+        let intent =
+            read(fixed.clone(), shown.iter().zip(texts)).and_then(|it| resolve(ctx, spec, &it));
         Ok(match intent {
             Err(InvalidField { id, error }) => Outcome::Invalid(
                 shown.iter().position(|it| Some(&it.id) == id.as_ref()),
@@ -150,22 +187,108 @@ fn form(
         })
     });
     for field in fields {
-        let placeholder = match field.kind {
-            FieldKind::Flag => "no".to_owned(),
-            _ if field.required && field.choices.is_empty() => "required".to_owned(),
-            _ => field.default.unwrap_or_else(|| field.choices.join(", ")),
-        };
-        let hint = if field.kind == FieldKind::Flag {
-            " (yes or no)"
-        } else {
-            ""
-        };
-        dialog = dialog
-            .field(&label(&field.id), &placeholder)
-            .help(format!("{}{hint}", field.help))
-            .value(value_of(initial, &field.id).unwrap_or_default());
+        let value = current(field).or_else(|| value_of(initial, &field.id));
+        let has_value = current(field).is_some();
+        let mut input = input(ctx, field, options(ctx, spec, field, pool), has_value);
+        if (spec.path, field.id.as_str()) == ("pool upgrade", "version")
+            && input.as_choice().is_none()
+        {
+            input.help += ". No newer one is known; \"Available upgrades\" in the menu checks.";
+        }
+        dialog = dialog.field(input.with_value(&value.unwrap_or_default()));
     }
-    dialog
+    let names = fields.iter().flat_map(|field| {
+        let names = field.flag.iter().chain([&field.id]);
+        names.map(|name| (name, label(&field.id)))
+    });
+    dialog.naming(FieldNames::new(names))
+}
+
+/// Returns the pool's present value of a setting that is picked from a list.
+fn current_choice(pool: &Pool, spec: &Spec, id: &str) -> Option<String> {
+    Some(match (spec.path, id) {
+        ("pool set", "auto_heal") => pool.automation.auto_heal.to_string(),
+        ("pool set", "autoscale") => pool.automation.autoscale.to_string(),
+        ("pool set", "renew_certs") => pool.automation.renew_certs.to_string(),
+        ("pool set", "auto_patch") => pool.patching.auto_patch.to_string(),
+        ("pool set", "workload_gate") => pool.patching.workload_gate.to_string(),
+        _ => return None,
+    })
+}
+
+/// Returns the values that a field offers, or none if it takes text. `pool` is the form's subject.
+fn options(ctx: &Context, spec: &Spec, field: &Field, pool: Option<&Pool>) -> Vec<String> {
+    fn sorted(names: impl Iterator<Item = impl ToString>) -> Vec<String> {
+        let mut names: Vec<_> = names.map(|it| it.to_string()).collect();
+        names.sort_by(|a, b| natural_cmp(a, b));
+        names
+    }
+    let (status, snapshot) = (&ctx.status, &ctx.status.snapshot);
+    let versions = |component: &str| {
+        let all = pool.map(|it| AvailableUpgrades::new(snapshot, it).components);
+        let found = all.into_iter().flatten().find(|it| it.name == component);
+        let available = found.and_then(|it| it.available).unwrap_or_default();
+        available.into_iter().map(|it| it.version).collect()
+    };
+    match (spec.path, field.id.as_str()) {
+        // A restore can recreate a pool that the store does not have.
+        (path, "pool") if names_new_pool(spec) || path == "pool restore" => Vec::new(),
+        (_, "pool") | ("server move", "to") => sorted(snapshot.fleet.pools.keys()),
+        ("vm delete", "server") => sorted(snapshot.vms.keys()),
+        ("token revoke", "token") => sorted(snapshot.tokens.keys()),
+        ("pool upgrade", "version") => versions("Kubernetes"),
+        ("pool upgrade", "containerd") => versions("containerd"),
+        (_, "add" | "with")
+        | ("pool create" | "server prewarm", "servers" | "control_plane_servers") => {
+            sorted(status.spares().map(|it| &it.name))
+        }
+        (_, "server" | "servers" | "remove") => match pool {
+            Some(pool) => sorted(pool.members.keys()),
+            None => sorted(snapshot.fleet.servers.keys()),
+        },
+        (_, "control_plane_servers") => {
+            let members = pool.into_iter().flat_map(|it| it.members.keys());
+            let spares = status
+                .spares()
+                .map(|it| &it.name)
+                .filter(|_| pool.is_some());
+            sorted(members.chain(spares))
+        }
+        ("pool adopt", "from") => sorted(snapshot.fleet.servers.keys()),
+        (_, "control_planes") => sorted(CONTROL_PLANES.iter()),
+        (_, "addon" | "addons") => sorted(snapshot.fleet.addons.all().map(|it| &it.name)),
+        _ => field.choices.clone(),
+    }
+}
+
+/// Returns the form's field for an option of a command. Unless the option has a default or
+/// `has_value` is set, a list of `options` starts with "no value".
+fn input(ctx: &Context, field: &Field, options: Vec<String>, has_value: bool) -> field::Field {
+    let (label, default) = (label(&field.id), field.default.as_deref());
+    let empty = |optional| if field.required { "required" } else { optional };
+    let input = match field.kind {
+        FieldKind::Flag => field::Field::choice(&label, "", Choice::one(["no", "yes"])),
+        _ if options.is_empty() => field::Field::text(&label, default.unwrap_or(empty(""))),
+        FieldKind::List => field::Field::choice(&label, empty("not set"), Choice::many(options)),
+        FieldKind::Value => {
+            let none = (default.is_none() && !has_value).then(String::new);
+            let choice = Choice::one(none.into_iter().chain(options));
+            field::Field::choice(&label, empty("not set"), choice)
+                .with_value(default.unwrap_or_default())
+        }
+    };
+    let input = input.with_help(&field.help).required(field.required);
+    let (field, now, zone) = (field.clone(), ctx.now, ctx.settings.zone.clone());
+    input.checked(move |text| {
+        if field.id == "until" {
+            // The command reads a time only when it knows the time zone, after parsing.
+            parse_expiry(text, now, &zone)?;
+        }
+        words(&field, text)?
+            .into_iter()
+            .flatten()
+            .try_for_each(|it| field.check(&it))
+    })
 }
 
 fn fixed_values(fixed: &[(&str, String)]) -> Values {
@@ -176,29 +299,29 @@ fn fixed_values(fixed: &[(&str, String)]) -> Values {
         .collect()
 }
 
+/// Converts the text of a field to its values. Returns `None` if the field is not set.
+fn words(field: &Field, text: &str) -> Result<Option<Vec<String>>, Diagnostic> {
+    Ok(match (field.kind, text) {
+        (_, "") | (FieldKind::Flag, "no") => None,
+        (FieldKind::Flag, _) => Some(Vec::new()),
+        // An empty field means "unchanged", so an empty value needs a spelling.
+        (FieldKind::Value, "\"\"") => Some(vec![String::new()]),
+        (FieldKind::Value, _) => Some(vec![text.to_owned()]),
+        (FieldKind::List, _) => Some(shlex::split(text).ok_or_else(|| {
+            Diagnostic::invalid_input("unclosed quote", "quote each value that has spaces")
+        })?),
+    })
+}
+
 /// Adds the text of each filled field to `values`.
-fn read(mut values: Values, fields: &[Field], texts: &[&str]) -> Result<Values, InvalidField> {
-    for (field, &text) in fields.iter().zip(texts) {
-        let words = match (field.kind, text) {
-            (_, "") | (FieldKind::Flag, "n" | "no") => continue,
-            (FieldKind::Flag, "y" | "yes") => Vec::new(),
-            (FieldKind::Flag, _) => {
-                let error = Diagnostic::invalid_input("invalid answer", "type yes or no");
-                let id = Some(field.id.clone());
-                return Err(InvalidField { id, error });
-            }
-            // An empty field means "unchanged", so an empty value needs a spelling.
-            (FieldKind::Value, "\"\"") => vec![String::new()],
-            (FieldKind::Value, _) => vec![text.to_owned()],
-            (FieldKind::List, _) => shlex::split(text).ok_or_else(|| InvalidField {
-                id: Some(field.id.clone()),
-                error: Diagnostic::invalid_input(
-                    "unclosed quote",
-                    "quote each value that has spaces",
-                ),
-            })?,
-        };
-        values.insert(field.id.clone(), words);
+fn read<'a>(
+    mut values: Values,
+    texts: impl Iterator<Item = (&'a Field, &'a str)>,
+) -> Result<Values, InvalidField> {
+    for (field, text) in texts {
+        let id = Some(field.id.clone());
+        let words = words(field, text).map_err(|error| InvalidField { id, error })?;
+        values.extend(words.map(|it| (field.id.clone(), it)));
     }
     Ok(values)
 }
@@ -215,8 +338,11 @@ fn resolve(ctx: &Context, spec: &Spec, values: &Values) -> Result<Intent, Invali
 
 /// Converts `max_unavailable` to `Max unavailable`, and `pod_cidr` to `Pod CIDR`.
 fn label(id: &str) -> String {
+    if id == "auto_heal" || id == "auto_patch" {
+        return format::sentence(&id.replace('_', "-"));
+    }
     let words = id.split('_').map(|word| match word {
-        "cidr" | "cni" | "id" | "os" | "pdb" | "vip" | "vrrp" => word.to_uppercase(),
+        "cidr" | "cni" | "id" | "os" | "pdb" | "url" | "vip" | "vrrp" => word.to_uppercase(),
         "apis" => "APIs".to_owned(),
         _ => word.to_owned(),
     });

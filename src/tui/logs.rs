@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{actions::Action, screens::dialog::Dialog};
+use super::{actions::Action, screens::dialog::Dialog, widgets::field::Field};
 use crate::{
     model::{
         PoolName,
@@ -21,7 +21,8 @@ pub fn action(pool: &PoolName) -> Action {
         request.validate()?;
         Ok(CommandKind::CollectLogs(request).into())
     });
-    Action::dialog(dialog.field("Since", "such as 30m").value("1h".to_owned()))
+    let since = Field::text("Since", "such as 30m").with_value("1h");
+    Action::dialog(dialog.field(since.required(true).checked(parse_duration)))
 }
 
 /// Returns the notice for a saved archive.

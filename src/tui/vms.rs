@@ -1,7 +1,7 @@
 //! The menu actions that show, create and delete Proxmox VMs.
 
 use super::{
-    actions::{Action, Target},
+    actions::{Action, Group, Target},
     context::Context,
     forms,
     screens::text_page::TextPage,
@@ -18,6 +18,7 @@ pub fn actions(ctx: &Context, target: &Target) -> Vec<Action> {
             create
                 .into_iter()
                 .chain([Action::new("Show VMs", page())])
+                .map(|it| it.group(Group::Fleet))
                 .collect()
         }
         Target::Servers(names) if names.len() == 1 => {
@@ -28,7 +29,7 @@ pub fn actions(ctx: &Context, target: &Target) -> Vec<Action> {
                 };
                 Action::if_allowed(ctx, format!("Delete VM {name}"), CommandKind::Vm(command))
             });
-            deletions.collect()
+            deletions.map(|it| it.group(Group::Delete)).collect()
         }
         _ => Vec::new(),
     }

@@ -96,7 +96,7 @@ fn dashboard_offers_every_command_and_option() {
             .shows(spec.path);
         for field in spec.fields() {
             let label = field.id.replace('_', " ");
-            let text = ui.text_at(80, 24).to_lowercase();
+            let text = ui.text_at(80, 24).to_lowercase().replace('-', " ");
             assert!(text.contains(&format!("│ {label} ")), "{label}:\n{text}");
             ui.press("Tab");
         }

@@ -84,8 +84,8 @@ impl Operation for DisableAddons {
                 warn_about_local_data(summary, name);
             }
         }
-        let caution = "deletes the add-on's pods, but no PersistentVolume".to_owned();
-        summary.cautions.push(caution);
+        let effect = "deletes the add-on's pods, but no PersistentVolume";
+        summary.effects.push(effect.to_owned());
         // The only further disruption is that an add-on's users could not be listed.
         if summary.disruptions().len() > disruptions {
             draft.require_name(&self.pool, "workloads may depend on the add-on".to_owned());

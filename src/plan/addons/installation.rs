@@ -122,7 +122,7 @@ impl Installations {
                 Some(_) => format!("finishes a failed or cancelled change of {name} {version}"),
             };
             let settings = describe_settings(definition, old, new);
-            summary.cautions.push(match settings.join(", ") {
+            summary.effects.push(match settings.join(", ") {
                 settings if settings.is_empty() => change,
                 settings => format!("{change} with {settings}"),
             });
@@ -297,7 +297,7 @@ fn check_requirements(
         let name = installation.name();
         let hint = match context.fleet.addons.providers(requirement).next() {
             Some(provider) => format!(
-                "see the settings in `pooldeck addon show {name}`, or add {provider} to the command"
+                "see the settings in `pooldeck addon show {name}`, or enable {provider} too"
             ),
             None => "define such an add-on with `pooldeck addon add FILE`".to_owned(),
         };

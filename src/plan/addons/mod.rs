@@ -29,21 +29,6 @@ pub struct AddonSelection {
 }
 
 impl AddonSelection {
-    /// Parses a form field: names and settings separated by spaces. `none` omits the defaults.
-    pub fn from_field(text: &str) -> Result<Self, Diagnostic> {
-        let mut selection = Self::default();
-        for word in text.split_whitespace() {
-            match word {
-                // Error hints name these options.
-                "--set" | "--addon" => (),
-                "none" | "--no-default-addons" => selection.no_default_addons = true,
-                _ if word.contains('=') => selection.set.push(word.parse()?),
-                _ => selection.addons.push(word.parse()?),
-            }
-        }
-        Ok(selection)
-    }
-
     pub(crate) fn add_options(&self, command: CommandLine) -> CommandLine {
         let command = command.option("addon", &self.addons);
         add_settings(command, &self.set).flag("no-default-addons", self.no_default_addons)

@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     model::scheduling::{Workload, is_default},
-    plan::{format::list, scheduler::Prediction},
+    plan::{
+        format::list,
+        scheduler::{Prediction, Reason},
+    },
 };
 
 /// The prediction for the pods that a workload has on the drained nodes.
@@ -23,6 +26,9 @@ pub struct WorkloadImpact {
     pub unschedulable: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub uncertain: u32,
+    /// Whether some pods fit in one placement order but may not in another.
+    #[serde(skip_serializing_if = "is_default")]
+    pub depends_on_order: bool,
     /// Why pods are unschedulable or else uncertain.
     #[serde(skip_serializing_if = "is_default")]
     pub reason: Option<String>,
@@ -65,6 +71,7 @@ impl WorkloadImpact {
         if self.reason.is_none() || self.unschedulable == 0 && prediction.unschedulable > 0 {
             self.reason = prediction.reason.as_ref().map(ToString::to_string);
         }
+        self.depends_on_order |= prediction.reason == Some(Reason::PlacementOrder);
         self.unschedulable += prediction.unschedulable;
         self.uncertain += prediction.pods - prediction.rescheduled - prediction.unschedulable;
     }

@@ -65,9 +65,9 @@ mod tests {
 
     #[test]
     fn override_replaces_default_keys_unless_reserved() {
-        let map = parse_keys("confirm: W\nback: h").unwrap();
+        let map = parse_keys("confirm: V\nback: h").unwrap();
         let command = |name| map.command(Key::named(name).unwrap());
-        assert_eq!((command("W"), command("Y")), (Some(Command::Confirm), None));
+        assert_eq!((command("V"), command("Y")), (Some(Command::Confirm), None));
         assert_eq!([command("h"), command("esc")], [Some(Command::Back); 2]);
     }
 

@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn invalid_theme_does_not_affect_key_map() {
-        let files = [("theme.yaml", "ok: gren"), ("keys.yaml", "confirm: W")];
+        let files = [("theme.yaml", "ok: gren"), ("keys.yaml", "confirm: V")];
         let config = load(&files, None, &[]);
         assert_eq!(config.theme, Theme::PALETTE);
         assert_ne!(config.keys, KeyMap::default());

@@ -11,11 +11,11 @@ use std::{
 use crate::model::{Diagnostic, ErrorKind, PoolName, access::AccessRequest};
 
 /// Writes a kubeconfig to a new file with mode 0600, and returns a message for the operator.
-/// `command` is `pooldeck pool` without a subcommand.
+/// `command` is `pooldeck pool` without a subcommand. Without a request, the kubeconfig is the admin's.
 pub fn issue(
     command: &[OsString],
     pool: &PoolName,
-    request: &AccessRequest,
+    request: Option<&AccessRequest>,
     path: &Path,
 ) -> Result<String, Diagnostic> {
     let file = OpenOptions::new()
@@ -31,13 +31,8 @@ pub fn issue(
         .with_cause(error)
         .with_hint("go back and choose another file")
     })?;
-    let notes = run(
-        command,
-        "kubeconfig",
-        pool,
-        &request.arguments(),
-        file.into(),
-    );
+    let flags = request.map(AccessRequest::arguments).unwrap_or_default();
+    let notes = run(command, "kubeconfig", pool, &flags, file.into());
     let notes = notes.inspect_err(|_| drop(fs::remove_file(path)))?;
     Ok(format!("Wrote {}.\n{notes}", path.display()))
 }
@@ -97,7 +92,7 @@ mod tests {
         let (pool, request) = ("web".parse().unwrap(), request.unwrap());
         let issue = |script: &str, file: &str| {
             let command = ["sh", "-c", script].map(OsString::from);
-            issue(&command, &pool, &request, &dir.path().join(file))
+            issue(&command, &pool, Some(&request), &dir.path().join(file))
         };
         let message = issue("echo secret $0 $1 $2; echo issued >&2", "a").unwrap();
         assert!(message.ends_with("issued") && !message.contains("secret"));

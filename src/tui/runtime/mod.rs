@@ -366,7 +366,7 @@ impl EventLoop {
             }
             Effect::LaunchTool(pool) => self.launch_tool(pool)?,
             Effect::IssueKubeconfig(pool, request, file) => self.change_access(move |command| {
-                access::issue(command, &pool, &request, &file).map(Msg::Issued)
+                access::issue(command, &pool, request.as_ref(), &file).map(Msg::Issued)
             })?,
             Effect::RevokeAccess(pool, subject) => self.change_access(move |command| {
                 access::revoke(command, &pool, &subject).map(|done| Msg::Finished(Ok(done)))

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     model::usage::UsageScope,
-    status::{Alert, AlertTarget, format},
+    status::{Alert, AlertTarget, Health, format},
     store::metadata::AlertId,
     tui::{
         Subscription,
@@ -42,9 +42,13 @@ impl AlertList {
 
 impl Screen for AlertList {
     fn hints(&self, _: &Context) -> Vec<Hint> {
+        if self.table.selected().is_none() {
+            return vec![(Command::Filter, "filter")];
+        }
         vec![
             (Command::Open, "details"),
-            (Command::Actions, "acknowledge or act"),
+            (Command::Acknowledge, "acknowledge"),
+            (Command::Actions, "actions"),
             (Command::Filter, "filter"),
             (Command::Copy, "copy"),
         ]
@@ -74,7 +78,15 @@ impl Screen for AlertList {
             self.filter
                 .matches(&[it.id.as_str(), &it.message, it.severity().as_str()])
         });
+        let selected = self.table.selected().cloned();
         self.table.set_rows(alerts.map(|it| it.id.clone()));
+        if self.table.selected().is_none() {
+            self.table.on_command(Command::Top);
+        }
+        // The notice explains why the cursor moved. Every action names its alert before it applies.
+        if let Some(id) = selected.filter(|it| ctx.status.alert(it).is_none()) {
+            ctx.notify(Health::Ok, &format!("The alert {id} has cleared."));
+        }
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {

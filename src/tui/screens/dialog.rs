@@ -12,14 +12,16 @@ use crate::{
     commands::preview,
     model::Diagnostic,
     ops::Request,
-    status::Health,
+    status::{Health, format},
     store::command::CommandKind,
     tui::{
         Effect,
         context::Context,
         keymap::Command,
         widgets::{
-            PANEL_MARGIN, cells, input::TextInput, panel, popup, render_lines, render_panel,
+            PANEL_MARGIN, cells,
+            field::{Field, FieldNames},
+            panel, popup, render_lines, render_panel,
             text::Paragraphs,
         },
     },
@@ -31,7 +33,7 @@ pub enum Outcome {
     Review(Box<Request>),
     /// Opens another dialog, which previews the action.
     Confirm(Box<Dialog>),
-    /// Shows an error, and moves the focus to the field with this index.
+    /// Shows an error at the field with this index, or below all fields.
     Invalid(Option<usize>, Diagnostic),
 }
 
@@ -41,32 +43,27 @@ impl From<CommandKind> for Outcome {
     }
 }
 
-/// Validates the values of the fields.
+/// Receives the values of the fields once each of them is valid.
 type Complete = dyn Fn(&Context, &[&str]) -> Result<Outcome, Diagnostic>;
 type Describe = dyn Fn(&Context) -> String;
 
-struct Field {
-    label: String,
-    placeholder: String,
-    /// Shown while the field has the focus.
-    help: String,
-    input: TextInput,
-    /// Text that must be typed, not pasted, to confirm.
-    required: Option<String>,
-}
-
-/// Confirmed with Enter in its last field, or with the confirmation key if it has no fields.
+/// Submitted with Enter once its required fields are filled, or with the confirmation key if it has
+/// no fields.
 pub struct Dialog {
     pub title: String,
     text: String,
     describe: Option<Box<Describe>>,
     fields: Vec<Field>,
+    names: FieldNames,
+    /// Text that must be typed, not pasted, into the only field to confirm.
+    typed: Option<String>,
     focus: usize,
     /// The first visible line of the text, and how many lines fit if not all do.
     scroll: usize,
     page: Option<usize>,
     complete: Box<Complete>,
-    error: Option<Diagnostic>,
+    /// Each with the index of its field, if it has one.
+    errors: Vec<(Option<usize>, Diagnostic)>,
 }
 
 impl Dialog {
@@ -80,11 +77,13 @@ impl Dialog {
             text: text.to_owned(),
             describe: None,
             fields: Vec::new(),
+            names: FieldNames::default(),
+            typed: None,
             focus: 0,
             scroll: 0,
             page: None,
             complete: Box::new(complete),
-            error: None,
+            errors: Vec::new(),
         }
     }
 
@@ -109,7 +108,10 @@ impl Dialog {
             format!("{text}\n{}", lines.join("\n")).trim().to_owned()
         });
         match typed {
-            Some(name) => dialog.typed_confirmation(name),
+            Some(name) => Self {
+                typed: Some(name),
+                ..dialog.field(Field::text("", ""))
+            },
             None => dialog,
         }
     }
@@ -122,73 +124,86 @@ impl Dialog {
         }
     }
 
-    pub fn field(mut self, label: &str, placeholder: &str) -> Self {
-        self.fields.push(Field {
-            label: label.to_owned(),
-            placeholder: placeholder.to_owned(),
-            help: String::new(),
-            input: TextInput::default(),
-            required: None,
-        });
+    pub fn field(mut self, field: Field) -> Self {
+        self.fields.push(field);
         self
     }
 
-    /// Sets the initial text of the field that was added last.
-    pub fn value(mut self, text: String) -> Self {
-        if let Some(field) = self.fields.last_mut() {
-            field.input = TextInput::new(text);
+    /// Makes errors, help texts and the review name the fields instead of CLI flags.
+    pub fn naming(self, names: FieldNames) -> Self {
+        Self { names, ..self }
+    }
+
+    /// Returns the next field that must be filled before the dialog can be submitted.
+    fn next_missing(&self) -> Option<usize> {
+        (self.focus + 1..self.fields.len()).find(|index| self.fields[*index].is_missing())
+    }
+
+    /// Completes the dialog, or shows all errors and focuses the first field that has one.
+    fn submit(&mut self, ctx: &mut Context) {
+        let fields = self.fields.iter().enumerate();
+        let errors = fields.filter_map(|(index, field)| Some((Some(index), field.error()?)));
+        self.errors = errors.collect();
+        let values: Vec<_> = self.fields.iter().map(Field::value).collect();
+        if let Some(typed) = self.typed.as_ref().filter(|it| values.first() != Some(*it)) {
+            let hint = format!("type `{typed}` exactly");
+            self.errors
+                .push((None, Diagnostic::invalid_input("not confirmed", hint)));
         }
-        self
-    }
-
-    /// Sets the help text of the field that was added last.
-    pub fn help(mut self, text: String) -> Self {
-        if let Some(field) = self.fields.last_mut() {
-            field.help = text;
-        }
-        self
-    }
-
-    /// Adds a field in which `required` must be typed.
-    fn typed_confirmation(mut self, required: String) -> Self {
-        self.fields.push(Field {
-            label: String::new(),
-            placeholder: String::new(),
-            help: String::new(),
-            input: TextInput::default(),
-            required: Some(required),
-        });
-        self
-    }
-
-    fn submit(&mut self, ctx: &mut Context) -> Result<(), Diagnostic> {
-        for field in &self.fields {
-            if let Some(required) = field
-                .required
-                .as_ref()
-                .filter(|it| *it != field.input.value())
-            {
-                return Err(Diagnostic::invalid_input(
-                    "not confirmed",
-                    format!("type `{required}` exactly"),
-                ));
+        if self.errors.is_empty() {
+            let values: Vec<_> = values.iter().map(String::as_str).collect();
+            match (self.complete)(ctx, &values) {
+                Ok(Outcome::Apply(effect)) => ctx.confirm(effect),
+                Ok(Outcome::Review(request)) => {
+                    ctx.push(Review::new(*request).naming(self.names.clone()));
+                }
+                Ok(Outcome::Confirm(dialog)) => ctx.push(dialog.naming(self.names.clone())),
+                Ok(Outcome::Invalid(field, error)) => self.errors.push((field, error)),
+                Err(error) => self.errors.push((None, error)),
             }
         }
-        let values: Vec<&str> = self
+        self.focus = self.errors.iter().find_map(|it| it.0).unwrap_or(self.focus);
+    }
+
+    /// Adds the fields and their errors in at most `rows` lines, scrolled to the focus.
+    fn field_lines(&self, ctx: &Context, rows: usize, form: &mut Paragraphs) {
+        let theme = ctx.theme();
+        let label_width = self
             .fields
             .iter()
-            .map(|field| field.input.value().trim())
-            .collect();
-        match (self.complete)(ctx, &values)? {
-            Outcome::Apply(effect) => ctx.confirm(effect),
-            Outcome::Review(request) => ctx.push(Review::new(*request)),
-            Outcome::Confirm(dialog) => ctx.push(*dialog),
-            Outcome::Invalid(field, error) => {
-                self.focus = field.unwrap_or(self.focus);
-                return Err(error);
+            .map(|it| it.label.len() + 1)
+            .max()
+            .unwrap_or(0);
+        let mut text = Paragraphs::new(theme, form.width);
+        let mut focused = 0..0;
+        for (index, field) in self.fields.iter().enumerate() {
+            let start = text.lines.len();
+            text.line(field.line(theme, label_width, form.width.into(), index == self.focus));
+            for (_, error) in self.errors.iter().filter(|it| it.0 == Some(index)) {
+                let error = self.names.error(error);
+                let hint = error.hint.as_ref().map(|it| format!("; {it}"));
+                let message = error.summary() + &hint.unwrap_or_default();
+                text.hanging(Span::styled("  ✕ ", theme.down), &message, theme.down);
+            }
+            if index == self.focus {
+                focused = start..text.lines.len();
             }
         }
-        Ok(())
+        let is_cut = text.lines.len() > rows;
+        let first = focused.end.saturating_sub(rows).min(focused.start);
+        form.lines
+            .extend(text.lines.into_iter().skip(first).take(rows));
+        if is_cut {
+            let position = format!("field {} of {}", self.focus + 1, self.fields.len());
+            let errors = match self.errors.len() {
+                0 => String::new(),
+                count => format!(", {}", format::count(count, "error")),
+            };
+            form.line(vec![
+                theme.muted(position),
+                Span::styled(errors, theme.down),
+            ]);
+        }
     }
 }
 
@@ -198,14 +213,19 @@ impl Screen for Dialog {
     }
 
     fn hints(&self, _: &Context) -> Vec<Hint> {
-        let mut hints = match self.fields.len() {
-            0 => vec![(Command::Confirm, "confirm")],
-            1 => vec![(Command::Open, "submit")],
-            count if self.focus + 1 == count => {
-                vec![(Command::Open, "submit"), (Command::Next, "next field")]
-            }
-            _ => vec![(Command::Open, ""), (Command::Next, "next field")],
+        let mut hints = match (self.fields.len(), self.next_missing()) {
+            (0, _) => vec![(Command::Confirm, "confirm")],
+            (1, _) => vec![(Command::Open, "submit")],
+            (_, None) => vec![(Command::Open, "submit"), (Command::Next, "next field")],
+            (_, Some(_)) => vec![(Command::Open, ""), (Command::Next, "next field")],
         };
+        let choice = self.fields.get(self.focus).and_then(Field::as_choice);
+        hints.extend(choice.map(|it| {
+            (
+                Command::Mark,
+                if it.is_multiple() { "toggle" } else { "change" },
+            )
+        }));
         hints.extend(self.page.map(|_| (Command::PageDown, "scroll")));
         hints
     }
@@ -223,10 +243,13 @@ impl Screen for Dialog {
     }
 
     fn on_text(&mut self, _: &mut Context, event: &Event) -> bool {
+        let is_allowed = self.typed.is_none() || !matches!(event, Event::Paste(_));
         let field = self.fields.get_mut(self.focus);
-        field.is_some_and(|it| {
-            (it.required.is_none() || !matches!(event, Event::Paste(_))) && it.input.edit(event)
-        })
+        let edited = is_allowed && field.is_some_and(|it| it.edit(event));
+        if edited {
+            self.errors.retain(|it| it.0 != Some(self.focus));
+        }
+        edited
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
@@ -234,8 +257,10 @@ impl Screen for Dialog {
             (Command::Open, 0) => {
                 ctx.warn(&format!("Press {} to confirm.", ctx.key(Command::Confirm)));
             }
-            (Command::Open, count) if self.focus + 1 < count => self.focus += 1,
-            (Command::Open | Command::Confirm, _) => self.error = self.submit(ctx).err(),
+            (Command::Open | Command::Confirm, _) => match self.next_missing() {
+                Some(index) => self.focus = index,
+                None => self.submit(ctx),
+            },
             (Command::PageDown, _) => self.scroll += self.page.unwrap_or(0),
             (Command::PageUp, _) => {
                 self.scroll = self.scroll.saturating_sub(self.page.unwrap_or(0));
@@ -252,7 +277,7 @@ impl Screen for Dialog {
     }
 
     fn on_rejected(&mut self, _: &mut Context, error: Diagnostic) {
-        self.error = Some(error);
+        self.errors = vec![(None, error)];
     }
 
     fn view(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
@@ -260,34 +285,22 @@ impl Screen for Dialog {
         let width = area.width.min(72);
         let mut form = Paragraphs::new(theme, width - PANEL_MARGIN);
         form.line("");
-        let label_width = self
-            .fields
-            .iter()
-            .map(|it| it.label.len() + 1)
-            .max()
-            .unwrap_or(0);
-        // Leave room for the text, the help and an error. The fields scroll with the focus.
-        let visible = usize::from(area.height).saturating_sub(11).max(3);
-        let first = (self.focus + 1).saturating_sub(visible);
-        for (index, field) in self.fields.iter().enumerate().skip(first).take(visible) {
-            if let Some(required) = &field.required {
-                form.styled(&format!("Type `{required}` to confirm:"), theme.strong);
-            }
-            let mut line = Line::from(format!("{:label_width$}", field.label));
-            let space = usize::from(form.width).saturating_sub(label_width + 2);
-            line.extend(
-                field
-                    .input
-                    .line(theme, space, index == self.focus, &field.placeholder),
-            );
-            form.line(line);
+        if let Some(typed) = &self.typed {
+            form.styled(&format!("Type `{typed}` to confirm:"), theme.strong);
         }
-        if visible < self.fields.len() {
-            form.line(theme.muted(format!("field {} of {}", self.focus + 1, self.fields.len())));
-        }
-        if let Some(field) = self.fields.get(self.focus).filter(|it| !it.help.is_empty()) {
+        // Leave room for the text, the help and an error.
+        self.field_lines(
+            ctx,
+            usize::from(area.height).saturating_sub(11).max(3),
+            &mut form,
+        );
+        if self.fields.iter().any(|it| !it.help.is_empty()) {
+            // A constant height keeps the fields in place while the focus moves.
+            let end = form.lines.len() + 3;
             form.line("");
-            form.styled(&field.help, theme.muted("").style);
+            form.styled(&self.names.text(&self.fields[self.focus].help), theme.dim);
+            form.lines
+                .resize(end.max(form.lines.len()), Line::default());
         }
         if self.fields.is_empty() {
             form.line(vec![
@@ -296,11 +309,11 @@ impl Screen for Dialog {
                 " to confirm.".into(),
             ]);
         }
-        if let Some(error) = &self.error {
-            form.error(Health::Down, error);
+        for (_, error) in self.errors.iter().filter(|it| it.0.is_none()) {
+            form.error(Health::Down, &self.names.error(error));
         }
         let mut text = Paragraphs::new(theme, form.width);
-        text.plain(&ctx.hint(&self.text));
+        text.plain(&ctx.hint(&self.names.text(&self.text)));
         let rows = usize::from(area.height).saturating_sub(form.lines.len() + 2);
         self.page = (text.lines.len() > rows).then_some(rows.saturating_sub(1));
         self.scroll = self.scroll.min(text.lines.len().saturating_sub(rows));

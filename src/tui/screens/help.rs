@@ -9,12 +9,34 @@ pub const TITLE: &str = "Help";
 
 const COLUMN_WIDTH: u16 = 76;
 
-const TERMS: [(&str, &str); 7] = [
+const TERMS: [(&str, &str); 14] = [
     (
         "pool",
         "A Kubernetes cluster. Its figures count workers only.",
     ),
     ("spare", "An enabled, clean server that can join a pool."),
+    (
+        "disabled",
+        "Listed in the inventory, but pooldeck may not change it.",
+    ),
+    (
+        "ineligible",
+        "Failed a preflight check. Its page says which.",
+    ),
+    ("in use", "Runs other services, so it is not a spare."),
+    ("foreign", "Belongs to another fleet or Kubernetes cluster."),
+    (
+        "quarantined",
+        "Replaced after a failure. Unused until you return it.",
+    ),
+    (
+        "drained",
+        "In maintenance: cordoned, with its pods evicted.",
+    ),
+    (
+        "zone",
+        "A failure domain from the inventory, such as a rack.",
+    ),
     ("run", "A confirmed change. It continues after you quit."),
     (
         "captain",
@@ -22,7 +44,7 @@ const TERMS: [(&str, &str); 7] = [
     ),
     (
         "used",
-        "Measured on the servers, as a share of hardware capacity.",
+        "Measured on whole servers. The usage page counts only pods.",
     ),
     (
         "requested",

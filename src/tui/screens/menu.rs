@@ -1,8 +1,10 @@
-//! The action menu, and the search for pools, servers and runs.
+//! The action menu, and the search for pools, servers, runs and their actions.
+
+use std::collections::BTreeSet;
 
 use ratatui::{
     buffer::Buffer,
-    layout::Rect,
+    layout::{Margin, Rect},
     text::{Line, Span},
 };
 
@@ -13,26 +15,46 @@ use super::{
     runs,
     server::ServerPage,
 };
-use crate::tui::{
-    actions::{Action, Target},
-    context::Context,
-    keymap::Command,
-    widgets::{
-        cells,
-        input::Filter,
-        panel, popup,
-        table::{Column, KeyedTable},
+use crate::{
+    model::{ServerName, name::natural_cmp},
+    status::FleetStatus,
+    tui::{
+        actions::{Action, Group, Target},
+        context::Context,
+        keymap::Command,
+        widgets::{
+            caption, cells,
+            input::Filter,
+            panel, popup, render_lines,
+            table::{Column, KeyedTable},
+        },
     },
 };
 
-/// A list of screens to open. It does not change while it is open; the screens check the current
-/// state themselves.
+/// A word of a search adds the actions of the servers that it matches, if there are at most this many.
+const MAX_NAMED_SERVERS: usize = 10;
+
+type Load = dyn FnOnce(&Context) -> Vec<Action>;
+
+/// A list of screens to open. It does not follow the fleet while it is open; the screens check the
+/// current state themselves.
 pub struct Menu {
     title: Line<'static>,
     items: Vec<Action>,
+    /// Creates the items when the menu is first shown.
+    load: Option<Box<Load>>,
+    search: Option<Search>,
     /// Indexes into `items`.
     table: KeyedTable<usize>,
     filter: Filter,
+}
+
+/// Tracks the actions that a query has added. Building those of every server would take too long.
+struct Search {
+    /// The number of items that do not depend on the query. They come first.
+    fixed: usize,
+    query: String,
+    has_pool_actions: bool,
 }
 
 impl Menu {
@@ -40,8 +62,18 @@ impl Menu {
         Self {
             title,
             items,
+            load: None,
+            search: None,
             table: KeyedTable::default(),
             filter: Filter::default(),
+        }
+    }
+
+    /// Returns a menu whose items are created only if it is opened.
+    pub fn lazy(title: &'static str, load: impl FnOnce(&Context) -> Vec<Action> + 'static) -> Self {
+        Self {
+            load: Some(Box::new(load)),
+            ..Self::new(title.into(), Vec::new())
         }
     }
 
@@ -63,27 +95,106 @@ impl Menu {
                 ServerPage::new(it.name.clone()),
             )
         });
-        let runs = status.snapshot.runs.values().rev();
-        let runs = runs.map(|it| {
-            Action::new(
-                format!("Run {}: {}", it.id(), runs::title(it)),
-                RunPage::new(it.id()),
-            )
-        });
+        let mut items: Vec<_> = pools.chain(servers).collect();
+        items.sort_by(|a, b| natural_cmp(&a.label, &b.label));
+        items.extend(target.actions(ctx));
+        items.extend(status.snapshot.runs.values().rev().map(|it| {
+            let label = format!("Run {}: {}", it.id(), runs::title(it));
+            Action::new(label, RunPage::new(it.id())).group(Group::Runs)
+        }));
         Self {
-            title: "Find".into(),
-            items: pools
-                .chain(servers)
-                .chain(target.actions(ctx))
-                .chain(runs)
-                .collect(),
-            table: KeyedTable::default(),
+            search: Some(Search {
+                fixed: items.len(),
+                query: String::new(),
+                has_pool_actions: false,
+            }),
             filter: Filter {
                 editing: true,
                 ..Filter::default()
             },
+            ..Self::new("Find".into(), items)
         }
     }
+
+    /// Adds the actions of all pools, and those of the servers that the query names.
+    fn extend_search(&mut self, ctx: &Context) {
+        let query = self.filter.input.value();
+        let Some(search) = self.search.as_mut().filter(|it| it.query != query) else {
+            return;
+        };
+        query.clone_into(&mut search.query);
+        self.items.truncate(search.fixed);
+        if !search.has_pool_actions {
+            let pools = ctx.status.pools.iter();
+            let targets = pools.map(|it| Target::Pool(it.name.clone(), None));
+            add_actions(ctx, &mut self.items, targets.chain([Target::Fleet]));
+            (search.fixed, search.has_pool_actions) = (self.items.len(), true);
+        }
+        let servers = named_servers(&ctx.status, &query.to_lowercase());
+        add_actions(
+            ctx,
+            &mut self.items,
+            servers.into_iter().map(Target::server),
+        );
+    }
+
+    /// Returns the group of the item in a row, if the menu shows groups.
+    fn group(&self, row: usize) -> Option<Group> {
+        let item = self.items.get(*self.table.keys().get(row)?)?;
+        item.group.filter(|_| self.search.is_none())
+    }
+
+    /// Returns the items that start a group.
+    fn group_starts(&self) -> Vec<usize> {
+        let rows = self.table.keys().iter().enumerate();
+        let starts = rows.filter(|(row, _)| {
+            self.group(*row) != row.checked_sub(1).and_then(|above| self.group(above))
+        });
+        starts.map(|(_, item)| *item).collect()
+    }
+}
+
+/// Orders the results of a search. Runs come last, and before them the items that match only in the
+/// middle of a word, as `lab` does in "Available".
+fn rank(item: &Action, query: &str) -> (bool, bool) {
+    let label = item.label.to_lowercase();
+    let starts_word = |word| {
+        label
+            .split([' ', '-'])
+            .chain(label.split(' '))
+            .any(|it| it.starts_with(word))
+    };
+    (
+        item.group == Some(Group::Runs),
+        !query.split_whitespace().all(starts_word),
+    )
+}
+
+/// Appends the actions of `targets` that `items` lacks. They get no key, because a key acts on the
+/// selection.
+fn add_actions(ctx: &Context, items: &mut Vec<Action>, targets: impl Iterator<Item = Target>) {
+    let actions = items.iter().filter(|it| it.group.is_some());
+    let mut labels: BTreeSet<_> = actions.map(|it| it.label.clone()).collect();
+    let actions = targets.flat_map(|it| it.actions(ctx));
+    let new = actions.filter(|it| labels.insert(it.label.clone()));
+    items.extend(new.map(|it| Action {
+        shortcut: None,
+        ..it
+    }));
+}
+
+/// Returns the servers whose name is a word of `query`, or one of a few that contain such a word.
+fn named_servers<'a>(status: &'a FleetStatus, query: &str) -> BTreeSet<&'a ServerName> {
+    let mut named = BTreeSet::new();
+    for word in query.split_whitespace() {
+        let names = status.servers.iter().map(|it| &it.name);
+        let mut matching: Vec<_> = names.filter(|it| it.as_str().contains(word)).collect();
+        if matching.len() > MAX_NAMED_SERVERS || word.len() < 2 {
+            matching.retain(|it| it.as_str() == word);
+        }
+        named.extend(matching);
+    }
+    named
 }
 
 impl Screen for Menu {
@@ -97,6 +208,7 @@ impl Screen for Menu {
             (Command::Down, "move"),
             (Command::Open, "open"),
         ];
+        hints.extend(self.group(0).map(|_| (Command::Next, "next group")));
         hints.extend((!self.filter.editing).then_some((Command::Filter, "filter")));
         hints
     }
@@ -105,15 +217,37 @@ impl Screen for Menu {
         Some(&mut self.filter)
     }
 
-    fn refresh(&mut self, _: &mut Context) {
-        self.table.set_rows(
-            (0..self.items.len()).filter(|index| self.filter.matches(&[&self.items[*index].label])),
-        );
+    fn refresh(&mut self, ctx: &mut Context) {
+        if let Some(load) = self.load.take() {
+            self.items = load(ctx);
+        }
+        self.extend_search(ctx);
+        let mut rows: Vec<_> = (0..self.items.len())
+            .filter(|index| self.filter.matches(&[&self.items[*index].label]))
+            .collect();
+        if self.search.is_some() {
+            let query = self.filter.input.value().to_lowercase();
+            rows.sort_by_cached_key(|index| rank(&self.items[*index], &query));
+        }
+        self.table.set_rows(rows);
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        let selected = self.table.selected().copied();
         let chosen = match command {
-            Command::Open => self.table.selected().copied(),
+            Command::Open => selected,
+            Command::Next | Command::Previous => {
+                let starts = self.group_starts();
+                let start = if command == Command::Next {
+                    (starts.iter().find(|it| Some(**it) > selected)).or(starts.first())
+                } else {
+                    (starts.iter().rfind(|it| Some(**it) < selected)).or(starts.last())
+                };
+                if let Some(start) = start {
+                    self.table.select_at_top(start);
+                }
+                return true;
+            }
             _ => self
                 .items
                 .iter()
@@ -132,38 +266,37 @@ impl Screen for Menu {
         let mut title = self.title.clone();
         if self.filter.editing {
             title.push_span(" ");
-            title.extend(self.filter.input.line(theme, 20, true, ""));
+            title.extend(self.filter.input.line(theme, 24, true, ""));
         }
-        let longest = self
-            .items
-            .iter()
-            .map(|item| item.label.len())
-            .max()
-            .unwrap_or(0);
-        let area = popup(
-            area,
-            cells(longest + 9).max(52),
-            cells(self.items.len()).min(16) + 2,
-            buf,
-        );
+        let mut block = panel(theme, title).border_style(theme.accent);
+        self.table.gutter = self.group(0).map_or(0, |_| Group::WIDTH + 2);
+        let (width, rows) = if self.search.is_some() {
+            let help = "Type an action and a pool or server: upgrade web";
+            block = block.title_bottom(caption(theme.muted(help)));
+            (68, 16)
+        } else {
+            let longest = self.items.iter().map(|item| item.label.len()).max();
+            let width = cells(longest.unwrap_or(0) + 9) + self.table.gutter;
+            (width.max(52), cells(self.items.len()))
+        };
+        let area = popup(area, width, rows + 2, buf);
         let columns = [Column::text("", 20).grow(200), Column::number("", 3)];
-        self.table.render(
-            theme,
-            panel(theme, title).border_style(theme.accent),
-            &columns,
-            area,
-            buf,
-            |index, _| {
+        self.table
+            .render(theme, block, &columns, area, buf, |index, _| {
                 let item = self.items.get(*index)?;
-                let key = item
-                    .shortcut
-                    .map(|command| ctx.key(command))
-                    .unwrap_or_default();
+                let key = item.shortcut.map(|command| ctx.key(command));
                 Some(vec![
                     item.label.clone().into(),
-                    Span::styled(key, theme.accent).into(),
+                    Span::styled(key.unwrap_or_default(), theme.accent).into(),
                 ])
-            },
-        );
+            });
+        let mut above = None;
+        let headings = self.table.visible_rows().map(|row| {
+            let group = self.group(row);
+            let is_new = std::mem::replace(&mut above, group) != group;
+            let name = group.filter(|_| is_new).map(|it| it.to_string());
+            Line::from(theme.bold(name.unwrap_or_default()))
+        });
+        render_lines(headings, area.inner(Margin::new(2, 1)), buf);
     }
 }

@@ -1,5 +1,6 @@
 //! The dashboard's screens. Each module holds one screen's state, update and view.
 
+mod addon_picker;
 pub mod addons;
 pub mod alerts;
 pub mod dialog;
@@ -9,6 +10,7 @@ pub mod history;
 pub mod menu;
 pub mod overview;
 pub mod picker;
+pub mod pods;
 pub mod pool;
 pub mod pool_usage;
 pub mod review;

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     model::{
         PoolName, ServerName,
+        name::natural_cmp,
         usage::{Ratio, Resource, UsageScope},
     },
     status::{
@@ -58,18 +59,25 @@ pub struct Overview {
 
 impl Screen for Overview {
     fn hints(&self, ctx: &Context) -> Vec<Hint> {
+        let actions = (Command::Actions, "actions");
         let mut hints = match self.selected() {
-            Some(_) => vec![(Command::Open, "details"), (Command::Resize, "resize")],
-            None => vec![(Command::Open, "servers")],
+            Some(_) => vec![
+                (Command::Open, "open"),
+                (Command::Resize, "resize"),
+                (Command::Usage, "usage"),
+                (Command::NewPool, "new"),
+                actions,
+            ],
+            None => vec![
+                (Command::Open, "servers"),
+                (Command::NewPool, "new pool"),
+                actions,
+            ],
         };
-        hints.extend([
-            (Command::NewPool, "new pool"),
-            (Command::Actions, "actions"),
-        ]);
         if !ctx.status.pools.is_empty() {
             hints.extend([
-                (Command::Filter, "filter"),
                 (Command::Find, "find"),
+                (Command::Filter, "filter"),
                 (Command::Range, "time range"),
             ]);
         }
@@ -107,9 +115,11 @@ impl Screen for Overview {
             self.filter
                 .matches(&[row.name.as_str(), &pool::state_label(row)])
         });
+        let mut pools: Vec<_> = pools.map(|row| row.name.clone()).collect();
+        pools.sort_by(|a, b| natural_cmp(a.as_str(), b.as_str()));
         let fleet = (!status.pools.is_empty()).then_some(None);
         self.pools
-            .set_rows(pools.map(|row| Some(row.name.clone())).chain(fleet));
+            .set_rows(pools.into_iter().map(Some).chain(fleet));
         self.map = FleetMap::new(status);
 
         let enabled = status
@@ -210,8 +220,7 @@ impl Screen for Overview {
                 [runs, alerts, finished_run_lines(ctx, area)].concat()
             });
         }
-        let title = format!("Fleet: {}", format::count(ctx.status.enabled, "server"));
-        let inner = render_panel(panel(theme, title), left, buf);
+        let inner = render_panel(panel(theme, fleet_title(ctx)), left, buf);
         FleetMapView::new(theme, &self.map).render(inner, buf);
     }
 }
@@ -262,12 +271,12 @@ impl Overview {
                 let mut line: Vec<Line> = match row {
                     Some(row) => vec![
                         pool::name_with_env(ctx, &row.name),
-                        theme.badge(row.health, &pool::state_label(row)).into(),
+                        pool::badge(ctx, row).into(),
                         pool::ready_nodes(row).into(),
                     ],
                     None => vec![
                         theme.muted("Fleet").into(),
-                        theme.muted("all servers").into(),
+                        theme.muted("all enabled").into(),
                         theme.muted(status.enabled.to_string()).into(),
                     ],
                 };
@@ -319,6 +328,16 @@ impl Overview {
                 ])
             },
         );
+    }
+}
+
+/// Counts the enabled servers, which the map shows, and the others, which the Servers tab also lists.
+fn fleet_title(ctx: &Context) -> String {
+    let (enabled, all) = (ctx.status.enabled, ctx.status.servers.len());
+    if enabled < all {
+        format!("Fleet: {enabled} of {all} enabled")
+    } else {
+        format!("Fleet: {}", format::count(all, "server"))
     }
 }
 

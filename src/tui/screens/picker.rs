@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crossterm::event::Event;
+use crossterm::event::{Event, KeyCode};
 use ratatui::{
     buffer::Buffer,
     layout::{Constraint, Layout, Rect},
@@ -13,34 +13,39 @@ use ratatui::{
 };
 
 use super::{
-    Hint, Screen, ScreenKind, or_dash, pool,
+    Hint, Screen, ScreenKind,
+    addon_picker::AddonPicker,
+    or_dash, pool,
     review::{Review, change_line},
     servers,
     usage::requested_percent,
 };
 use crate::{
     model::{
-        Bytes, Capacity, Cni, Diagnostic, Pool, PoolName, Role, ServerName, SizeChange,
+        Bytes, Capacity, Cni, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName, SizeChange,
         labels::PoolScheduling,
         usage::{Resource, UsageScope},
     },
     ops::{Create, Plan, Request, Resize},
     plan::{
-        self, MemberChange, addons::AddonSelection, control_planes::CONTROL_PLANES,
-        endpoint::EndpointRequest, pods::risk::removal_risks,
+        MemberChange, control_planes::CONTROL_PLANES, endpoint::EndpointRequest,
+        pods::risk::removal_risks,
     },
     status::{
         FleetStatus, Health, ServerRow, format,
         review::{Change, PlanReview},
     },
     tui::{
-        Msg, Subscription,
+        Msg, Subscription, Theme,
         actions::names,
         context::Context,
         keymap::Command,
         planning::{PlanResult, Planning},
         widgets::{
-            caption, gauge,
+            caption,
+            choice::Choice,
+            field::FieldNames,
+            gauge,
             input::{Filter, TextInput, typed_char},
             panel, render_lines, render_panel,
             table::{Column, KeyedTable},
@@ -71,11 +76,37 @@ enum Focus {
     Servers,
 }
 
+impl Focus {
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Name => "Name",
+            Self::Cores => "Cores",
+            Self::Memory => "Memory",
+            Self::Gpus => "GPUs",
+            Self::ControlPlanes => "Control planes",
+            Self::Endpoint => "Endpoint",
+            Self::Cni => "CNI",
+            Self::Addons => "Add-ons",
+            Self::Selector => "Selector",
+            Self::RunsWorkloads => "Pods on control planes",
+            Self::Servers => "Servers",
+        }
+    }
+
+    const fn is_choice(self) -> bool {
+        matches!(self, Self::ControlPlanes | Self::Cni | Self::RunsWorkloads)
+    }
+}
+
+/// The invalid fields, in the order of the form.
+type Errors = Vec<(Focus, Diagnostic)>;
+
 #[derive(Default)]
 pub struct Picker {
     /// `None` for a new pool.
     pool: Option<PoolName>,
     name: TextInput,
+    /// A total, or a change such as `+32`. So are the next two.
     cores: TextInput,
     /// In GiB.
     memory: TextInput,
@@ -84,8 +115,7 @@ pub struct Picker {
     /// A virtual IP, or `HOST:PORT` of a load balancer.
     endpoint: TextInput,
     cni: Cni,
-    /// Names and settings, separated by spaces.
-    addons: TextInput,
+    addons: AddonPicker,
     /// The label selector for workers.
     selector: TextInput,
     schedule_on_control_planes: bool,
@@ -95,8 +125,16 @@ pub struct Picker {
     workers: BTreeSet<ServerName>,
     /// Workers to remove and spares to add, in the order of selection.
     changes: Vec<ServerName>,
+    /// The servers that are listed first, because they were not picked from the list.
+    pinned: BTreeSet<ServerName>,
+    /// If the last key was `+` or `-`: the field that it was pressed in, and the sign. A digit then
+    /// turns it into the start of a relative size.
+    sign: Option<(Focus, char)>,
     accept_less: bool,
     focus: Focus,
+    errors: Errors,
+    /// Whether a review was requested. Until then, a missing name is not an error.
+    submitted: bool,
     table: KeyedTable<ServerName>,
     filter: Filter,
     planning: Planning,
@@ -125,7 +163,20 @@ impl Screen for Picker {
                     (Command::Down, "pick servers"),
                 ];
             }
-            Focus::Endpoint | Focus::Addons | Focus::Selector => {
+            Focus::Addons => {
+                hints.extend(self.addons.hints());
+                hints.push((Command::Next, "next field"));
+                return hints;
+            }
+            focus if focus.is_choice() => {
+                hints.extend([
+                    (Command::Mark, "change"),
+                    (Command::Next, "next field"),
+                    (Command::Down, "pick servers"),
+                ]);
+                return hints;
+            }
+            Focus::Endpoint | Focus::Selector => {
                 hints.extend([
                     (Command::Next, "next field"),
                     (Command::Down, "pick servers"),
@@ -142,13 +193,7 @@ impl Screen for Picker {
             }
             _ => hints.push((Command::Down, "pick servers")),
         }
-        let step = match self.focus {
-            Focus::ControlPlanes => "1, 3 or 5",
-            Focus::Cni => "next CNI",
-            Focus::RunsWorkloads => "yes or no",
-            _ => "one server",
-        };
-        hints.extend([(Command::Add, ""), (Command::Remove, step)]);
+        hints.extend([(Command::Add, ""), (Command::Remove, "one server")]);
         hints.extend((self.focus == Focus::Servers).then_some((Command::BestFit, "best fit")));
         hints.extend([(Command::Next, "next field"), (Command::Filter, "filter")]);
         hints
@@ -171,6 +216,9 @@ impl Screen for Picker {
                 "The workers of {name} have changed, so the selection was reset."
             ));
         }
+        if self.pool.is_none() && self.addons.is_empty() {
+            self.addons = AddonPicker::new(&ctx.status, spare_subnet(&ctx.status).as_deref());
+        }
         let is_gone = |name: &ServerName| {
             !self.workers.contains(name)
                 && !ctx.status.server(name).is_some_and(ServerRow::is_spare)
@@ -180,24 +228,24 @@ impl Screen for Picker {
         if !gone.is_empty() {
             ctx.warn(&format!("No longer available: {}", names(&gone)));
         }
-        let listed = ctx
-            .status
-            .servers
-            .iter()
-            .filter(|row| row.is_free() || self.workers.contains(&row.name));
-        let mut rows: Vec<_> = listed
-            .filter(|row| servers::matches(&self.filter, row))
-            .collect();
-        rows.sort_by_key(|row| (row.pool.is_none(), !row.is_spare()));
-        self.table
-            .set_rows(rows.into_iter().map(|row| row.name.clone()));
+        self.list_servers(ctx);
         self.plan(ctx);
     }
 
     fn on_text(&mut self, ctx: &mut Context, event: &Event) -> bool {
         let digit = typed_char(event).and_then(|it| u8::try_from(it.to_digit(10)?).ok());
+        if let (Some((focus, sign)), Some(_)) = (self.sign.take(), digit) {
+            self.focus = if matches!(focus, Focus::Memory | Focus::Gpus) {
+                focus
+            } else {
+                Focus::Cores
+            };
+            self.changes.clear();
+            if let Some(input) = self.size_input() {
+                *input = TextInput::new(sign);
+            }
+        }
         if self.focus == Focus::Servers && digit.is_some() {
-            // After `+` or `-`, the user probably means a relative size, which this must not become.
             ctx.warn(&format!(
                 "To set a total, press {} and type it in Cores.",
                 ctx.key(Command::Next)
@@ -205,21 +253,27 @@ impl Screen for Picker {
             return true;
         }
         let had_target = self.has_target();
+        let code = event.as_key_event().map(|it| it.code);
         let consumed = match (self.focus, digit) {
             (Focus::Name, _) => self.name.edit(event),
             (Focus::Endpoint, _) => self.endpoint.edit(event),
-            (Focus::Addons, _) => self.addons.edit(event),
+            (Focus::Addons, _) => self.addons.on_text(event),
             (Focus::Selector, _) => self.selector.edit(event),
-            (Focus::Gpus, _) => self.gpus.edit_with(event, |it| it.is_ascii_digit()),
-            (Focus::Cores, _) => self.cores.edit_with(event, |it| it.is_ascii_digit()),
-            (Focus::Memory, _) => self
-                .memory
-                .edit_with(event, |it| it.is_ascii_digit() || it == '.'),
             (Focus::ControlPlanes, Some(count)) if CONTROL_PLANES.contains(&count) => {
                 self.control_plane_count = count;
                 true
             }
-            _ => false,
+            (focus, _)
+                if focus.is_choice() && matches!(code, Some(KeyCode::Left | KeyCode::Right)) =>
+            {
+                self.change_choice(code == Some(KeyCode::Right));
+                true
+            }
+            (focus, _) => self.size_input().is_some_and(|input| {
+                input.edit_with(event, |it| {
+                    it.is_ascii_digit() || it == '.' && focus == Focus::Memory
+                })
+            }),
         };
         if matches!(self.focus, Focus::Cores | Focus::Memory)
             && typed_char(event).is_some_and(char::is_uppercase)
@@ -243,26 +297,18 @@ impl Screen for Picker {
             }
             (Command::Previous, _) => self.cycle_focus(&ctx.status, false),
             (Command::Open, _) => self.review(ctx),
-            (Command::Add, Focus::ControlPlanes) => {
-                self.control_plane_count = (self.control_plane_count + 2).min(5);
+            (_, Focus::Addons) => {
+                if !self.addons.on_command(command) {
+                    return false;
+                }
             }
-            (Command::Remove, Focus::ControlPlanes) => {
-                self.control_plane_count = self.control_plane_count.max(3) - 2;
+            (Command::Add | Command::Remove | Command::Mark, focus) if focus.is_choice() => {
+                self.change_choice(command != Command::Remove);
             }
-            (Command::Add | Command::Remove | Command::Mark, Focus::Cni) => {
-                let all = <Cni as clap::ValueEnum>::value_variants();
-                let step = if command == Command::Remove {
-                    all.len() - 1
-                } else {
-                    1
-                };
-                let index = all.iter().position(|it| *it == self.cni).unwrap_or(0);
-                self.cni = all[(index + step) % all.len()];
+            (Command::Add | Command::Remove, focus) => {
+                self.sign = Some((focus, if command == Command::Add { '+' } else { '-' }));
+                self.step(ctx, command == Command::Add);
             }
-            (Command::Add | Command::Remove | Command::Mark, Focus::RunsWorkloads) => {
-                self.schedule_on_control_planes ^= true;
-            }
-            (Command::Add | Command::Remove, _) => self.step(ctx, command == Command::Add),
             (Command::BestFit, _) => self.best_fit(&ctx.status),
             (Command::Mark, Focus::Servers) => self.pick(ctx, Role::Worker),
             (Command::ControlPlane, Focus::Servers) if self.pool.is_none() => {
@@ -294,12 +340,12 @@ impl Screen for Picker {
                 .filter(|it| it.role == Role::Worker)
                 .map(|it| it.server.clone())
                 .collect();
-            if let Some(first) = self
-                .changes
-                .first()
-                .filter(|_| self.focus != Focus::Servers)
-            {
-                self.table.select(first);
+            if self.focus != Focus::Servers {
+                let members = result.iter().flat_map(|plan| &plan.summary.incoming);
+                let chosen = members.map(|it| &it.server).chain(&self.changes);
+                self.pinned = chosen.cloned().collect();
+                self.list_servers(ctx);
+                self.table.on_command(Command::Top);
             }
         }
         ctx.urgent |= self.result.replace(result).is_none();
@@ -326,7 +372,11 @@ impl Screen for Picker {
             Constraint::Fill(1),
             Constraint::Length(effect_width),
         ]));
-        self.render_servers(ctx, left, buf);
+        if self.focus == Focus::Addons {
+            self.addons.render(theme, left, buf);
+        } else {
+            self.render_servers(ctx, left, buf);
+        }
         let inner = render_panel(panel(theme, "Effect"), right, buf);
         render_lines(self.effect(ctx, inner), inner, buf);
     }
@@ -337,6 +387,7 @@ impl Picker {
     pub fn create(workers: Vec<ServerName>) -> Self {
         Self {
             control_plane_count: 1,
+            pinned: workers.iter().cloned().collect(),
             changes: workers,
             ..Self::default()
         }
@@ -347,6 +398,7 @@ impl Picker {
         Self {
             pool: Some(name.clone()),
             workers: workers_of(status, name),
+            pinned: changes.iter().cloned().collect(),
             changes,
             focus: Focus::Cores,
             ..Self::default()
@@ -360,7 +412,81 @@ impl Picker {
     fn has_target(&self) -> bool {
         [&self.cores, &self.memory, &self.gpus]
             .iter()
-            .any(|it| !it.value().is_empty())
+            .any(|it| size_text(it).is_some())
+    }
+
+    /// Returns the focused field, if it is one of the sizes.
+    const fn size_input(&mut self) -> Option<&mut TextInput> {
+        match self.focus {
+            Focus::Cores => Some(&mut self.cores),
+            Focus::Memory => Some(&mut self.memory),
+            Focus::Gpus => Some(&mut self.gpus),
+            _ => None,
+        }
+    }
+
+    /// Selects the next or previous value of the focused field, wrapping around.
+    fn change_choice(&mut self, forward: bool) {
+        fn next<T: Copy + PartialEq>(all: &[T], current: T, forward: bool) -> T {
+            let index = all.iter().position(|it| *it == current).unwrap_or(0);
+            all[(index + if forward { 1 } else { all.len() - 1 }) % all.len()]
+        }
+        match self.focus {
+            Focus::ControlPlanes => {
+                self.control_plane_count = next(&CONTROL_PLANES, self.control_plane_count, forward);
+            }
+            Focus::Cni => {
+                self.cni = next(
+                    <Cni as clap::ValueEnum>::value_variants(),
+                    self.cni,
+                    forward,
+                );
+                self.addons.set_cni(self.cni);
+            }
+            _ => self.schedule_on_control_planes ^= true,
+        }
+    }
+
+    fn list_servers(&mut self, ctx: &Context) {
+        let listed = ctx.status.servers.iter();
+        let listed = listed.filter(|row| row.is_free() || self.workers.contains(&row.name));
+        let mut rows: Vec<_> = listed
+            .filter(|row| servers::matches(ctx, &self.filter, row))
+            .collect();
+        servers::sort_by_name(&mut rows);
+        rows.sort_by_cached_key(|row| {
+            (
+                !self.pinned.contains(&row.name),
+                row.pool.is_none(),
+                !row.is_spare(),
+            )
+        });
+        self.table
+            .set_rows(rows.into_iter().map(|row| row.name.clone()));
+    }
+
+    /// Returns the labels of the fields by the CLI flags that the planner's hints name.
+    fn field_names(&self, ctx: &Context) -> FieldNames {
+        let flags = [
+            ("--cores", Focus::Cores),
+            ("--memory", Focus::Memory),
+            ("--server", Focus::Servers),
+            ("--control-planes", Focus::ControlPlanes),
+            ("--vip", Focus::Endpoint),
+            ("--addon", Focus::Addons),
+            ("--schedule-on-control-planes", Focus::RunsWorkloads),
+        ];
+        let phrases = [
+            ("--endpoint", "Endpoint to a load balancer's HOST:PORT"),
+            ("--no-default-addons", "unchecking the default add-ons"),
+        ];
+        let of_new_pool = flags
+            .map(|(flag, it)| (flag, it.label()))
+            .into_iter()
+            .chain(phrases);
+        let best_fit = format!("best fit ({})", ctx.key(Command::BestFit));
+        let names = of_new_pool.filter(|_| self.pool.is_none());
+        FieldNames::new(names.chain([("--accept-less", best_fit.as_str())]))
     }
 
     fn added(&self) -> impl DoubleEndedIterator<Item = &ServerName> {
@@ -405,18 +531,37 @@ impl Picker {
     }
 
     /// Returns `None` while the input asks for no change.
-    fn request(&self, status: &FleetStatus) -> Result<Option<Request>, Diagnostic> {
-        let number = |input: &TextInput, unit: &str| {
-            let text = Some(input.value()).filter(|it| !it.is_empty());
-            text.map(str::parse::<u32>).transpose().map_err(|_| {
-                Diagnostic::invalid_input(format!("too many {unit}"), "type a smaller number")
-            })
+    fn request(&self, status: &FleetStatus) -> Result<Option<Request>, Errors> {
+        let current = self.record(status).map(Pool::capacity).unwrap_or_default();
+        let mut errors = Errors::new();
+        let name = match self.name.value() {
+            "" if self.submitted && self.pool.is_none() => Err(Diagnostic::new(
+                ErrorKind::InvalidInput,
+                "a value is required",
+            )),
+            "" => PLACEHOLDER_NAME.parse::<PoolName>(),
+            name => name.parse(),
         };
-        let (cores, gpus) = (number(&self.cores, "cores")?, number(&self.gpus, "GPUs")?);
-        let memory = Some(self.memory.value()).filter(|it| !it.is_empty());
-        let memory = memory
-            .map(|it| format!("{}GiB", it.trim_end_matches('.')).parse::<Bytes>())
-            .transpose()?;
+        let name = keep(&mut errors, Focus::Name, name);
+        let cores = keep(&mut errors, Focus::Cores, count(&self.cores, current.cores)).flatten();
+        let memory = size_text(&self.memory).map(|it| {
+            let change: SizeChange<Bytes> = format!("{}GiB", it.trim_end_matches('.')).parse()?;
+            Ok(Bytes(change.total(current.memory.0)))
+        });
+        let memory = keep(&mut errors, Focus::Memory, memory.transpose()).flatten();
+        let gpus = keep(&mut errors, Focus::Gpus, count(&self.gpus, current.gpus)).flatten();
+        let endpoint = EndpointRequest::from_field(self.endpoint.value());
+        let endpoint = keep(&mut errors, Focus::Endpoint, endpoint);
+        errors.extend(
+            self.addons
+                .errors()
+                .into_iter()
+                .map(|it| (Focus::Addons, it)),
+        );
+        let selector = keep(&mut errors, Focus::Selector, self.selector.value().parse());
+        let (Some(name), true) = (name, errors.is_empty()) else {
+            return Err(errors);
+        };
         let picked = |names: &mut dyn Iterator<Item = &ServerName>| {
             names.filter(|_| !self.has_target()).cloned().collect()
         };
@@ -435,10 +580,7 @@ impl Picker {
             resize.into()
         } else {
             Create {
-                pool: Some(self.name.value())
-                    .filter(|it| !it.is_empty())
-                    .unwrap_or(PLACEHOLDER_NAME)
-                    .parse()?,
+                pool: name,
                 desired: Capacity::new(cores.unwrap_or(0), memory.unwrap_or_default())
                     .with_gpus(gpus.unwrap_or(0)),
                 control_planes: self.control_plane_count,
@@ -449,10 +591,10 @@ impl Picker {
                 pod_cidr: None,
                 service_cidr: None,
                 cni: self.cni,
-                endpoint: EndpointRequest::from_field(self.endpoint.value())?,
-                addons: AddonSelection::from_field(self.addons.value())?,
+                endpoint: endpoint.unwrap_or_default(),
+                addons: self.addons.selection(),
                 scheduling: PoolScheduling {
-                    selector: self.selector.value().parse()?,
+                    selector: selector.unwrap_or_default(),
                     schedule_on_control_planes: self.schedule_on_control_planes,
                     ..PoolScheduling::default()
                 },
@@ -466,23 +608,30 @@ impl Picker {
     }
 
     fn plan(&mut self, ctx: &mut Context) {
-        let request = self.request(&ctx.status);
-        let valid = request.clone().ok().flatten();
-        let is_idle = valid.is_none();
-        if self.planning.request(ctx, valid) || is_idle {
-            self.result = request.err().map(Err);
+        let request;
+        (request, self.errors) = match self.request(&ctx.status) {
+            Ok(request) => (request, Errors::new()),
+            Err(errors) => (None, errors),
+        };
+        let is_idle = request.is_none();
+        if self.planning.request(ctx, request) || is_idle {
+            self.result = None;
         }
     }
 
+    /// Opens the review, or moves the focus to the first invalid field.
     fn review(&mut self, ctx: &mut Context) {
+        self.submitted = true;
         match self.request(&ctx.status) {
-            _ if self.pool.is_none() && self.name.value().is_empty() => {
-                self.focus = Focus::Name;
-                ctx.warn("Type a name for the pool.");
+            Ok(Some(request)) => ctx.push(Review::new(request).naming(self.field_names(ctx))),
+            Ok(None) => {
+                self.focus = Focus::Cores;
+                ctx.warn("Type a size or pick workers first.");
             }
-            Ok(Some(request)) => ctx.push(Review::new(request)),
-            Ok(None) => ctx.warn("Type a size or pick workers first."),
-            Err(error) => ctx.report(&error),
+            Err(errors) => {
+                self.focus = errors.first().map_or(self.focus, |it| it.0);
+                self.addons.select_error();
+            }
         }
     }
 
@@ -637,17 +786,39 @@ impl Picker {
         }
     }
 
+    /// Returns a field's label, marked if the field is invalid, and its input.
+    fn labelled(
+        &self,
+        theme: &Theme,
+        focus: Focus,
+        label: &str,
+        input: impl Fn(bool) -> Line<'static>,
+    ) -> Vec<Span<'static>> {
+        let focused = self.focus == focus && !self.filter.editing;
+        let style = match (self.errors.iter().any(|it| it.0 == focus), focused) {
+            (true, _) => theme.down,
+            (false, true) => theme.accent,
+            (false, false) => Style::new(),
+        };
+        let mut spans = vec![Span::styled(format!("{label} "), style)];
+        spans.extend(input(focused));
+        spans.push("  ".into());
+        spans
+    }
+
     fn render_target(&self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let [before, after] = self.capacity(&ctx.status);
         let is_narrow = area.width < 80;
         let field = |focus, label: &str, input: &TextInput, width, placeholder: &str| {
-            let focused = self.focus == focus && !self.filter.editing;
-            let style = if focused { theme.accent } else { Style::new() };
-            let mut spans = vec![Span::styled(format!("{label} "), style)];
-            spans.extend(input.line(theme, width, focused, placeholder));
-            spans.push("  ".into());
-            spans
+            self.labelled(theme, focus, label, |focused| {
+                input.line(theme, width, focused, placeholder)
+            })
+        };
+        let choice = |focus, label: &str, value: &str| {
+            self.labelled(theme, focus, label, |focused| {
+                Choice::one([value]).line(theme, focused, "none")
+            })
         };
         let (cores, memory) = match after.cores {
             0 => Default::default(),
@@ -672,15 +843,17 @@ impl Picker {
             let now = theme.muted(format!("now {}", servers::size(before)));
             vec![[size, vec![now]].concat()]
         } else {
-            let count = TextInput::new(self.control_plane_count.to_string());
-            let cni = TextInput::new(self.cni.to_string());
             let (label, width) = if is_narrow {
                 ("CPs", 16)
             } else {
-                ("Control planes", 22)
+                ("Control planes", 21)
             };
             let cluster = [
-                field(Focus::ControlPlanes, label, &count, 2, ""),
+                choice(
+                    Focus::ControlPlanes,
+                    label,
+                    &self.control_plane_count.to_string(),
+                ),
                 field(
                     Focus::Endpoint,
                     "Endpoint",
@@ -688,15 +861,8 @@ impl Picker {
                     width,
                     "VIP or HOST:PORT",
                 ),
-                field(Focus::Cni, "CNI", &cni, 8, ""),
+                choice(Focus::Cni, "CNI", &self.cni.to_string()),
             ];
-            let placeholder = match &ctx.status.snapshot.fleet.addons.defaults[..] {
-                [] => "names and ADDON.KEY=VALUE settings".to_owned(),
-                defaults => format!(
-                    "{} by default; add more, or type none",
-                    plan::format::list(defaults, 3)
-                ),
-            };
             let width = usize::from(area.width).saturating_sub(17).min(100);
             let answer = if self.schedule_on_control_planes {
                 "yes"
@@ -716,24 +882,28 @@ impl Picker {
                     width.saturating_sub(label.len() + 11),
                     "KEY=VALUE,...",
                 ),
-                field(
-                    Focus::RunsWorkloads,
-                    label,
-                    &TextInput::new(answer.to_owned()),
-                    4,
-                    "",
-                ),
+                choice(Focus::RunsWorkloads, label, answer),
             ];
             vec![
                 [field(Focus::Name, "Name", &self.name, 16, ""), size].concat(),
                 cluster.concat(),
-                field(Focus::Addons, "Add-ons", &self.addons, width, &placeholder),
+                choice(Focus::Addons, "Add-ons", &self.addons.summary()),
                 scheduling.concat(),
             ]
         };
         let mut title = Line::from("Target");
         title.extend(pool::env_tag(ctx, self.pool.as_ref()));
-        let inner = render_panel(panel(theme, title), area, buf);
+        let help = match self.focus {
+            Focus::Cores | Focus::Memory if self.pool.is_some() => {
+                Some("Type a total, or a change such as +32 or -16.".to_owned())
+            }
+            Focus::Endpoint => spare_subnet(&ctx.status)
+                .map(|it| format!("{it} A VIP is an unused address there.")),
+            _ => None,
+        };
+        let block =
+            panel(theme, title).title_bottom(caption(theme.muted(help.unwrap_or_default())));
+        let inner = render_panel(block, area, buf);
         render_lines(lines.into_iter().map(Line::from), inner, buf);
     }
 
@@ -832,6 +1002,14 @@ impl Picker {
             }
             text.line(change_line(theme, &change, 8));
         }
+        if !self.errors.is_empty() {
+            text.gap();
+            for (focus, error) in &self.errors {
+                text.error(Health::Down, &error.clone().context(focus.label()));
+            }
+            return text.limit(area.height.into());
+        }
+        let names = self.field_names(ctx);
         let review = self
             .planned()
             .map(|plan| PlanReview::new(plan, &ctx.status.step_times));
@@ -863,32 +1041,15 @@ impl Picker {
         }
         text.gap();
         match &self.result {
-            Some(Err(error)) => text.error(Health::Down, error),
+            Some(Err(error)) => text.error(Health::Down, &names.error(error)),
             Some(Ok(plan)) => self.describe_plan(ctx, plan, &mut text),
             None if self.has_target() || !self.changes.is_empty() => {
                 text.styled("Checking…", theme.dim);
             }
-            None => {
-                let [add, remove, mark] =
-                    [Command::Add, Command::Remove, Command::Mark].map(|it| ctx.key(it));
-                text.styled(
-                    &format!("Type a size, press {add} or {remove}, or pick servers with {mark}."),
-                    theme.dim,
-                );
-                if let Some(run) = self
-                    .pool
-                    .as_ref()
-                    .and_then(|name| ctx.status.open_run_of(name))
-                {
-                    text.finding(
-                        Health::Degraded,
-                        &format!("Run {} must finish first.", run.id()),
-                    );
-                }
-            }
+            None => self.describe_start(ctx, &mut text),
         }
         for risk in review.iter().flat_map(|it| &it.risks) {
-            text.finding(risk.health, &risk.text);
+            text.finding(risk.health, &names.text(&risk.text));
             for detail in risk.details.iter().take(3) {
                 text.hanging("  ".into(), detail, theme.dim);
             }
@@ -912,6 +1073,26 @@ impl Picker {
             }
         }
         text.limit(area.height.into())
+    }
+
+    /// Explains how to begin.
+    fn describe_start(&self, ctx: &Context, text: &mut Paragraphs) {
+        let [add, remove, mark] =
+            [Command::Add, Command::Remove, Command::Mark].map(|it| ctx.key(it));
+        text.styled(
+            &format!("Type a size, press {add} or {remove}, or pick servers with {mark}."),
+            ctx.theme().dim,
+        );
+        if let Some(run) = self
+            .pool
+            .as_ref()
+            .and_then(|name| ctx.status.open_run_of(name))
+        {
+            text.finding(
+                Health::Degraded,
+                &format!("Run {} must finish first.", run.id()),
+            );
+        }
     }
 
     fn describe_plan(&self, ctx: &Context, plan: &Plan, text: &mut Paragraphs) {
@@ -949,6 +1130,35 @@ impl Picker {
             text.hanging(key(), &near.text, Style::new());
         }
     }
+}
+
+/// Returns the value of a valid field, or adds its error to `errors`.
+fn keep<T>(errors: &mut Errors, focus: Focus, result: Result<T, Diagnostic>) -> Option<T> {
+    result.map_err(|error| errors.push((focus, error))).ok()
+}
+
+/// Returns the text of a size field, unless it is empty or only a sign.
+fn size_text(input: &TextInput) -> Option<&str> {
+    Some(input.value()).filter(|it| !matches!(*it, "" | "+" | "-"))
+}
+
+/// Returns the total that a field of cores or GPUs asks for, given the `current` one.
+fn count(input: &TextInput, current: u32) -> Result<Option<u32>, Diagnostic> {
+    let total = size_text(input).map(|text| {
+        let change = text.parse::<SizeChange<u32>>().ok();
+        let total = change.and_then(|it| u32::try_from(it.total(current.into())).ok());
+        total.ok_or_else(|| {
+            Diagnostic::invalid_input(
+                "invalid number",
+                "type a smaller total, or a change such as +32",
+            )
+        })
+    });
+    total.transpose()
+}
+
+fn spare_subnet(status: &FleetStatus) -> Option<String> {
+    servers::subnet(status, status.spares().map(|it| &it.name))
 }
 
 fn workers_of(status: &FleetStatus, name: &PoolName) -> BTreeSet<ServerName> {

@@ -56,8 +56,10 @@ impl Screen for PoolPage {
             (Command::Open, "node"),
             (Command::Resize, "resize"),
             (Command::Actions, "actions"),
-            (Command::Log, "events"),
+            (Command::Details, "settings"),
             (Command::Usage, "usage"),
+            (Command::Log, "events"),
+            (Command::Kubeconfig, "kubeconfig"),
             (Command::Kubectl, "kubectl"),
             (Command::Filter, "filter"),
         ]
@@ -82,8 +84,9 @@ impl Screen for PoolPage {
             .iter()
             .filter(|row| row.pool.as_ref() == Some(&self.name));
         let mut members: Vec<_> = members
-            .filter(|row| servers::matches(&self.filter, row))
+            .filter(|row| servers::matches(ctx, &self.filter, row))
             .collect();
+        servers::sort_by_name(&mut members);
         members.sort_by_key(|row| (row.health < Health::Degraded, row.role));
         self.nodes
             .set_rows(members.into_iter().map(|row| row.name.clone()));
@@ -98,9 +101,7 @@ impl Screen for PoolPage {
                     events(ctx, &name, text, |it| {
                         filter.matches(&[&it.reason, &it.object, &it.message])
                     });
-                    let events = text.section("Warning events of the last hour");
-                    details(ctx, &name, text);
-                    vec![events, text.section("Details")]
+                    vec![text.section("Warning events of the last hour")]
                 }));
             }
             _ => return self.nodes.on_command(command),
@@ -248,6 +249,19 @@ pub fn env_tag(ctx: &Context, name: Option<&PoolName>) -> Option<Span<'static>> 
     Some(Span::styled(format!(" {env}"), ctx.theme().degraded))
 }
 
+/// Returns the pool's state. An otherwise healthy pool shows how many nodes are drained for maintenance.
+pub fn badge(ctx: &Context, row: &PoolRow) -> Span<'static> {
+    let windows = ctx.status.snapshot.fleet.maintenance_windows.iter();
+    let drained = windows.filter(|(_, window)| window.run.is_some());
+    let drained = drained.filter_map(|(name, _)| ctx.status.server(name)?.pool.as_ref());
+    match (row.state, drained.filter(|it| **it == row.name).count()) {
+        (PoolState::Ok, count @ 1..) => ctx
+            .theme()
+            .badge(Health::Maintenance, &format!("{count} drained")),
+        _ => ctx.theme().badge(row.health, &state_label(row)),
+    }
+}
+
 pub fn state_label(row: &PoolRow) -> String {
     format::sentence(match row.state {
         // The full label does not fit the status column.
@@ -322,7 +336,7 @@ fn alert_style(ctx: &Context, row: &PoolRow, kind: &AlertKind) -> Style {
 fn summary(ctx: &Context, row: &PoolRow) -> Line<'static> {
     let (theme, snapshot) = (ctx.theme(), &ctx.status.snapshot);
     let expiries = certificate_expiries(snapshot, &snapshot.fleet.pools[&row.name]);
-    let mut line = Line::from(vec![" ".into(), theme.badge(row.health, &state_label(row))]);
+    let mut line = Line::from(vec![" ".into(), badge(ctx, row)]);
     line.extend(env_tag(ctx, Some(&row.name)));
     line.extend([
         theme.muted("  nodes "),
@@ -391,6 +405,16 @@ pub fn events(
             Style::new(),
         );
     }
+}
+
+/// Returns the page with the pool's version, endpoint, settings and recent runs.
+pub fn details_page(name: PoolName) -> TextPage {
+    TextPage::new("Details", move |ctx, text, filter| {
+        details(ctx, &name, text);
+        text.lines
+            .retain(|line| filter.matches(&[&line.to_string()]));
+        vec![text.section(format!("Details and settings of {name}"))]
+    })
 }
 
 fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {

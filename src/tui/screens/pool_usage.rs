@@ -8,16 +8,20 @@ use ratatui::{
     widgets::Widget,
 };
 
-use super::{Hint, Screen, WIDE, or_dash, time_axis::TimeAxis};
+use super::{
+    Hint, Screen, WIDE, or_dash,
+    pods::{PodScope, PodsPage, UsageOrder},
+    time_axis::TimeAxis,
+};
 use crate::{
     model::{
-        PoolName,
-        pool_usage::{Grouping, Metric, StartupTimes, UNLABELLED, UsageSample, step},
+        Diagnostic, PoolName,
+        pool_usage::{Grouping, Metric, OTHER, StartupTimes, UNLABELLED, UsageSample, step},
         usage::UsageScope,
     },
     status::{
         Health, format,
-        pool_usage::{GroupRow, UsageReport, UsageSection, amount_text, bucket_label},
+        pool_usage::{GroupRow, TOTAL, UsageReport, UsageSection, amount_text, bucket_label},
         usage_csv,
     },
     tui::{
@@ -54,6 +58,8 @@ pub struct PoolUsagePage {
     name: PoolName,
     /// An index into [`VIEWS`].
     view: usize,
+    /// The order of the groups. `None` puts the largest share of any resource first.
+    order: Option<UsageOrder>,
     /// `None` until the store has been read.
     report: Option<UsageReport>,
     /// The rows of the current view, by name.
@@ -65,6 +71,7 @@ impl PoolUsagePage {
         Self {
             name,
             view: 0,
+            order: None,
             report: None,
             table: KeyedTable::default(),
         }
@@ -77,6 +84,18 @@ impl PoolUsagePage {
     fn show_view(&mut self, ctx: &mut Context, view: usize) {
         (self.view, self.table) = (view % VIEWS.len(), KeyedTable::default());
         self.refresh(ctx);
+    }
+
+    /// Returns the pods that the selected row sums, if it sums any.
+    fn selected_pods(&self) -> Option<PodScope> {
+        let name = self.table.selected()?.clone();
+        match self.section() {
+            // The sample does not say which groups are part of the remainder.
+            UsageSection::Resources if name == TOTAL || name == OTHER => Some(PodScope::All),
+            UsageSection::Resources => Some(PodScope::Group(VIEWS[self.view].2, name)),
+            UsageSection::Nodes => Some(PodScope::Node(name)),
+            UsageSection::Images | UsageSection::Startup => None,
+        }
     }
 
     fn view_bar(&self, theme: &Theme, label: &str) -> Line<'static> {
@@ -98,13 +117,17 @@ impl Screen for PoolUsagePage {
     }
 
     fn hints(&self, _: &Context) -> Vec<Hint> {
-        vec![
+        let mut hints = Vec::from_iter(self.selected_pods().map(|_| (Command::Open, "pods")));
+        hints
+            .extend((self.section() == UsageSection::Resources).then_some((Command::Sort, "sort")));
+        hints.extend([
             (Command::Next, "next view"),
             (Command::Range, "range"),
             (Command::Earlier, "past"),
             (Command::Copy, "copy CSV"),
             (Command::Actions, "actions"),
-        ]
+        ]);
+        hints
     }
 
     fn target(&self, _: &Context) -> Target {
@@ -119,11 +142,14 @@ impl Screen for PoolUsagePage {
     }
 
     fn refresh(&mut self, ctx: &mut Context) {
-        let pool = ctx.status.snapshot.fleet.pools.get(&self.name);
-        let usage = ctx.pool_usage.as_ref().filter(|it| it.pool == self.name);
-        self.report = pool.zip(usage).map(|(pool, usage)| {
-            UsageReport::new(usage, VIEWS[self.view].2, pool.usage_label(), ctx.now)
-        });
+        self.report = report(ctx, &self.name, VIEWS[self.view].2);
+        if let (Some(report), Some(order)) = (&mut self.report, self.order) {
+            order.sort(
+                &mut report.groups,
+                |it| &it.name,
+                |it, metric| it.current?.amounts.get(metric),
+            );
+        }
         let keys = self.report.iter().flat_map(|it| keys(it, self.section()));
         let keys: Vec<_> = keys.collect();
         self.table.set_rows(keys);
@@ -138,6 +164,17 @@ impl Screen for PoolUsagePage {
             (Command::Next, _) => self.show_view(ctx, self.view + 1),
             (Command::Previous, _) => self.show_view(ctx, self.view + VIEWS.len() - 1),
             (Command::Usage, _) => (),
+            (Command::Open, _) => {
+                if let Some(scope) = self.selected_pods() {
+                    ctx.push(PodsPage::new(self.name.clone(), scope));
+                }
+            }
+            (Command::Sort, _) if self.section() == UsageSection::Resources => {
+                self.order = self
+                    .order
+                    .map_or(Some(UsageOrder::default()), UsageOrder::next);
+                self.refresh(ctx);
+            }
             (Command::Copy, Some(report)) => match usage_csv::export(report, self.section()) {
                 Ok(text) => _ = ctx.emit(Effect::Copy(text)),
                 Err(error) => ctx.warn(&format!("Failed to export the table: {error}")),
@@ -150,11 +187,7 @@ impl Screen for PoolUsagePage {
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let Some(report) = &self.report else {
-            let text = match ctx.status.pool(&self.name) {
-                Some(_) => " Loading…".to_owned(),
-                None => format!(" The pool {} no longer exists.", self.name),
-            };
-            return render_lines([text.into()], area, buf);
+            return render_lines([placeholder(ctx, &self.name)], area, buf);
         };
         let bar = self.view_bar(theme, &report.label);
         render_lines([bar], take_top(&mut area, 1), buf);
@@ -183,7 +216,7 @@ impl Screen for PoolUsagePage {
                     charts,
                     buf,
                 );
-                render_groups(theme, report, table, area, buf);
+                render_groups(theme, report, self.order, table, area, buf);
             }
             (_, None) => (),
             (UsageSection::Images, Some(sample)) => render_images(theme, sample, table, area, buf),
@@ -195,6 +228,32 @@ impl Screen for PoolUsagePage {
             }
         }
     }
+}
+
+/// Returns the pool's report, or `None` until its usage has been read or if it no longer exists.
+pub(super) fn report(ctx: &Context, name: &PoolName, grouping: Grouping) -> Option<UsageReport> {
+    let pool = ctx.status.snapshot.fleet.pools.get(name)?;
+    let usage = ctx.pool_usage.as_ref().filter(|it| it.pool == *name)?;
+    Some(UsageReport::new(
+        usage,
+        grouping,
+        pool.usage_label(),
+        ctx.now,
+    ))
+}
+
+/// Says why there is no [`report`].
+pub(super) fn placeholder(ctx: &Context, name: &PoolName) -> Line<'static> {
+    match ctx.status.pool(name) {
+        Some(_) => " Loading…".into(),
+        None => format!(" The pool {name} no longer exists.").into(),
+    }
+}
+
+/// Formats one of a report's problems and its remedy as a sentence.
+pub(super) fn describe(ctx: &Context, problem: &Diagnostic) -> String {
+    let hint = problem.hint.as_deref().unwrap_or_default();
+    format::sentence(&format!("{}; {}", problem.summary(), ctx.hint(hint)))
 }
 
 /// Returns the names of a section's rows.
@@ -223,9 +282,7 @@ fn find_row<'a>(report: &'a UsageReport, name: &str) -> Option<&'a GroupRow> {
 fn notes(ctx: &Context, pool: &PoolName, report: &UsageReport, width: u16) -> Vec<Line<'static>> {
     let mut text = Paragraphs::new(ctx.theme(), width);
     for problem in report.problems() {
-        let hint = problem.hint.as_deref().unwrap_or_default();
-        let message = format!("{}; {}", problem.summary(), ctx.hint(hint));
-        text.finding(Health::Unknown, &format::sentence(&message));
+        text.finding(Health::Unknown, &describe(ctx, &problem));
     }
     if matches!(&report.groups[..], [only] if only.name == UNLABELLED) {
         let message = format!(
@@ -315,6 +372,7 @@ fn render_charts(
 fn render_groups(
     theme: &Theme,
     report: &UsageReport,
+    order: Option<UsageOrder>,
     table: &mut KeyedTable<String>,
     area: Rect,
     buf: &mut Buffer,
@@ -337,9 +395,12 @@ fn render_groups(
         Column::number("GPUs", 4).only_if(report.total.has_gpus()),
     ];
     let title = format!("Charts: {}", or_dash(table.selected()));
+    let title = order.map_or_else(|| title.clone(), |it| format!("{title}; rows by {it}"));
+    let note =
+        theme.muted("Pods only. The overview measures whole servers, with the OS and kubelet.");
     table.render(
         theme,
-        panel(theme, title),
+        panel(theme, title).title_bottom(caption(note)),
         &columns,
         area,
         buf,

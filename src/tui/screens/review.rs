@@ -27,7 +27,9 @@ use crate::{
         keymap::Command,
         planning::Planning,
         widgets::{
-            PANEL_MARGIN, cells, columns, gauge,
+            PANEL_MARGIN, cells, columns,
+            field::FieldNames,
+            gauge,
             input::TextInput,
             panel, render_lines, render_panel, take_bottom,
             text::{Paragraphs, ScrollView, Section},
@@ -48,6 +50,8 @@ pub struct Review {
     scroll: [ScrollView; 2],
     /// Whether the captain was asked for the inspection that the request needs, if it needs one.
     inspection_requested: bool,
+    /// The fields of the form that opened this review.
+    names: FieldNames,
 }
 
 impl Screen for Review {
@@ -214,7 +218,7 @@ impl Screen for Review {
             area.width / if is_wide { 2 } else { 1 } - PANEL_MARGIN,
         );
         if let Some(error) = &self.error {
-            text.error(Health::Down, error);
+            text.error(Health::Down, &self.names.error(error));
         }
         let mut sections = vec![text.section("Cannot apply")];
         if let Some((plan, review)) = &self.plan {
@@ -253,12 +257,19 @@ impl Review {
             typing: true,
             scroll: Default::default(),
             inspection_requested: false,
+            names: FieldNames::default(),
         }
+    }
+
+    /// Makes errors and risks name a form's fields instead of CLI flags.
+    pub fn naming(self, names: FieldNames) -> Self {
+        Self { names, ..self }
     }
 
     fn replan(&mut self, ctx: &mut Context, typing: bool) {
         *self = Self {
             typing,
+            names: self.names.clone(),
             ..Self::new(self.request.clone())
         };
         self.refresh(ctx);
@@ -349,7 +360,7 @@ impl Review {
             text.error(Health::Degraded, reason);
         }
         for risk in &review.risks {
-            text.finding(risk.health, &risk.text);
+            text.finding(risk.health, &self.names.text(&risk.text));
         }
         let risks = text.section("Risks");
 
@@ -376,6 +387,9 @@ impl Review {
                     .into(),
                 ]);
             }
+        }
+        for effect in &review.effects {
+            text.hanging(theme.muted("· "), effect, Style::new());
         }
         if review.temporary && (!review.changes.is_empty() || review.requested.is_some()) {
             text.styled("While servers are out of service:", theme.dim);

@@ -3,7 +3,12 @@
 use jiff::SignedDuration;
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
 
-use super::{Hint, Screen, WIDE, or_dash, pool, runs, servers, usage::UsagePanels};
+use super::{
+    Hint, Screen, WIDE, or_dash,
+    pods::{PodScope, PodsPage},
+    pool, runs, servers,
+    usage::UsagePanels,
+};
 use crate::{
     model::{
         Claim, Facts, NodeStatus, PreflightFinding, ServerName, ServerState,
@@ -45,13 +50,16 @@ impl Screen for ServerPage {
         self.name.to_string()
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
-        vec![
+    fn hints(&self, ctx: &Context) -> Vec<Hint> {
+        let pool = self.target(ctx).pool(&ctx.status);
+        let mut hints = Vec::from_iter(pool.map(|_| (Command::Open, "pods")));
+        hints.extend([
             (Command::Actions, "actions"),
             (Command::Up, ""),
             (Command::Down, "scroll"),
             (Command::Range, "time range"),
-        ]
+        ]);
+        hints
     }
 
     fn target(&self, _: &Context) -> Target {
@@ -62,7 +70,11 @@ impl Screen for ServerPage {
         Subscription::history([UsageScope::Server(self.name.clone())])
     }
 
-    fn on_command(&mut self, _: &mut Context, command: Command) -> bool {
+    fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        if let (Command::Open, Some(pool)) = (command, self.target(ctx).pool(&ctx.status)) {
+            ctx.push(PodsPage::new(pool, PodScope::Node(self.name.to_string())));
+            return true;
+        }
         self.scroll.iter_mut().all(|it| it.on_command(command))
     }
 

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     model::{
         Capacity, PoolName, Role, ServerName, ServerState,
+        name::natural_cmp,
         usage::{Ratio, Resource, UsageScope},
     },
     status::{
@@ -105,8 +106,9 @@ impl Screen for ServerList {
         self.marks.retain(|name| ctx.status.server(name).is_some());
         let rows = ctx.status.servers.iter();
         let mut rows: Vec<_> = rows
-            .filter(|row| matches(&self.filter, row) || self.marks.contains(&row.name))
+            .filter(|row| matches(ctx, &self.filter, row) || self.marks.contains(&row.name))
             .collect();
+        sort_by_name(&mut rows);
         let load =
             |resource| move |row: &&ServerRow| Reverse(row.usage.get(resource).map(Ratio::percent));
         match self.sort {
@@ -127,7 +129,7 @@ impl Screen for ServerList {
             SortKey::Cpu => rows.sort_by_cached_key(load(Resource::Cpu)),
             SortKey::Memory => rows.sort_by_cached_key(load(Resource::Memory)),
             SortKey::Disk => rows.sort_by_cached_key(load(Resource::Disk)),
-            SortKey::Zone => rows.sort_by_key(|&row| row.zone.as_ref()),
+            SortKey::Zone => rows.sort_by(|a, b| natural_cmp(zone(a), zone(b))),
         }
         self.table
             .set_rows(rows.into_iter().map(|row| row.name.clone()));
@@ -268,16 +270,49 @@ pub fn role(row: &ServerRow) -> &'static str {
     })
 }
 
-pub fn matches(filter: &Filter, row: &ServerRow) -> bool {
+fn zone(row: &ServerRow) -> &str {
+    row.zone.as_deref().unwrap_or_default()
+}
+
+pub fn sort_by_name(rows: &mut [&ServerRow]) {
+    rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
+}
+
+/// Applies a filter. Its selectors see the server's labels, and `zone`, `pool` and `role`.
+pub fn matches(ctx: &Context, filter: &Filter, row: &ServerRow) -> bool {
     let pool = row.pool.as_ref().map_or("", PoolName::as_str);
-    filter.matches(&[
+    let labels = || {
+        let snapshot = &ctx.status.snapshot;
+        let columns = [("zone", zone(row)), ("pool", pool), ("role", role(row))];
+        let columns = columns.into_iter().filter(|(_, value)| !value.is_empty());
+        let server = snapshot.fleet.servers.get(&row.name);
+        let own = server.map(|it| it.all_labels(snapshot.observed.facts(&row.name)));
+        let columns = columns.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        columns.chain(own.unwrap_or_default()).collect()
+    };
+    let fields = [
         row.name.as_str(),
         state_label(row),
         pool,
         role(row),
-        row.zone.as_deref().unwrap_or_default(),
+        zone(row),
         &row.os,
-    ])
+    ];
+    filter.matches_labelled(&fields, labels)
+}
+
+/// Says which subnets the named servers are reached in, or returns `None` if none is known.
+pub fn subnet<'a>(
+    status: &FleetStatus,
+    names: impl Iterator<Item = &'a ServerName>,
+) -> Option<String> {
+    let subnets = names.filter_map(|name| {
+        let facts = status.snapshot.observed.facts(name)?;
+        crate::plan::endpoint::subnet(facts, facts.ssh_address?)
+    });
+    let subnets: BTreeSet<_> = subnets.collect();
+    let list = crate::plan::format::list(&subnets, 2);
+    (!subnets.is_empty()).then(|| format!("The servers are in {list}."))
 }
 
 /// Returns a gauge, which is greyed out if the latest probe failed or is overdue.
@@ -351,8 +386,10 @@ pub fn zone_counts<'a>(
     status: &FleetStatus,
     names: impl IntoIterator<Item = &'a ServerName>,
 ) -> String {
-    let zones = status.zones(names).into_iter();
+    let mut zones = Vec::from_iter(status.zones(names));
+    zones.sort_by(|a, b| natural_cmp(&a.0, &b.0));
     let zones: Vec<_> = zones
+        .into_iter()
         .map(|(zone, count)| {
             format!(
                 "{count} in {}",

@@ -236,7 +236,7 @@ impl Screen for WhatIfPage {
             .set_rows(self.capacity.iter().map(|it| it.zone.clone()));
         // Marked servers stay listed, so that the result never depends on hidden ones.
         let rows = status.servers.iter().filter(|row| {
-            servers::matches(&self.filter, row) || self.marked.servers.contains(&row.name)
+            servers::matches(ctx, &self.filter, row) || self.marked.servers.contains(&row.name)
         });
         self.servers.set_rows(rows.map(|row| row.name.clone()));
         if self.filter.editing || self.focus == Focus::Zones && !self.has_zones() {

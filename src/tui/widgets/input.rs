@@ -7,7 +7,10 @@ use ratatui::{
 };
 use tui_input::{Input, InputRequest, backend::crossterm::to_input_request};
 
-use crate::{model::note::is_unprintable, tui::Theme};
+use crate::{
+    model::{labels::LabelSelector, note::is_unprintable, scheduling::Labels},
+    tui::Theme,
+};
 
 const MAX_CHARS: usize = 512;
 
@@ -107,11 +110,32 @@ impl Filter {
     }
 
     pub fn matches(&self, fields: &[&str]) -> bool {
-        self.input.value().split_whitespace().all(|word| {
-            let mut windows = fields
-                .iter()
-                .flat_map(|field| field.as_bytes().windows(word.len()));
-            windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
+        let mut words = self.input.value().split_whitespace();
+        words.all(|word| contains(fields, word))
+    }
+
+    /// Like [`Self::matches`], but a word with an operator, such as `zone=r1` or `!gpu`, is a label
+    /// selector. So is a whole query with a set, such as `zone in (r1,r2)`.
+    pub fn matches_labelled(&self, fields: &[&str], labels: impl Fn() -> Labels) -> bool {
+        let query = self.input.value();
+        let mut terms = query.split(|it| it == ' ' && !query.contains('('));
+        terms.all(|term| {
+            let is_selector = term.contains(['=', '!', '<', '>', '(']);
+            match is_selector.then(|| term.parse::<LabelSelector>()) {
+                Some(Ok(selector)) => {
+                    let labels = labels();
+                    selector.matches_with(|key| labels.get(key).map(String::as_str))
+                }
+                _ => term.is_empty() || contains(fields, term),
+            }
         })
     }
+}
+
+/// Returns whether any of `fields` contains `word`, which must not be empty.
+fn contains(fields: &[&str], word: &str) -> bool {
+    let mut windows = fields
+        .iter()
+        .flat_map(|field| field.as_bytes().windows(word.len()));
+    windows.any(|window| window.eq_ignore_ascii_case(word.as_bytes()))
 }

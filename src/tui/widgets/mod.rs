@@ -2,6 +2,8 @@
 
 pub mod amount_chart;
 pub mod chart;
+pub mod choice;
+pub mod field;
 pub mod fleet_map;
 pub mod gauge;
 pub mod input;

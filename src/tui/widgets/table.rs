@@ -128,6 +128,8 @@ pub struct KeyedTable<K> {
     page: usize,
     /// Whether the cursor is drawn.
     pub focused: bool,
+    /// Columns that are left empty before the cursor, for the caller to draw in.
+    pub gutter: u16,
 }
 
 impl<K> Default for KeyedTable<K> {
@@ -139,6 +141,7 @@ impl<K> Default for KeyedTable<K> {
             offset: 0,
             page: 1,
             focused: true,
+            gutter: 0,
         }
     }
 }
@@ -156,6 +159,17 @@ impl<K: PartialEq> KeyedTable<K> {
         if let Some(index) = self.keys.iter().position(|it| it == key) {
             (self.cursor, self.lost) = (index, false);
         }
+    }
+
+    /// Like [`Self::select`], and scrolls the row as far up as possible.
+    pub fn select_at_top(&mut self, key: &K) {
+        self.select(key);
+        self.offset = self.cursor;
+    }
+
+    /// Returns the positions of the rows that were last drawn.
+    pub fn visible_rows(&self) -> std::ops::Range<usize> {
+        self.offset..self.keys.len().min(self.offset + self.page)
     }
 
     pub fn set_rows(&mut self, keys: impl IntoIterator<Item = K>) {
@@ -214,7 +228,7 @@ impl<K: PartialEq> KeyedTable<K> {
             );
             block = block.title(caption(theme.muted(position)).right_aligned());
         }
-        let inner = render_panel(block.padding(Padding::right(1)), area, buf);
+        let inner = render_panel(block.padding(Padding::new(self.gutter, 1, 0, 0)), area, buf);
         let space = inner.width.saturating_sub(MARKER_WIDTH);
         let spacing = if area.width >= 100 { 2 } else { 1 };
         let widths = fit(columns, area.width, space, spacing);

@@ -40,7 +40,7 @@ fn fleet() -> TestFleet {
 }
 
 fn enable(in_pool: &str, words: &str) -> EnableAddons {
-    let AddonSelection { addons, set, .. } = AddonSelection::from_field(words).unwrap();
+    let AddonSelection { addons, set, .. } = addon_selection(words);
     EnableAddons {
         pool: pool(in_pool),
         addons,
@@ -61,7 +61,7 @@ fn new_pool(cni: Cni, words: &str) -> Create {
         control_plane_servers: [name("c5")].into(),
         servers: [name("w6")].into(),
         cni,
-        addons: AddonSelection::from_field(words).unwrap(),
+        addons: addon_selection(words),
         ..create("new", 0, 0)
     }
 }
@@ -176,7 +176,7 @@ fn losing_the_samples_of_prometheus_needs_the_pool_name() {
     assert!(
         changed
             .summary
-            .cautions
+            .effects
             .concat()
             .contains("retention=30d (was 15d)")
     );
@@ -471,4 +471,17 @@ fn serving_certificate_must_match_the_requesting_member() {
     ] {
         assert!(request.rejection(web).is_some(), "{request:?}");
     }
+}
+
+/// Parses add-on names and settings, separated by spaces. `none` omits the fleet's defaults.
+fn addon_selection(words: &str) -> AddonSelection {
+    let mut selection = AddonSelection::default();
+    for word in words.split_whitespace() {
+        match word {
+            "none" => selection.no_default_addons = true,
+            _ if word.contains('=') => selection.set.push(word.parse().unwrap()),
+            _ => selection.addons.push(word.parse().unwrap()),
+        }
+    }
+    selection
 }

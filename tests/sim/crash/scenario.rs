@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::support::requests::enable_addons;
+use crate::support::requests::{addon_selection, enable_addons};
 use pooldeck::{
     model::{Bytes, Claim, Cni, ErrorKind, PendingCleanup, Role, RunId, ScriptVerb, ServerName},
     ops::{Create, DisableAddons, Move, Prewarm, Request, Return},
-    plan::{Action, addons::AddonSelection},
+    plan::Action,
     run::{AnswerRequest, Outcome, Reply, Run, StepState},
     sim::{Clock, ScriptFault, fleet, host::Prepared},
     store::{
@@ -339,14 +339,14 @@ impl Scenario {
                 };
                 Request::Create(Create {
                     cni: Cni::Calico,
-                    addons: AddonSelection::from_field(ADDONS).unwrap(),
+                    addons: addon_selection(ADDONS),
                     ..request
                 })
             }
             Self::EnableAddons => enable_addons("web", ADDONS),
             Self::DisableAddons => Request::DisableAddons(DisableAddons {
                 pool: "web".parse().unwrap(),
-                addons: AddonSelection::from_field(ADDONS).unwrap().addons,
+                addons: addon_selection(ADDONS).addons,
             }),
             Self::Prewarm => {
                 let web = site.pool("web").unwrap();

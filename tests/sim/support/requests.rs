@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pooldeck::{
     model::{Bytes, Capacity, Cni, SizeChange, labels::PoolScheduling},
     ops::{Create, Destroy, Reboot, Request, Resize},
-    plan::IfBlocked,
+    plan::{IfBlocked, addons::AddonSelection},
 };
 
 pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
@@ -64,11 +64,24 @@ pub fn reboot(pool: &str, max_unavailable: usize, update_os: bool) -> Request {
 
 /// `words` are names and `ADDON.KEY=VALUE` settings.
 pub fn enable_addons(pool: &str, words: &str) -> Request {
-    let selection = pooldeck::plan::addons::AddonSelection::from_field(words).unwrap();
+    let selection = addon_selection(words);
     Request::EnableAddons(pooldeck::ops::EnableAddons {
         pool: pool.parse().unwrap(),
         addons: selection.addons,
         set: selection.set,
         reinstall: false,
     })
+}
+
+/// Parses add-on names and settings, separated by spaces. `none` omits the fleet's defaults.
+pub fn addon_selection(words: &str) -> AddonSelection {
+    let mut selection = AddonSelection::default();
+    for word in words.split_whitespace() {
+        match word {
+            "none" => selection.no_default_addons = true,
+            _ if word.contains('=') => selection.set.push(word.parse().unwrap()),
+            _ => selection.addons.push(word.parse().unwrap()),
+        }
+    }
+    selection
 }

@@ -24,7 +24,7 @@ fn invalid_settings_change_nothing() {
         ("--headroom 95", "0 to 80"),
         ("--heal-after 0s", "from 10s"),
         ("--heal-after 5", "a number and a unit"),
-        ("--auto-heal yes", "off, propose or auto"),
+        ("--auto-heal yes", "off, propose, auto"),
     ] {
         let refused = fleet.run(&format!("pool set web --autoscale auto {flags}"));
         assert!(

@@ -5,6 +5,7 @@ use pooldeck::{
     model::{
         Automation, AutomationMode, BackupSettings, BackupTarget, PoolUpdate,
         discovery::Discovery,
+        packages::PackageReport,
         power::PowerAction,
         vm::{VmCommand, VmRequest},
     },
@@ -29,12 +30,12 @@ fn backup_schedule_needs_a_recipient() {
     let mut ui = Driver::at("jj");
     ui.choose("Configure backups of web")
         .send(Msg::Paste("/backups".to_owned()))
-        .press("Enter Enter Enter Enter Enter")
+        .press("Enter")
         .shows("need a recipient")
         .wrote_nothing();
-    ui.press("Up Up Up")
+    ui.press("Tab")
         .send(Msg::Paste(KEY.to_owned()))
-        .press("Enter Enter Enter Enter");
+        .press("Enter");
     let mut update = PoolUpdate::new("web".parse().unwrap());
     update.backups.backup_to = Some("/backups".parse().unwrap());
     update.backups.backup_recipient = vec![KEY.parse().unwrap()];
@@ -103,7 +104,7 @@ fn vm_is_previewed_before_it_is_created_and_needs_its_name_to_be_deleted() {
     });
     let mut ui = Driver::on(status.clone(), "jj");
     ui.choose("Create a VM")
-        .press("Enter Enter Enter 2 Enter Enter Enter Enter")
+        .press("Tab Tab Tab 2 Enter")
         .shows("Size: 2 cores, 64 GiB memory")
         .wrote_nothing();
     let CommandKind::Vm(VmCommand::Create(request)) = ui.wait(1000).press("Y").submitted() else {
@@ -132,13 +133,13 @@ fn reboot_is_reviewed_first() {
         (
             "jj",
             "Reboot web",
-            "2 Enter Enter Enter Enter Enter",
-            (2, false, vec![]),
+            "2 Up s06 Space Left Space Enter",
+            (2, false, vec![name("s06"), name("s05")]),
         ),
         (
             ":s05 Enter",
             "Reboot s05",
-            "Tab yes Enter Enter Enter",
+            "Tab Space Enter",
             (1, true, vec![name("s05")]),
         ),
     ] {
@@ -165,7 +166,7 @@ fn reboot_is_reviewed_first() {
 fn drill_is_reviewed_first() {
     let mut ui = Driver::at("jj");
     ui.choose("Run a drill on web")
-        .press("Enter Enter Enter Enter Enter Enter")
+        .press("Enter")
         .shows("under load")
         .wrote_nothing();
     let request = ui.press("web Y").submitted_plan().request;
@@ -176,11 +177,11 @@ fn drill_is_reviewed_first() {
 fn access_is_previewed_before_it_changes() {
     let mut ui = Driver::at("jj");
     ui.choose("Issue a kubeconfig for web")
-        .press("ann Tab edit Enter Enter Enter Enter")
+        .press("ann Tab Right Enter")
         .shows("except kube-*")
         .wrote_nothing()
         .press("Y");
-    let [Effect::IssueKubeconfig(_, request, file)] = &ui.writes()[..] else {
+    let [Effect::IssueKubeconfig(_, Some(request), file)] = &ui.writes()[..] else {
         panic!("{:?}", ui.writes());
     };
     assert_eq!(
@@ -273,7 +274,7 @@ fn spare_enters_and_leaves_maintenance_without_a_plan() {
     ui.choose("Start maintenance")
         .press("2x Tab qY? Enter")
         .wrote_nothing();
-    ui.press("Tab Backspace h Tab Enter");
+    ui.press("Backspace h Enter");
     let update = MetadataUpdate::Maintain {
         server: name("s23"),
         until: in_two_hours(&ui),
@@ -346,7 +347,7 @@ fn upgrade_and_reconfigure_are_reviewed_first() {
     for (label, input, command) in [
         (
             "Upgrade web",
-            "1.37.99 Tab Tab Tab Tab Tab 2 Tab Tab Tab Enter",
+            "1.37.99 Tab Tab Tab Tab Tab 2 Enter",
             "upgrade web --version 1.37.99 --max-unavailable 2",
         ),
         ("Reconfigure web", "Enter", "reconfigure web"),
@@ -375,14 +376,14 @@ fn sources_are_reviewed_first() {
 fn autoscale_dialog_rejects_a_minimum_above_the_maximum() {
     let mut ui = Driver::at("jj");
     ui.choose("Configure autoscaling")
-        .press("auto Tab 64 Tab 32 Up Up Up Enter");
+        .press("auto Tab 64 Tab 32 Enter");
     ui.shows("above max-cores 32").wrote_nothing();
     // Only the given values are sent, so that a concurrent change of the others survives.
     let mut update = PoolUpdate::new("web".parse().unwrap());
     update.automation.autoscale = Some(AutomationMode::Auto);
     (update.automation.min_cores, update.automation.max_cores) = (Some(64), Some(320));
     let command = ui
-        .press("Tab Tab Tab 0 Up Up Up Enter")
+        .press("0 Enter")
         .shows("remove underused")
         .press("Y")
         .submitted();
@@ -390,13 +391,79 @@ fn autoscale_dialog_rejects_a_minimum_above_the_maximum() {
 }
 
 #[test]
-fn invalid_field_gets_the_focus() {
+fn all_errors_are_shown_and_the_first_gets_the_focus() {
+    let mut ui = Driver::at(":s23 Enter M tomorrow Enter Enter");
+    ui.shows("invalid time").shows("a value is required");
+    ui.press("Ctrl-u 2h")
+        .lacks("invalid time")
+        .press("Enter disk Enter");
+    assert!(matches!(
+        ui.submitted(),
+        CommandKind::UpdateMetadata(MetadataUpdate::Maintain { reason, .. }) if reason == "disk"
+    ));
     let mut ui = Driver::at("jj");
     ui.choose("Reboot web")
-        .press("x Enter Enter Enter Enter Enter")
+        .press("0 Tab Enter")
         .shows("at least 1");
-    ui.press("Backspace 2 Enter Enter Enter Enter Enter")
-        .shows("Review");
+    ui.press("Backspace 2 Enter").shows("Review");
+}
+
+#[test]
+fn hints_name_fields_instead_of_flags() {
+    Driver::at("jj")
+        .choose("Configure backups of web")
+        .press("Tab Tab 6h Enter")
+        .shows("set Backup to")
+        .lacks("--backup-to");
+    Driver::at("jj")
+        .choose("Set API endpoint of web")
+        .press("192.0.2.9 Enter")
+        .shows("set Endpoint")
+        .lacks("--endpoint");
+}
+
+#[test]
+fn mode_starts_at_its_current_value_and_auto_is_reviewed() {
+    let mut ui = Driver::at("jj H");
+    ui.shows("(●) propose")
+        .press("Right Enter")
+        .shows("power off")
+        .wrote_nothing();
+    let mut update = PoolUpdate::new("web".parse().unwrap());
+    update.automation.auto_heal = Some(AutomationMode::Auto);
+    assert_eq!(
+        ui.press("Y").submitted(),
+        CommandKind::SetPool(Box::new(update))
+    );
+
+    let unchanged = Driver::at("jj H Tab 9m Enter").submitted();
+    assert!(matches!(unchanged, CommandKind::SetPool(it) if it.automation.auto_heal.is_none()));
+}
+
+#[test]
+fn version_is_picked_from_those_that_the_repositories_offer() {
+    Driver::at("jj U").shows("No newer one is known");
+    let status = fixture::changed(|it| {
+        let text = "kubeadm 1.37.0-1.1\nkubeadm 1.37.98-1.1\nkubeadm 1.37.99-1.1";
+        let report = PackageReport::parse(text, fixture::now());
+        it.observed.servers.get_mut("s01").unwrap().packages = Some(report.into());
+    });
+    let mut ui = Driver::on(status, "jj U Left");
+    ui.shows("( ) 1.37.98 (●) 1.37.99").lacks("1.37.0");
+    let request = ui.press("Enter web Y").submitted_plan().request;
+    assert_eq!(
+        request.to_string(),
+        "pooldeck pool upgrade web --version 1.37.99"
+    );
+}
+
+#[test]
+fn admin_kubeconfig_is_saved_to_a_file() {
+    let effect = Effect::IssueKubeconfig("web".parse().unwrap(), None, "web-admin.conf".into());
+    assert_eq!(
+        Driver::at("jj K").wrote_nothing().press("Enter").writes(),
+        [effect]
+    );
 }
 
 #[test]
@@ -453,9 +520,10 @@ fn addon_settings_are_validated_and_reviewed() {
     ui.choose("Add-ons of web")
         .press("Enter Enter")
         .shows("required");
-    ui.press("10.9 Enter Enter").shows("invalid address range");
-    ui.press("Up .0.5 Enter Enter")
+    ui.press("10.9 Enter").shows("invalid address range");
+    ui.press(".0.5 Enter")
         .shows("Enable metallb in web")
+        .shows("· Installs metallb")
         .wrote_nothing();
     assert_eq!(
         ui.press("Y").submitted_plan().request.to_string(),

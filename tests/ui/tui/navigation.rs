@@ -90,3 +90,52 @@ fn paste_is_not_interpreted_as_keys() {
         .wrote_nothing()
         .shows("NODES");
 }
+
+#[test]
+fn find_offers_the_actions_of_any_pool_or_server() {
+    Driver::at("jj :upgrade Space lab").shows("▶ Upgrade lab");
+    Driver::at(":maint Space s05 Enter")
+        .shows("Start maintenance of s05")
+        .shows("Reason");
+    Driver::at(":maint Space s05 Backspace 6")
+        .shows("▶ Start maintenance of s06")
+        .lacks("of s05");
+}
+
+#[test]
+fn tab_jumps_between_the_groups_of_the_menu() {
+    Driver::at("jj A Tab")
+        .shows("Software ▶ Upgrade web U")
+        .press("Shift-Tab Shift-Tab")
+        .shows("Fleet ▶ New pool N");
+}
+
+#[test]
+fn filter_accepts_label_selectors() {
+    let status = fixture::changed(|it| {
+        let labels = &mut it.fleet.servers.get_mut("s05").unwrap().labels;
+        labels.insert("disk".to_owned(), "ssd".to_owned());
+    });
+    for (query, count) in [
+        ("disk=ssd", 1),
+        ("disk=ss", 0),
+        ("pool=lab Space role!=control", 3),
+        ("pool Space in Space (lab,none)", 4),
+    ] {
+        Driver::on(status.clone(), &format!("2 / {query}")).shows(&format!("╭ {count} of "));
+    }
+}
+
+#[test]
+fn cursor_moves_on_when_the_selected_alert_clears() {
+    let mut ui = Driver::at("4 /s17 Enter Esc");
+    ui.status(fixture::without("s17"))
+        .shows("s17/unreachable has cleared");
+    ui.press("A").shows("▶ Acknowledge");
+}
+
+#[test]
+fn pool_with_a_drained_node_says_so() {
+    Driver::at("").lacks("drained");
+    Driver::on(fixture::in_maintenance("s05", 60), "").shows("web PROD ◆ 1 drained");
+}

@@ -57,6 +57,9 @@ fn typed_size_is_the_same_in_picker_review_and_plan() {
     for (size, cores, confirm) in [
         ("100", 112, "Y"),
         ("72", 72, "web Enter"),
+        ("+32", 128, "Y"),
+        ("-24", 72, "web Enter"),
+        ("Tab +100", 128, "Y"),
         ("Tab 500", 128, "Y"),
         ("Tab 282", 72, "web Enter"),
     ] {
@@ -76,7 +79,7 @@ fn impossible_size_cannot_be_applied() {
         .wrote_nothing()
         .shows("Cannot apply");
     Driver::at("jj R 99999999999 Enter")
-        .shows("many cores")
+        .shows("Cores: invalid number")
         .lacks("Review");
 }
 
@@ -121,8 +124,9 @@ fn control_planes_can_be_picked() {
 #[test]
 fn new_pool_needs_a_name() {
     Driver::at("N Tab 16 Enter")
-        .shows("Type a name")
-        .lacks("Review");
+        .shows("Name: a value is required")
+        .press("db Tab Enter")
+        .shows("Review");
 }
 
 #[test]
@@ -157,13 +161,25 @@ fn selection_resets_when_the_pool_changes() {
 }
 
 #[test]
-fn digits_after_plus_do_not_become_a_smaller_total() {
-    let mut ui = Driver::at("jj R +16");
-    let plan = ui.shows("To set a total").press("Enter Y").submitted_plan();
-    assert_eq!(
-        (plan.summary.incoming.len(), plan.summary.outgoing.len()),
-        (1, 0)
-    );
+fn servers_chosen_by_the_planner_are_listed_first() {
+    let text = Driver::at("jj R +16").text_at(80, 16);
+    let mut rows = text.lines().filter(|it| it.contains("[x]"));
+    assert!(rows.next().unwrap().contains("+ add"), "{text}");
+}
+
+#[test]
+fn addons_are_checked_and_their_settings_are_fields() {
+    let mut ui = Driver::at("N db Tab 8 Tab Tab Right Tab x Tab Tab Space Enter");
+    ui.shows("invalid endpoint").shows("metallb addresses");
+    ui.press("Backspace Enter 10.9.0.5 Enter Y");
+    let command = ui.submitted_plan().request.to_string();
+    for part in [
+        "--control-planes 3",
+        "--addon metallb",
+        "--set metallb.addresses=10.9.0.5",
+    ] {
+        assert!(command.contains(part), "{command}");
+    }
 }
 
 #[test]

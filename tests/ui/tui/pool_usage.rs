@@ -24,6 +24,32 @@ fn charts_follow_the_selection_grouping_and_range() {
 }
 
 #[test]
+fn enter_lists_the_pods_of_a_namespace_label_or_node() {
+    Driver::at("jj u j Enter")
+        .shows("2 pods by CPU used")
+        .shows("▶ shop/api-1 s05 5.6 8 8 16");
+    Driver::at("jj u Tab j j Enter")
+        .shows("Pods of data")
+        .shows("1 pod by")
+        .shows("search/query-1");
+    let mut ui = Driver::at(":s05 Enter Enter");
+    assert_eq!(ui.shows("3 pods").copy(), "shop/api-1");
+    assert_eq!(
+        ui.press("ssss").shows("by name").copy(),
+        "kube-system/coredns-1"
+    );
+    assert_eq!(ui.press("/team=data Enter").copy(), "search/query-1");
+    Driver::at("j u Enter")
+        .shows("shop/api-1 s05 - 8 - 16")
+        .shows("metrics-server");
+}
+
+#[test]
+fn groups_can_be_sorted() {
+    Driver::at("jj u sssss g j").shows("Charts: kube-system; rows by name");
+}
+
+#[test]
 fn another_pool_and_an_old_sample_are_never_shown_as_current() {
     let mut ui = Driver::at("jj u Esc k");
     ui.delay().press("u").shows("Loading").deliver();

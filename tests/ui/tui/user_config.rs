@@ -15,7 +15,7 @@ use super::{
 
 #[test]
 fn custom_keys_replace_the_defaults_and_appear_in_hints() {
-    let keys = parse_keys("{resize: Z, confirm: W}").unwrap();
+    let keys = parse_keys("{resize: Z, confirm: V}").unwrap();
     let mut ui = Driver::new(
         Settings {
             keys,
@@ -26,8 +26,8 @@ fn custom_keys_replace_the_defaults_and_appear_in_hints() {
     ui.press("jj R").shows("Z resize");
     ui.press("Z + Enter Y")
         .wrote_nothing()
-        .shows("W apply")
-        .press("W")
+        .shows("V apply")
+        .press("V")
         .submitted();
 }
 
