@@ -16,6 +16,13 @@ use crate::{
 pub fn what_if(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
     let status = session::status(ctx)?;
     let result = WhatIf::new(&status, failure, ctx.now())?;
+    let opened = session::open(ctx)?;
+    if opened
+        .rights(&status.snapshot)
+        .is_some_and(|it| !it.pools.is_empty())
+    {
+        ctx.warn("pools outside this token's scope may take the spares first")?;
+    }
     if ctx.flags.json {
         let zones = ZoneCapacity::of(&status, status.servers.iter());
         return ctx.print_json(&WhatIfJson::new(result, zones));

@@ -54,10 +54,12 @@ struct PoolOutcomeJson {
     failed_servers: Vec<ServerName>,
     /// Whether etcd keeps quorum and an API server remains. `null` if the state of etcd is unknown.
     keeps_quorum: Option<bool>,
+    /// Whether the API endpoint is the address of a failed server.
+    loses_endpoint: bool,
     /// The healthy etcd voters that remain. `null` if etcd is external or its state is unknown.
     etcd_voters: Option<usize>,
     /// How many pods find no node at least, before any spare joins. `null` if that is unknown, or
-    /// quorum is lost, so that nothing is rescheduled.
+    /// the API is lost, so that nothing is rescheduled.
     unschedulable_pods: Option<u32>,
     /// The workloads with pods on the failed nodes, worst first. `null` in the same cases.
     workloads: Option<Vec<WorkloadJson>>,
@@ -68,9 +70,10 @@ struct PoolOutcomeJson {
 impl From<PoolOutcome> for PoolOutcomeJson {
     fn from(outcome: PoolOutcome) -> Self {
         let pods = outcome.pods.as_ref();
-        let pods = pods.filter(|_| outcome.keeps_quorum != Some(false));
+        let pods = pods.filter(|_| !outcome.loses_api());
         Self {
             result: outcome.health(),
+            loses_endpoint: outcome.loses_endpoint,
             keeps_quorum: outcome.keeps_quorum,
             etcd_voters: outcome.voters.map(|it| it.healthy),
             unschedulable_pods: pods.map(|it| it.pending),

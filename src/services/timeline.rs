@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// The time between evaluations for each 1,000 servers. A condition must appear in two of them.
+/// Evaluation interval per 1,000 servers. A condition is recorded after two consecutive evaluations.
 const INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 /// How long a condition must be gone before its end is written. Faster flapping costs no writes.
 const CLEAR_HOLD: SignedDuration = SignedDuration::from_secs(30);

@@ -26,12 +26,12 @@ pub enum FailureDomain {
 
 /// The failures that a pool survives in its current state.
 ///
-/// A pool survives if etcd keeps quorum and at least one node can still run pods.
+/// A pool survives if etcd keeps quorum, its API endpoint remains and a node can still run pods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Resilience {
     /// The largest failure that the pool always survives. `null` if it cannot lose any worker.
     pub survives: Option<FailureDomain>,
-    /// Whether the remaining nodes then have enough CPU and memory in total for all pod requests.
+    /// Whether the total pod requests fit on the nodes that are left after the failure in `survives`.
     pub pods_fit: bool,
     /// Why the pool does not survive the next larger failure, such as `losing r1 loses etcd quorum`.
     pub limit: Option<String>,
@@ -72,12 +72,16 @@ impl Resilience {
             .collect();
         let allocatable = sum(nodes.values().copied().map(NodeStatus::allocatable));
         let requested = sum(nodes.values().copied().map(NodeStatus::requested));
+        let endpoint = pool.endpoint_owner();
         // Returns whether the pods fit without `down`, or the outage that losing them causes.
         let assess = |down: &[&ServerName]| {
             let lost = || down.iter().filter_map(|it| nodes.get(it).copied());
             let stops_control_plane = down.iter().any(|it| pool.is_control_plane(it));
             if stops_control_plane && keeps_control_plane(pool, cluster, etcd, down) != Some(true) {
                 return Err(control_plane_outage(pool));
+            }
+            if endpoint.is_some_and(|it| down.contains(&it)) {
+                return Err(NO_ENDPOINT);
             }
             if lost().count() == nodes.len() {
                 return Err(NO_NODE);
@@ -121,10 +125,15 @@ impl Resilience {
                 break;
             }
         }
+        if pool.external_etcd {
+            let limit = result.limit.map(|it| format!("{it}; ")).unwrap_or_default();
+            result.limit = Some(format!("{limit}external etcd is not checked"));
+        }
         Some(result)
     }
 }
 
+const NO_ENDPOINT: &str = "loses the API endpoint";
 const NO_NODE: &str = "leaves no node for pods";
 
 /// Describes the loss of the pool's control plane, as the end of a sentence that starts with "losing".
@@ -181,7 +190,7 @@ pub(super) fn fatal_zone(fleet: &Fleet, pool: &Pool) -> Option<String> {
     } else {
         control_planes / 2 + 1
     };
-    let nodes = pool.workload_nodes().count();
+    let (nodes, endpoint) = (pool.workload_nodes().count(), pool.endpoint_owner());
     members_by_zone(fleet, pool)
         .iter()
         .find_map(|(zone, names)| {
@@ -189,6 +198,8 @@ pub(super) fn fatal_zone(fleet: &Fleet, pool: &Pool) -> Option<String> {
             let lost = roles().filter(|it| *it == Role::ControlPlane).count();
             let outage = if lost > 0 && control_planes - lost < needed {
                 control_plane_outage(pool)
+            } else if endpoint.is_some_and(|it| names.contains(&it)) {
+                NO_ENDPOINT
             } else if nodes > 0 && roles().filter(|it| pool.runs_workloads(*it)).count() == nodes {
                 NO_NODE
             } else {

@@ -38,6 +38,7 @@ use crate::{
 
 /// How many servers a finding names before it abbreviates.
 const LISTED: usize = 5;
+const MASS_FAILURE: &str = "auto-heal stops in an outage this large";
 
 /// The zones and servers that fail together.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema, clap::Args)]
@@ -124,7 +125,9 @@ pub struct PoolOutcome {
     pub keeps_quorum: Option<bool>,
     /// The etcd voters that remain. `None` if etcd is external or its state is unknown.
     pub voters: Option<Voters>,
-    /// Whether every node that runs pods fails.
+    /// Whether the API endpoint is the address of a failed server, as in some adopted clusters.
+    pub loses_endpoint: bool,
+    /// Whether no Ready node is left for pods.
     pub loses_all_nodes: bool,
     /// Where the pods of the failed nodes go, provided that quorum is kept and before any spare
     /// joins. `None` if the cluster's pods are unknown.
@@ -169,14 +172,23 @@ impl WhatIf {
         let mut spares = context.survey();
         spares.candidates.retain(|it| !failed.contains(it.name()));
         let enabled = failed.iter().filter(|it| snapshot.is_enabled(it)).count();
+        let machine = |name| context.facts(name)?.machine.as_ref();
+        let stops_captain =
+            (failed.iter().filter_map(machine)).any(|it| site.machine.as_ref() == Some(it));
         let mut healer = Healer {
             context,
             spares,
             taken: BTreeSet::new(),
-            is_fleet_outage: is_mass_failure(enabled, status.enabled),
+            halted: [
+                (stops_captain, "the captain is down"),
+                (snapshot.stop.is_some(), "an emergency stop is set"),
+                (is_mass_failure(enabled, status.enabled), MASS_FAILURE),
+            ]
+            .into_iter()
+            .find_map(|(applies, reason)| applies.then_some(reason)),
         };
 
-        // Auto-heal gives spares to the pools in this order. An operator gets what it leaves.
+        // Pools get spares by descending priority. Those with auto-heal off come last.
         let mut by_priority: Vec<_> = fleet.pools.values().collect();
         by_priority.sort_by_key(|it| {
             let is_off = it.automation.auto_heal == AutomationMode::Off;
@@ -194,9 +206,6 @@ impl WhatIf {
         }
         pools.sort_by_cached_key(|it| (Reverse(it.health()), it.pool.clone()));
         unaffected.sort();
-        let machine = |name| context.facts(name)?.machine.as_ref();
-        let stops_captain =
-            (failed.iter().filter_map(machine)).any(|it| site.machine.as_ref() == Some(it));
         Ok(Self {
             failed,
             stops_captain,
@@ -246,25 +255,36 @@ impl PoolOutcome {
         };
         let members: Vec<_> = down.iter().copied().cloned().collect();
         let mut nodes = pool.workload_nodes().map(|(name, _)| name).peekable();
+        let is_lost = |name: &ServerName| {
+            let node = cluster.and_then(|it| it.nodes.get(name.as_str()));
+            failed.contains(name) || node.is_some_and(|it| !it.ready)
+        };
+        let loses_endpoint = pool.endpoint_owner().is_some_and(|it| failed.contains(it));
         Self {
+            loses_endpoint,
             pool: pool.name.clone(),
             keeps_quorum,
             voters: etcd.map(|it| it.voters_without(pool, &down)),
-            loses_all_nodes: nodes.peek().is_some() && nodes.all(|it| failed.contains(it)),
+            loses_all_nodes: nodes.peek().is_some() && nodes.all(is_lost),
             pods: cluster
                 .filter(|_| !members.is_empty())
                 .and_then(|_| PodImpact::failure(&context, pool, &members).rescheduling),
             healing: cluster
-                .filter(|_| keeps_quorum != Some(false))
+                .filter(|_| keeps_quorum != Some(false) && !loses_endpoint)
                 .map(|cluster| healer.heal(pool, cluster, failed)),
             failed: members,
         }
     }
 
+    /// Returns whether the nodes lose the Kubernetes API, so that no pod is replaced.
+    pub fn loses_api(&self) -> bool {
+        self.keeps_quorum == Some(false) || self.loses_endpoint
+    }
+
     /// Returns `Down` if the pool stops working, and otherwise the worst of its findings, at most
     /// `Degraded`.
     pub fn health(&self) -> Health {
-        if self.keeps_quorum == Some(false) || self.loses_all_nodes {
+        if self.loses_api() || self.loses_all_nodes {
             return Health::Down;
         }
         let worst = self.findings().into_iter().map(|(health, _)| health).max();
@@ -289,8 +309,8 @@ impl PoolOutcome {
             .map_or(String::new(), |it| format!(": {it} remain"));
         let quorum = match (self.keeps_quorum, self.voters) {
             (Some(true), None) => (
-                Health::Ok,
-                "An API server remains; etcd is external".to_owned(),
+                Health::Unknown,
+                "An API server remains, but external etcd is not checked".to_owned(),
             ),
             (Some(true), Some(_)) => (Health::Ok, format!("etcd keeps quorum{remaining}")),
             (Some(false), None) => (Health::Down, "No control plane remains".to_owned()),
@@ -298,7 +318,11 @@ impl PoolOutcome {
             (None, _) => (Health::Unknown, "The state of etcd is unknown".to_owned()),
         };
         let mut findings = vec![quorum];
-        if self.keeps_quorum == Some(false) {
+        if self.loses_endpoint {
+            let text = "The API endpoint is the address of a failed server";
+            findings.push((Health::Down, text.to_owned()));
+        }
+        if self.loses_api() {
             let text = "Pods on the other nodes keep running, but nothing is rescheduled or healed until the control planes return or a backup is restored";
             findings.push((Health::Down, text.to_owned()));
             return findings;
@@ -317,6 +341,7 @@ impl PoolOutcome {
             .filter(|it| it.loses_data || it.result() == WorkloadResult::Deleted)
             .count();
         let stop = workloads().filter(|it| it.unaffected == 0).count();
+        let waiting = workloads().filter(|it| it.awaits_node_deletion()).count();
         let placement = if pods.pending > 0 {
             let is_exact = workloads().all(|it| it.uncertain == 0);
             let bound = if is_exact { "" } else { "At least " };
@@ -335,6 +360,10 @@ impl PoolOutcome {
         };
         let losses = [
             (stop, "Every replica stops"),
+            (
+                waiting,
+                "StatefulSet pods stay down until their Node is deleted",
+            ),
             (lose_data, "Local data or pods are lost"),
         ];
         let losses = losses.into_iter().filter(|(workloads, _)| *workloads > 0);
@@ -350,7 +379,7 @@ impl PoolOutcome {
     /// Returns the workloads with pods on the failed nodes, worst first.
     pub fn workloads(&self) -> WorkloadTable {
         let workloads = self.pods.as_ref().map_or(&[][..], |it| &it.workloads);
-        WorkloadTable::after_failure(workloads, self.keeps_quorum != Some(false))
+        WorkloadTable::after_failure(workloads, !self.loses_api())
     }
 }
 
@@ -389,8 +418,8 @@ struct Healer<'a> {
     spares: Survey<'a>,
     /// The spares that earlier pools have taken.
     taken: BTreeSet<ServerName>,
-    /// So many servers fail that auto-heal stops in every pool.
-    is_fleet_outage: bool,
+    /// Why auto-heal would start nothing in any pool.
+    halted: Option<&'static str>,
 }
 
 impl Healer<'_> {
@@ -448,18 +477,41 @@ impl Healer<'_> {
         }
         self.taken.extend(healing.spares.iter().cloned());
 
-        let is_outage = is_mass_failure(workers.len(), pool.with_role(Role::Worker).count());
         healing.is_contested = !contested.is_empty();
-        healing.manual_because = match pool.automation.auto_heal {
-            AutomationMode::Off => Some("auto-heal is off"),
-            _ if is_outage || self.is_fleet_outage => {
-                Some("auto-heal stops in an outage this large")
-            }
-            AutomationMode::Propose => Some("auto-heal only proposes it"),
-            AutomationMode::Auto => None,
-        }
-        .map(str::to_owned);
+        let reason = self.manual_reason(pool, cluster, &control_planes, &workers);
+        healing.manual_because = reason.map(str::to_owned);
         healing
+    }
+
+    /// Returns why auto-heal would not replace all of these failed members by itself.
+    fn manual_reason(
+        &self,
+        pool: &Pool,
+        cluster: &ClusterStatus,
+        control_planes: &[&ServerName],
+        workers: &[&ServerName],
+    ) -> Option<&'static str> {
+        let mode = pool.automation.auto_heal;
+        let is_outage = is_mass_failure(workers.len(), pool.with_role(Role::Worker).count());
+        let repairs = workers.len() + control_planes.len().min(1);
+        let limit = self.context.fleet.settings.max_repairs_per_hour as usize;
+        let node = |name: &&ServerName| cluster.nodes.get(name.as_str());
+        let is_cordoned = control_planes
+            .iter()
+            .chain(workers)
+            .filter_map(node)
+            .any(|it| it.cordoned);
+        [
+            (mode == AutomationMode::Off).then_some("auto-heal is off"),
+            self.halted,
+            is_outage.then_some(MASS_FAILURE),
+            (mode == AutomationMode::Propose).then_some("auto-heal only proposes it"),
+            (repairs > limit).then_some("that exceeds auto-heal's repairs per hour"),
+            is_cordoned.then_some("auto-heal leaves cordoned nodes alone"),
+        ]
+        .into_iter()
+        .flatten()
+        .next()
     }
 }
 

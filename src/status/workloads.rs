@@ -43,8 +43,7 @@ impl WorkloadTable {
         let row = |it: &WorkloadImpact| {
             let (health, result) = if !has_api {
                 (Health::Degraded, "not replaced".to_owned())
-            } else if it.workload.kind == "StatefulSet" && it.unschedulable < it.pods {
-                // Kubernetes cannot tell that the old pod has stopped. See "Force Delete StatefulSet Pods".
+            } else if it.awaits_node_deletion() {
                 let result = format!("waits until the Node is deleted, then {}", it.describe());
                 (health(it).max(Health::Degraded), result)
             } else {

@@ -51,6 +51,14 @@ impl UserKubeconfig {
         let path = paths.next().or_else(default).ok_or_else(|| {
             Diagnostic::invalid_input("the home directory is unknown", "set KUBECONFIG")
         })?;
+        // The write replaces the file, which must not happen to a device such as /dev/null.
+        if path.exists() && !path.is_file() {
+            let message = format!("{} is not a regular file", path.display());
+            return Err(Diagnostic::invalid_input(
+                message,
+                "set KUBECONFIG to another file",
+            ));
+        }
         let others: Vec<_> = paths.collect();
         // Fail before the caller issues credentials.
         for path in others.iter().chain([&path]) {

@@ -87,6 +87,12 @@ impl WorkloadImpact {
         }
     }
 
+    /// Returns whether, after a node fails, pods are replaced only once its Node is deleted. Kubernetes
+    /// cannot tell that they have stopped; see its documentation on force deletion.
+    pub fn awaits_node_deletion(&self) -> bool {
+        self.workload.kind == "StatefulSet" && self.unschedulable < self.pods
+    }
+
     pub fn result(&self) -> WorkloadResult {
         if self.unschedulable > 0 {
             WorkloadResult::Unschedulable

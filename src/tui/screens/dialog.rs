@@ -62,7 +62,7 @@ pub struct Dialog {
     scroll: usize,
     page: Option<usize>,
     complete: Box<Complete>,
-    /// Each with the index of its field, if it has one.
+    /// Validation errors, each with the index of its field or `None` for the whole form.
     errors: Vec<(Option<usize>, Diagnostic)>,
 }
 

@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// A word of a search adds the actions of the servers that it matches, if there are at most this many.
+/// How many servers a partial name may match before the search omits their actions.
 const MAX_NAMED_SERVERS: usize = 10;
 
 type Load = dyn FnOnce(&Context) -> Vec<Action>;

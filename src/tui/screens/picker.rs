@@ -106,7 +106,7 @@ pub struct Picker {
     /// `None` for a new pool.
     pool: Option<PoolName>,
     name: TextInput,
-    /// A total, or a change such as `+32`. So are the next two.
+    /// The target cores: a total, or a change such as `+32`. `memory` and `gpus` have the same forms.
     cores: TextInput,
     /// In GiB.
     memory: TextInput,
@@ -125,11 +125,11 @@ pub struct Picker {
     workers: BTreeSet<ServerName>,
     /// Workers to remove and spares to add, in the order of selection.
     changes: Vec<ServerName>,
-    /// The servers that are listed first, because they were not picked from the list.
+    /// Preselected servers and those that the planner chose. They sort to the top.
     pinned: BTreeSet<ServerName>,
-    /// If the last key was `+` or `-`: the field that it was pressed in, and the sign. A digit then
-    /// turns it into the start of a relative size.
-    sign: Option<(Focus, char)>,
+    /// If the last key was `+` or `-`: the focused field, the sign and the three sizes before it. A
+    /// digit then turns the key into the start of a relative size.
+    sign: Option<(Focus, char, [String; 3])>,
     accept_less: bool,
     focus: Focus,
     errors: Errors,
@@ -234,7 +234,8 @@ impl Screen for Picker {
 
     fn on_text(&mut self, ctx: &mut Context, event: &Event) -> bool {
         let digit = typed_char(event).and_then(|it| u8::try_from(it.to_digit(10)?).ok());
-        if let (Some((focus, sign)), Some(_)) = (self.sign.take(), digit) {
+        if let (Some((focus, sign, sizes)), Some(_)) = (self.sign.take(), digit) {
+            [self.cores, self.memory, self.gpus] = sizes.map(TextInput::new);
             self.focus = if matches!(focus, Focus::Memory | Focus::Gpus) {
                 focus
             } else {
@@ -306,7 +307,12 @@ impl Screen for Picker {
                 self.change_choice(command != Command::Remove);
             }
             (Command::Add | Command::Remove, focus) => {
-                self.sign = Some((focus, if command == Command::Add { '+' } else { '-' }));
+                let sizes = [&self.cores, &self.memory, &self.gpus].map(|it| it.value().to_owned());
+                self.sign = Some((
+                    focus,
+                    if command == Command::Add { '+' } else { '-' },
+                    sizes,
+                ));
                 self.step(ctx, command == Command::Add);
             }
             (Command::BestFit, _) => self.best_fit(&ctx.status),

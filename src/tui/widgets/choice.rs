@@ -47,6 +47,12 @@ impl Choice {
         }
     }
 
+    /// Returns the typed text if no option starts with it. The field is then invalid.
+    pub fn unmatched(&self) -> Option<&str> {
+        let is_matched = self.options.iter().any(|it| it.starts_with(&self.typed));
+        (!is_matched && !self.typed.is_empty()).then_some(&self.typed)
+    }
+
     /// Selects the options in `value`, and adds those that the list lacks.
     pub fn set(&mut self, value: &str) {
         let values = match self.checked {
@@ -77,7 +83,9 @@ impl Choice {
         let Some(key) = key.filter(|it| !it.modifiers.contains(KeyModifiers::CONTROL)) else {
             return false;
         };
+        let is_unmatched = self.unmatched().is_some();
         match (key.code, &mut self.checked) {
+            (KeyCode::Char(' '), _) if is_unmatched => (),
             (KeyCode::Left, _) => self.step(false),
             (KeyCode::Right, _) | (KeyCode::Char(' '), None) => self.step(true),
             (KeyCode::Char(' '), Some(checked)) => {
@@ -92,15 +100,15 @@ impl Choice {
             }
             (KeyCode::Backspace, _) => self.typed.clear(),
             (KeyCode::Char(character), _) => {
-                // A letter that continues no option starts a new search.
-                let searches = [format!("{}{character}", self.typed), character.to_string()];
-                let found = searches.into_iter().find_map(|typed| {
-                    Some((
-                        self.options.iter().position(|it| it.starts_with(&typed))?,
-                        typed,
-                    ))
-                });
-                (self.cursor, self.typed) = found.unwrap_or((self.cursor, String::new()));
+                let typed = format!("{}{character}", self.typed);
+                let find = |text: &str| self.options.iter().position(|it| it.starts_with(text));
+                // A second letter that continues no option starts a new search.
+                let restart =
+                    find(&character.to_string()).filter(|_| self.typed.chars().count() == 1);
+                (self.cursor, self.typed) = match (find(&typed), restart) {
+                    (None, Some(index)) => (index, character.to_string()),
+                    (found, _) => (found.unwrap_or(self.cursor), typed),
+                };
             }
             _ => return false,
         }
@@ -110,6 +118,13 @@ impl Choice {
     /// Returns the options around the cursor that fit in `width` cells. `placeholder` names the
     /// empty option.
     pub fn options_line(&self, theme: &Theme, width: usize, placeholder: &str) -> Line<'static> {
+        if let Some(typed) = self.unmatched() {
+            return Span::styled(
+                format!("{typed}: no such option; press Backspace"),
+                theme.accent,
+            )
+            .into();
+        }
         let text = |index: usize| {
             let option = &self.options[index];
             let mark = match &self.checked {
@@ -159,6 +174,7 @@ impl Choice {
     /// Returns `‹ value ›`.
     pub fn line(&self, theme: &Theme, focused: bool, placeholder: &str) -> Line<'static> {
         let (text, style) = match self.value() {
+            _ if self.unmatched().is_some() => (format!("{}?", self.typed), theme.accent),
             value if value.is_empty() => (placeholder.to_owned(), theme.dim),
             value => (value, theme.strong),
         };
@@ -172,5 +188,21 @@ impl Choice {
             Span::styled(text, style),
             Span::styled(" ›", arrow),
         ])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unlisted_text_does_not_pass_for_a_similar_option() {
+        let mut choice = Choice::one(["s10", "s11"]);
+        for character in "s12 ".chars() {
+            choice.edit(&Event::Key(KeyCode::Char(character).into()));
+        }
+        assert_eq!(choice.unmatched(), Some("s12"));
+        choice.step(true);
+        assert_eq!((choice.unmatched(), choice.value().as_str()), (None, "s11"));
     }
 }

@@ -107,6 +107,15 @@ impl Field {
 
     /// Returns why the value is missing or invalid.
     pub fn error(&self) -> Option<Diagnostic> {
+        if let Input::Choice(choice) = &self.input
+            && let Some(typed) = choice.unmatched()
+        {
+            let message = format!("`{typed}` is not an option");
+            return Some(Diagnostic::invalid_input(
+                message,
+                "choose one with Left and Right",
+            ));
+        }
         match self.value().as_str() {
             "" => (self.required)
                 .then(|| Diagnostic::new(ErrorKind::InvalidInput, "a value is required")),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pooldeck::{
-    model::{ErrorKind, Pool, Role, control_plane::Inspection},
+    model::{AutomationMode, Endpoint, ErrorKind, Pool, Role, control_plane::Inspection},
     status::{
         AlertKind, FleetStatus, Health,
         what_if::{Failure, PoolOutcome, WhatIf},
@@ -174,6 +174,43 @@ fn production_pool_that_one_zone_takes_down_raises_an_alert() {
         fixture.fleet.pools.get_mut("web").unwrap().env = None;
         assert_eq!(resilience(&fixture), (survives, None));
     }
+}
+
+#[test]
+fn losing_the_endpoint_or_the_last_ready_worker_is_an_outage() {
+    let mut fixture = zoned("1231231");
+    let pool = fixture.fleet.pools.get_mut("web").unwrap();
+    pool.endpoint = Endpoint::Direct(
+        format!("{}:6443", pool.members["c2"].address)
+            .parse()
+            .unwrap(),
+    );
+    assert_eq!(predict(&fixture, "c2").health(), Health::Down);
+    assert_eq!(
+        resilience(&fixture).1.unwrap(),
+        "losing zone r2 loses the API endpoint"
+    );
+
+    assert_ne!(predict(&fixture, "w4 w5").health(), Health::Down);
+    let cluster = fixture.observed.pools.get_mut("web").unwrap();
+    cluster.nodes.get_mut("w6").unwrap().ready = false;
+    assert_eq!(predict(&fixture, "w4 w5").health(), Health::Down);
+}
+
+#[test]
+fn auto_heal_is_not_promised_beyond_its_hourly_limit() {
+    let mut fixture = zoned("1231231");
+    fixture
+        .fleet
+        .pools
+        .get_mut("web")
+        .unwrap()
+        .automation
+        .auto_heal = AutomationMode::Auto;
+    let reason = |fixture: &TestFleet| predict(fixture, "w4").healing.unwrap().manual_because;
+    assert_eq!(reason(&fixture), None);
+    fixture.fleet.settings.max_repairs_per_hour = 0;
+    assert!(reason(&fixture).is_some());
 }
 
 #[test]

@@ -60,6 +60,7 @@ fn typed_size_is_the_same_in_picker_review_and_plan() {
         ("+32", 128, "Y"),
         ("-24", 72, "web Enter"),
         ("Tab +100", 128, "Y"),
+        ("+32 Tab +1", 128, "Y"),
         ("Tab 500", 128, "Y"),
         ("Tab 282", 72, "web Enter"),
     ] {
