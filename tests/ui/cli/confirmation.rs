@@ -93,6 +93,7 @@ const COMMANDS: [(&str, Requires); 80] = [
     ("pool destroy web", Requires::Name),
     ("run list", Requires::Nothing),
     ("timeline", Requires::Nothing),
+    ("what-if --server s01", Requires::Nothing),
     ("run show 1", Requires::Nothing),
     ("run logs 1", Requires::Nothing),
     ("run manual 1", Requires::Nothing),

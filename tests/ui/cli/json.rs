@@ -115,6 +115,7 @@ fn output_matches_schema() {
     check("pool destroy web --plan-only", "PlanJson");
     check("run list", "RunListJson");
     check("timeline", "TimelineJson");
+    check("what-if --server s01", "WhatIfJson");
     let history = &fleet.json("timeline --since 1h --pool web")["timeline"];
     let entries = history.as_array().unwrap().iter();
     assert_eq!(
