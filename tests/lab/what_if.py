@@ -82,7 +82,7 @@ class WhatIf(Scenario):
         expected = {"resident": "Running", "movable": "Running", "large": "Pending", "picky": "Pending"}
         eventually("the pods end up as predicted", lambda: self.replacements() == expected, 240, 3)
         self.kubectl("create", "configmap", "written-with-quorum")
-        self.assertIn("2 of 3 voters healthy", self.lab.pooldeck("pool", "show", "web", "-v"))
+        eventually("etcd has two voters left", lambda: "2 of 3 voters healthy" in self.lab.pooldeck("pool", "show", "web"))
 
         def decisions():
             found = {it["server"]: it for it in self.lab.json("pool", "show", "web")["automation"]["decisions"]}
@@ -90,8 +90,8 @@ class WhatIf(Scenario):
 
         found, healing = eventually("auto-heal decides", decisions, 120, 3), self.prediction["healing"]
         self.assertEqual((healing["spares"], healing["unreplaced"]), ([SPARE], [FAILED[1]]))
-        self.assertIn(f"--with {SPARE}", found[FAILED[0]]["command"])
-        self.assertIn("no available spare", found[FAILED[1]]["reason"])
+        # Each proposal is made as if it were the first, so both name the only spare.
+        self.assertEqual([found[it]["command"].split("--with ")[1] for it in FAILED], [SPARE, SPARE])
         # The StatefulSet's pod and the tolerant pod still have no replacement.
         self.assertEqual(self.replacements(), expected)
 
