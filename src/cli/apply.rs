@@ -59,7 +59,7 @@ struct PlannedChange {
     change: Change,
     /// `None` if the change needs no run.
     plan: Option<Plan>,
-    /// What automation may newly do after the change.
+    /// Warnings about the automatic actions that the change enables.
     risks: Vec<String>,
     run: Option<RunId>,
     done: bool,

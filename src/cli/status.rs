@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// Most rows of runs, and of alerts.
+/// Maximum number of rows in the tables of runs and alerts.
 const MAX_ROWS: usize = 5;
 
 pub fn status(ctx: &mut CliContext<'_>) -> CliResult {

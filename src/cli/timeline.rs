@@ -21,7 +21,7 @@ use crate::{
 /// Arguments of `pooldeck timeline`.
 #[derive(Debug, Args)]
 pub struct TimelineArgs {
-    /// Omit what ended before this duration ago, such as 12h or 7d, or before an RFC 3339 time
+    /// Show only entries since a duration ago, such as 12h or 7d, or since an RFC 3339 time
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
     /// Show only this pool and the servers that were in it

@@ -120,7 +120,7 @@ impl PoolUpdate {
         (!risks.is_empty()).then(|| risks.join("; "))
     }
 
-    /// Returns what the captain may newly do without confirmation, one warning each.
+    /// Returns a warning for each kind of unconfirmed action that this update enables.
     ///
     /// The list is empty unless the update changes auto-heal, autoscaling or auto-patch of
     /// `current` to `auto`.

@@ -107,7 +107,7 @@ pub struct Intervention {
     pub at: Timestamp,
     /// The operator or automatic rule responsible.
     pub by: String,
-    /// For example `paused`. It differs from the outcome that follows: `cancel requested`.
+    /// The action in the past tense, such as `paused` or `cancel requested`.
     pub description: String,
 }
 

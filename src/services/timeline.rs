@@ -41,7 +41,7 @@ pub struct Recorder {
     evaluated_at: Option<Timestamp>,
     /// The conditions of the previous evaluation, and when each was first seen.
     seen: BTreeMap<Key, Timestamp>,
-    /// Since when the condition of each ongoing incident has been gone.
+    /// When the condition of each ongoing incident was first seen to be absent, by incident name.
     clear_since: BTreeMap<String, Timestamp>,
     reboots: Vec<Incident>,
 }

@@ -20,7 +20,7 @@ use crate::{
 
 /// More servers than this with the same incident share one row.
 const MAX_UNFOLDED: usize = 5;
-/// The servers of one row started within this time.
+/// Maximum time between the starts of the incidents that share a row.
 const FOLD_WINDOW: SignedDuration = SignedDuration::from_mins(2);
 
 /// Stable identity of a [`TimelineEntry`].
@@ -68,7 +68,7 @@ pub struct TimelineEntry {
     /// For example `confirmed: shrink web by 2 servers`, or `s03: SSH unreachable`.
     pub description: String,
     pub pool: Option<PoolName>,
-    /// Not set for runs, which can involve many servers.
+    /// The server concerned. `None` for a run, which can involve many.
     pub server: Option<ServerName>,
     pub run: Option<RunId>,
     /// Short plan ID, for entries of a run.
@@ -78,7 +78,7 @@ pub struct TimelineEntry {
     pub severity: Option<Severity>,
     /// How often it occurred between `at` and `ended_at`.
     pub count: u32,
-    /// Selects the symbol. `None` for an entry that is neither a result nor an observation.
+    /// The health shown as the entry's symbol. `None` unless it is a run's result or an incident.
     pub health: Option<Health>,
 }
 

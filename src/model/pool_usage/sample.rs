@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{GroupUsage, Grouping, Groups, MAX_GROUPS, Metric, StartupTimes, UNLABELLED, group};
 use crate::model::{Bytes, Diagnostic, ErrorKind, NodeStatus, PoolName, pods::Resources};
 
-/// Keeps the list of pods small even if names have their maximum length.
+/// Limits the total length of the pod names in a sample, so that long names cannot make it large.
 const MAX_POD_NAME_BYTES: usize = 200_000;
 const MAX_PODS: usize = 2000;
 const MAX_IMAGES: usize = 200;

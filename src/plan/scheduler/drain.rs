@@ -16,7 +16,7 @@ pub enum NodeFate {
     /// It keeps its `DaemonSet` pods and still counts as a topology spread domain.
     Cordoned,
     Deleted,
-    /// It stops without a drain. It still counts as a topology spread domain, and its evicted pods stay
+    /// The node fails without a drain. It counts as a topology spread domain, and its evicted pods stay
     /// Terminating, so pod affinity and anti-affinity still see them.
     Failed,
 }

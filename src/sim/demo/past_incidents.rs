@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// The ages between which [`failed_worker`] had no power.
+/// The period in which [`failed_worker`] had no power, as durations before the demo's start.
 pub const POWER_FAILURE: Range<SignedDuration> =
     SignedDuration::from_mins(470)..SignedDuration::from_mins(517);
 

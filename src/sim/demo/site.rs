@@ -90,7 +90,7 @@ const WARNINGS: [[&str; 3]; 3] = [
     ],
 ];
 
-/// Pending on some workers of `web`.
+/// The packages with pending OS updates on some workers of `web`.
 const OS_UPDATES: [&str; 5] = ["libssl3", "openssl", "tzdata", "curl", "libcurl4"];
 
 pub fn validate(options: DemoOptions) -> Result<(), Diagnostic> {

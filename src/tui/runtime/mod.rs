@@ -451,7 +451,7 @@ impl EventLoop {
         })
     }
 
-    /// Gives `job` the `pooldeck pool` command, and the terminal, on which ssh may prompt.
+    /// Runs `job` with the `pooldeck pool` command line, releasing the terminal so that ssh can prompt.
     fn change_access(
         &mut self,
         job: impl FnOnce(&[OsString]) -> Result<Msg, Diagnostic> + Send + 'static,

@@ -1081,7 +1081,7 @@ impl Picker {
         text.limit(area.height.into())
     }
 
-    /// Explains how to begin.
+    /// Adds the instructions that are shown before a size or server is chosen.
     fn describe_start(&self, ctx: &Context, text: &mut Paragraphs) {
         let [add, remove, mark] =
             [Command::Add, Command::Remove, Command::Mark].map(|it| ctx.key(it));

@@ -86,7 +86,7 @@ impl PoolUsagePage {
         self.refresh(ctx);
     }
 
-    /// Returns the pods that the selected row sums, if it sums any.
+    /// Returns the selection of pods behind the selected row, or `None` if the row is not a group of pods.
     fn selected_pods(&self) -> Option<PodScope> {
         let name = self.table.selected()?.clone();
         match self.section() {

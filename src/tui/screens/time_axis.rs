@@ -22,7 +22,7 @@ use crate::{
 
 const SLOTS: u16 = 60;
 
-/// Returns the cursor after a move by `slots`. `None` hides it, which a move past the present does.
+/// Moves the cursor by `slots`. Returns `None`, which hides it, if it moves past the current time.
 pub fn move_cursor(ctx: &Context, slots: i64) -> Option<Timestamp> {
     let present = point_index(ctx.range, ctx.now);
     let from = ctx.cursor.map_or(present, |at| point_index(ctx.range, at));

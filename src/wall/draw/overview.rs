@@ -29,7 +29,7 @@ use crate::{
 };
 
 const MIN_PANEL_HEIGHT: u16 = 7;
-/// The rows of an alert whose letters are as high as the digits of a large tile, with its message.
+/// Height in rows of an alert in the largest block letters, including its message.
 const ALERT_HEIGHT: u16 = 6;
 /// The approximate width of a server on the map, with its name and gauge.
 const MAP_SERVER_WIDTH: u16 = 24;
