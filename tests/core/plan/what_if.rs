@@ -180,11 +180,7 @@ fn production_pool_that_one_zone_takes_down_raises_an_alert() {
 fn losing_the_endpoint_or_the_last_ready_worker_is_an_outage() {
     let mut fixture = zoned("1231231");
     let pool = fixture.fleet.pools.get_mut("web").unwrap();
-    pool.endpoint = Endpoint::Direct(
-        format!("{}:6443", pool.members["c2"].address)
-            .parse()
-            .unwrap(),
-    );
+    pool.endpoint = Endpoint::Direct(pool.members["c2"].address);
     assert_eq!(predict(&fixture, "c2").health(), Health::Down);
     assert_eq!(
         resilience(&fixture).1.unwrap(),
