@@ -41,7 +41,7 @@ pub struct KubeconfigArgs {
     /// Add a context to the first file in $KUBECONFIG, or to ~/.kube/config, instead of printing
     #[arg(long)]
     merge: bool,
-    /// Name of the merged context and cluster; --user prefixes the context with USER@ [default: the pool name]
+    /// Name for the context and cluster that --merge adds; with --user, the context is USER@NAME [default: the pool name]
     #[arg(long, value_name = "NAME", requires = "merge", value_parser = NonEmptyStringValueParser::new())]
     context: Option<String>,
 }

@@ -11,7 +11,8 @@ use super::{
     AutomationMode, Diagnostic, gate::Gate, labels::LabelSelector, units::Interval, window::Window,
 };
 
-/// Maximum number of gates, and of selectors. Both are copied into every plan of the pool.
+/// Maximum number of `--gate` values per pool, and likewise of `--wait-for` selectors. It bounds the
+/// size of stored plans, which contain both lists.
 const MAX_ITEMS: usize = 16;
 
 /// A pool's gates, `--wait-for` selectors, maintenance window and auto-patch mode.

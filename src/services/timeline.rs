@@ -28,7 +28,7 @@ const CLEAR_HOLD: SignedDuration = SignedDuration::from_secs(30);
 const MERGE_WINDOW: SignedDuration = SignedDuration::from_mins(10);
 const MAX_MESSAGE_CHARS: usize = 200;
 
-/// Identifies a condition across its recurrences.
+/// The target and kind of an incident. Repeats of the same outage or alert have the same key.
 type Key = (AlertTarget, IncidentKind);
 
 /// Changes to [`Snapshot::incidents`] by name; `None` deletes one.

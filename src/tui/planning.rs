@@ -1,4 +1,5 @@
-//! Requests plans and predictions from the worker thread, with at most one in progress per screen.
+//! Computes plan previews and what-if predictions on the dashboard's background thread, one at a time
+//! for each screen.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::{
 
 pub type PlanResult<T = Plan> = Result<Arc<T>, Diagnostic>;
 
-/// An input from which the worker thread computes a result.
+/// A request that is too slow to evaluate while drawing: a plan preview or a what-if prediction.
 pub trait Query: Clone + PartialEq {
     type Output;
 

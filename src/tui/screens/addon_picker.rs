@@ -136,7 +136,7 @@ impl AddonPicker {
         self.cursor = invalid.unwrap_or(self.cursor);
     }
 
-    /// Returns how the checked add-ons and their settings differ from the fleet's defaults.
+    /// Returns the add-on arguments of `pool create` for this checklist, omitting what is a default.
     pub fn selection(&self) -> AddonSelection {
         let no_default_addons = self.entries.iter().any(|it| it.is_default && !it.checked);
         let named = self
