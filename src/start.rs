@@ -23,11 +23,11 @@ use pooldeck::{
         ssh::openssh::{OpenSsh, SshOptions},
     },
     model::{Diagnostic, ErrorKind, token::TokenRole},
-    services::recovery::collect,
+    services::recovery::{RecoveryKey, collect},
     sim::demo::{self, DemoOptions},
     status::time_zone,
     store::{
-        Store,
+        RECOVERY_KEY_FILE, Store,
         actor::actor,
         location::{DefaultLocations, StoreLocation},
     },
@@ -53,8 +53,10 @@ pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult 
     options.inventory = session::inventory_path(ctx);
     options.settings.demo = opened.is_demo()?;
     if opened.store.remote().is_some() {
-        let role = opened.rights(&opened.snapshot()?).map(|it| it.role);
-        options.settings.read_only |= role == Some(TokenRole::Viewer);
+        let snapshot = opened.snapshot()?;
+        let token = opened.rights(&snapshot);
+        options.settings.read_only |= token.is_some_and(|it| it.role == TokenRole::Viewer);
+        options.settings.scoped = token.is_some_and(|it| !it.pools.is_empty());
     }
     if !options.settings.demo {
         options.pool_command = pool_command(ctx)?;
@@ -86,7 +88,8 @@ fn dashboard_options(
     Ok(options)
 }
 
-/// Returns the `pool` command for the dashboard to run, since it opens no connections itself.
+/// Returns the command line `pooldeck [flags] pool`. The dashboard runs it as a child process to fetch
+/// kubeconfigs, because it opens no SSH connections itself.
 fn pool_command(ctx: &CliContext<'_>) -> io::Result<Vec<OsString>> {
     let mut command = vec![env::current_exe()?.into_os_string()];
     command.extend(ctx.global.fleet_args());
@@ -212,8 +215,11 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         _ = rustix::process::setsid();
     }
     let inventory = session::inventory_path(ctx).ok_or_else(session::no_inventory)?;
+    session::upgrade_store(ctx)?;
     let opened = session::open_or_create(ctx)?;
     wrong_fleet::refuse_captain(ctx, &opened)?;
+    let key_file = opened.store.local_file(RECOVERY_KEY_FILE);
+    let recovery_key = key_file.as_deref().map(RecoveryKey::read_or_create);
     let view = PublishOptions {
         file: args.view.clone(),
         group: args.view_group.clone(),
@@ -229,6 +235,7 @@ pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     let options = ControllerOptions {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
         probe_interval: Duration::from_secs(args.probe_interval),
+        recovery_key: recovery_key.transpose()?,
         log: Arc::new(|line| drop(writeln!(io::stderr(), "{line}"))),
         ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
     };

@@ -127,7 +127,8 @@ fn timeline(call: &Call) -> ApiResult<TimelineJson> {
     Ok(TimelineJson::new(entries.filter(|it| visible.timeline(it))))
 }
 
-/// Pools outside the token's scope compete for spares, but are not in the response.
+/// Handles `POST /v1/what-if`. The prediction covers all pools, because they compete for spares, but
+/// the response omits those outside the token's scope.
 fn what_if(call: &Call, failure: Failure) -> ApiResult<WhatIfJson> {
     let (visible, status) = (call.visible(), &call.view.status);
     if let Some(name) = failure

@@ -356,7 +356,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         expiry::prune_notes(&mut self.state, now)?;
         retention::prune_one_run(&mut self.state, self.options.retention)?;
         self.backup
-            .tick(&self.state, &self.transport, &self.options.holder, now);
+            .tick(&self.state, &self.transport, &self.options, now);
         let backed_up =
             self.pool_backups
                 .tick(&self.state, &self.transport, &self.options.holder, now);

@@ -13,6 +13,7 @@ use crate::{
         proxmox::{NetworkProxmox, ProxmoxConnector},
     },
     model::{MachineId, Server, ServerName},
+    services::recovery::RecoveryKey,
 };
 
 /// Where the inventory comes from. The simulated ones keep the Proxmox settings in the store.
@@ -80,6 +81,8 @@ pub struct ControllerOptions {
     /// How long a server may be unreachable before its step fails. Allow for slow firmware boots.
     pub unreachable_timeout: Duration,
     pub retention: Retention,
+    /// Encrypts the fleet's configuration in state backups. Without it, they omit that part.
+    pub recovery_key: Option<RecoveryKey>,
     pub clock: Clock,
     pub gateway: GatewayProbe,
     pub bmcs: Arc<dyn BmcConnector>,
@@ -114,6 +117,7 @@ impl ControllerOptions {
             idle_after: Duration::from_mins(1),
             unreachable_timeout: DEFAULT_UNREACHABLE_TIMEOUT,
             retention: Retention::default(),
+            recovery_key: None,
             clock: Arc::new(Timestamp::now),
             gateway: Arc::new(gateway::probe_default_gateway),
             bmcs: Arc::new(NetworkBmcs),

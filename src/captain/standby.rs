@@ -209,7 +209,7 @@ async fn check(
         .get(key::NOTIFICATIONS)?
         .is_some_and(|it| it.value != "{}");
     if let Some(file) = store
-        .notifications_file()
+        .local_file(crate::store::NOTIFICATIONS_FILE)
         .filter(|it| has_receivers && !it.exists())
     {
         let file = file.display();

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 
-use super::{jobs::Job, state::ControllerState};
+use super::{jobs::Job, options::ControllerOptions, state::ControllerState};
 use crate::{
     external::ssh::Transport,
     model::{PoolName, ServerName},
@@ -24,7 +24,7 @@ impl StateUploads {
         &mut self,
         state: &ControllerState,
         transport: &Arc<T>,
-        holder: &str,
+        options: &ControllerOptions,
         now: Timestamp,
     ) {
         let snapshot = &state.snapshot;
@@ -35,8 +35,9 @@ impl StateUploads {
         if !state.store.is_durable() {
             return;
         }
-        let identity = |run, pool| state.env(run, pool, holder, now);
-        for upload in self.schedule.take_due(snapshot, identity, now) {
+        let identity = |run, pool| state.env(run, pool, &options.holder, now);
+        let key = options.recovery_key.as_ref();
+        for upload in self.schedule.take_due(snapshot, key, identity, now) {
             let (key, transport) = (
                 (upload.pool.clone(), upload.server.name.clone()),
                 Arc::clone(transport),

@@ -495,6 +495,9 @@ pub struct RecoverArgs {
     /// Ignore the state backups on the servers; use only claims and clusters
     #[arg(long)]
     pub no_backup: bool,
+    /// Copy of the lost store's recovery.key, which unlocks the settings, add-ons and VM records
+    #[arg(long = "key", value_name = "FILE", conflicts_with = "no_backup")]
+    pub keys: Vec<PathBuf>,
 }
 
 /// Arguments of `pooldeck wall`.

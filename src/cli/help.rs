@@ -21,7 +21,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Generate files", &["completions", "man", "schema"]),
 ];
 
-/// Commands that users of other tools try, with the commands to use instead.
+/// Maps commands that do not exist, such as `server drain`, to the ones to suggest.
 #[rustfmt::skip]
 const GUESSES: &[(&[&str], &[&str])] = &[
     (&["get", "list", "ls"], &["status", "pool list", "server list"]),
@@ -47,7 +47,7 @@ const GUESSES: &[(&[&str], &[&str])] = &[
     (&["run stop", "run abort"], &["run cancel ID", "run pause ID"]),
 ];
 
-/// Verbs that users of other tools try, with the subcommands of any command that mean the same.
+/// Maps unknown subcommand names, such as `delete`, to the equivalent ones to suggest.
 #[rustfmt::skip]
 const SYNONYMS: &[(&[&str], &[&str])] = &[
     (&["get", "ls"], &["list", "show"]),

@@ -22,12 +22,15 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &NotifyCommand) -> CliResult 
     }
     session::require_local(ctx)?;
     let opened = session::open(ctx)?;
-    let path = opened.store.notifications_file().ok_or_else(|| {
-        CliError::usage(
-            "an in-memory store has no notifications",
-            "use `--store sqlite:FILE`",
-        )
-    })?;
+    let path = opened
+        .store
+        .local_file(crate::store::NOTIFICATIONS_FILE)
+        .ok_or_else(|| {
+            CliError::usage(
+                "an in-memory store has no notifications",
+                "use `--store sqlite:FILE`",
+            )
+        })?;
     let file = path.display().to_string();
     let text = Config::read(&path).map_err(CliError::Usage)?;
     let config = text

@@ -16,11 +16,12 @@ use super::{
 };
 use crate::{
     client,
-    model::{Diagnostic, ErrorKind, Quarantine, Server, ServerName, plural::count},
+    model::{Diagnostic, ErrorKind, Quarantine, Server, ServerName, plural::count, vm::VmPhase},
     services::recovery::{
-        Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, rebuild, require_empty, write,
+        Conflict, Evidence, EvidenceSource, RecoveredPool, Recovery, RecoveryKey,
+        SavedConfiguration, rebuild, require_empty, write,
     },
-    store::{StoreError, actor::actor, snapshot::Snapshot},
+    store::{RECOVERY_KEY_FILE, StoreError, actor::actor, kind::RecordKind, snapshot::Snapshot},
 };
 
 /// Previews the store rebuilt from the evidence that `collect` returns, and writes it after
@@ -28,7 +29,7 @@ use crate::{
 pub fn recover(
     ctx: &mut CliContext<'_>,
     args: &RecoverArgs,
-    collect: impl FnOnce(&BTreeMap<ServerName, Server>, Option<&str>) -> Result<Evidence, Diagnostic>,
+    collect: impl Fn(&BTreeMap<ServerName, Server>, Option<&str>) -> Result<Evidence, Diagnostic>,
 ) -> CliResult {
     ctx.require_writable()?;
     let fleet_prefix = args.fleet.as_deref();
@@ -38,7 +39,7 @@ pub fn recover(
             "pass at least 4 characters",
         ));
     }
-    let servers = session::inventory(ctx)?.servers;
+    let inventory = session::inventory(ctx)?;
     session::open_or_create(ctx)?;
     let opened = session::open_for_ssh(ctx)?;
     let store = opened.store.as_ref();
@@ -47,8 +48,41 @@ pub fn recover(
     }
     let before = Snapshot::read(store)?;
     require_empty(&before)?;
-    let evidence = collect(&servers, fleet_prefix)?;
-    let recovery = rebuild(&evidence);
+    let key_file = store.local_file(RECOVERY_KEY_FILE);
+    let files = args
+        .keys
+        .iter()
+        .chain(key_file.iter().filter(|it| it.exists()));
+    let keys: Vec<_> = files
+        .map(|it| RecoveryKey::read(it))
+        .collect::<Result<_, _>>()?;
+    let mut servers = inventory.servers;
+    // VMs are not in the inventory, so they can be queried only after a backup has named them.
+    let (evidence, saved) = loop {
+        let evidence = collect(&servers, fleet_prefix)?;
+        let saved = SavedConfiguration::newest(&evidence, &keys);
+        if let (Some((saved, _)), Some(proxmox)) = (&saved, &inventory.proxmox) {
+            for vm in saved.configuration.vm_servers(proxmox) {
+                servers.entry(vm.name.clone()).or_insert(vm);
+            }
+        }
+        if servers.len() == evidence.servers.len() {
+            break (evidence, saved);
+        }
+    };
+    let mut recovery = rebuild(&evidence);
+    let (saved, key) = saved.unzip();
+    match saved {
+        Some(saved) => recovery.configure(saved),
+        None if args.keys.is_empty() => (),
+        None => {
+            return Err(CliError::failed(
+                ErrorKind::FailedPrecondition,
+                "the recovery key decrypts no state backup; nothing was written",
+                "pass the key of the last active captain, or omit `--key` to recover without the settings",
+            ));
+        }
+    }
     let mut output = RecoverOutput::new(&evidence, &recovery, &args.without);
     let mut lines = preview(&evidence, &recovery, &output);
     if ctx.flags.plan_only {
@@ -70,6 +104,10 @@ pub fn recover(
                 store.location()
             ),
         )?;
+        // The next captain must use the key of which the operator has a copy.
+        if let (Some(key), Some(file)) = (key, &key_file) {
+            key.save(file)?;
+        }
         match write(
             store,
             before.revision,
@@ -88,10 +126,6 @@ pub fn recover(
                 "Recovered fleet {fleet}: {}, {} pending cleanup.",
                 count(recovery.pools.len(), "pool"),
                 count(recovery.cleanups.len(), "server")
-            ),
-            format!(
-                "Not restored: {}.",
-                crate::store::kind::RecordKind::lost_in_recovery().join(", ")
             ),
             "Start the captain to fence the previous one and run the cleanups.".to_owned(),
         ];
@@ -118,6 +152,13 @@ pub struct RecoverOutput {
     next_epoch: u64,
     next_run: u64,
     pools: Vec<RecoveredPoolOutput>,
+    /// When the restored settings, add-ons and VM records were saved. `null` without the recovery key.
+    #[schemars(with = "Option<String>")]
+    configuration_saved_at: Option<Timestamp>,
+    /// The settings, add-ons and VM records that are restored.
+    restored: Vec<NamedDetail>,
+    /// What the lost store had, or may have had, and the recovered one lacks.
+    not_restored: Vec<NamedDetail>,
     /// Runs that were open in the backup. They are not restored.
     abandoned_runs: Vec<NamedDetail>,
     /// Servers that the next captain cleans automatically.
@@ -188,11 +229,90 @@ fn details<N: ToString, V>(
 ) -> Vec<NamedDetail> {
     items
         .into_iter()
-        .map(|(name, value)| NamedDetail {
-            name: name.to_string(),
-            detail: describe(value),
-        })
+        .map(|(name, value)| detail(&name, describe(value)))
         .collect()
+}
+
+fn detail(name: &impl ToString, detail: impl Into<String>) -> NamedDetail {
+    NamedDetail {
+        name: name.to_string(),
+        detail: detail.into(),
+    }
+}
+
+/// Lists the parts of the decrypted configuration that are written.
+fn restored(recovery: &Recovery) -> Vec<NamedDetail> {
+    let Some(saved) = recovery.saved.as_ref().map(|it| &it.configuration) else {
+        return Vec::new();
+    };
+    let mut items = vec![detail(&"fleet", "settings and default add-ons")];
+    let pools = recovery.pools.iter();
+    let pools = pools.filter(|(name, _)| saved.pools.contains_key(*name));
+    items.extend(details(pools, |it| {
+        without_name(&it.pool.describe_settings()).to_owned()
+    }));
+    items.extend(details(&saved.addons.custom, |it| {
+        format!("add-on {}", it.version)
+    }));
+    items.extend(details(saved.ready_vms(), |vm| format!("VM {}", vm.vmid)));
+    items.extend(
+        saved
+            .tenancies
+            .iter()
+            .map(|(name, it)| detail(name, it.describe(name))),
+    );
+    items
+}
+
+/// Lists what the operator has to set again or check.
+fn not_restored(evidence: &Evidence, recovery: &Recovery) -> Vec<NamedDetail> {
+    let saved = recovery.saved.as_ref().map(|it| &it.configuration);
+    let mut items = vec![detail(
+        &"fleet",
+        RecordKind::lost_in_recovery(saved.is_some()).join(", "),
+    )];
+    for name in recovery.pools.keys() {
+        if saved.is_none_or(|it| !it.pools.contains_key(name)) {
+            let described = evidence
+                .backups
+                .get(name)
+                .map(|it| &it.file.state.described_settings);
+            let text = described.filter(|it| !it.is_empty()).map_or_else(
+                || "backup schedule and other `pool set` values".to_owned(),
+                |it| {
+                    format!(
+                        "`pool set` values, which its unsigned backup gives as: {}",
+                        without_name(it)
+                    )
+                },
+            );
+            items.push(detail(name, text));
+        }
+    }
+    match saved {
+        Some(saved) => {
+            let vms = saved
+                .vms
+                .iter()
+                .filter(|(_, vm)| vm.phase != VmPhase::Ready);
+            items.extend(details(vms, |vm| {
+                format!(
+                    "VM {} was in the phase {}; delete it in Proxmox if it exists",
+                    vm.vmid, vm.phase
+                )
+            }));
+        }
+        None => items.push(detail(
+            &"servers",
+            "which ones a scoped token had root on; disable such spares until they are reinstalled",
+        )),
+    }
+    items
+}
+
+/// Removes the leading `POOL: ` from the text of `Pool::describe_settings`.
+fn without_name(settings: &str) -> &str {
+    settings.split_once(": ").map_or(settings, |(_, rest)| rest)
 }
 
 impl RecoverOutput {
@@ -229,10 +349,19 @@ impl RecoverOutput {
                 stop.by
             ));
         }
-        if !recovery.pools.is_empty() {
-            // Root on any server can forge a state backup, and could redirect backups with it.
-            warnings.push("backup schedules and automation settings are not recovered; set them again with `pooldeck pool set`".to_owned());
-            warnings.push("it is not recovered which servers a scoped token had root on; disable such spares until they are reinstalled".to_owned());
+        if recovery.saved.is_none() && !recovery.pools.is_empty() {
+            warnings.push("backup schedules and other settings need the lost store's recovery key; pass it with `--key FILE`".to_owned());
+        }
+        if let Some(saved) = &recovery.saved
+            && evidence
+                .backups
+                .values()
+                .any(|it| saved.revision < it.revision)
+        {
+            warnings.push(
+                "a newer backup was encrypted with another key, so the settings may be outdated"
+                    .to_owned(),
+            );
         }
         Self {
             written: false,
@@ -254,6 +383,9 @@ impl RecoverOutput {
                 .values()
                 .map(RecoveredPoolOutput::new)
                 .collect(),
+            configuration_saved_at: recovery.saved.as_ref().map(|it| it.at),
+            restored: restored(recovery),
+            not_restored: not_restored(evidence, recovery),
             abandoned_runs: details(states.flat_map(|state| &state.open_runs), String::clone),
             cleanups: details(&recovery.cleanups, |cleanup| {
                 format!("pool {}: {}", cleanup.pool, cleanup.reason)
@@ -416,7 +548,11 @@ fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> 
     let conflicts = details(conflicts, |conflict| {
         format!("{} ({})", conflict.finding, conflict.resolution)
     });
+    let saved_at = output.configuration_saved_at.unwrap_or_default();
+    let restored = format!("Restored with the recovery key, as of {saved_at:.0}");
     for (heading, items) in [
+        (restored.as_str(), &output.restored),
+        ("Not restored", &output.not_restored),
         (
             "Runs open in the backup (not resumed; repeat them if needed)",
             &output.abandoned_runs,
@@ -446,5 +582,8 @@ fn preview(evidence: &Evidence, recovery: &Recovery, output: &RecoverOutput) -> 
         }
     }
     // Text from a backup must not be able to add lines to the preview.
-    lines.iter().map(|line| line.replace('\n', " ")).collect()
+    lines
+        .iter()
+        .map(|line| line.replace(char::is_control, " "))
+        .collect()
 }

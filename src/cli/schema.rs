@@ -5,7 +5,7 @@ use schemars::{JsonSchema, Schema, generate::SchemaSettings, json_schema};
 use super::{
     pool_logs::PoolLogsJson,
     recover::RecoverOutput,
-    store::{MigrationJson, StoreStatusJson},
+    store::{MigrationJson, StoreStatusJson, StoreUpgradeJson},
 };
 use crate::{
     client::access::{GrantListJson, KubeconfigJson},
@@ -73,6 +73,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<RecoverOutput>(),
         generator.subschema_for::<StoreStatusJson>(),
         generator.subschema_for::<MigrationJson>(),
+        generator.subschema_for::<StoreUpgradeJson>(),
         generator.subschema_for::<MessageJson>(),
         generator.subschema_for::<ErrorsJson>(),
         generator.subschema_for::<WallFeed>(),

@@ -21,6 +21,7 @@ use crate::{
         etcd_url,
         location::{DefaultLocations, OpenMode, StoreLocation},
         snapshot::SnapshotReader,
+        upgrade::{FORMAT, Upgrade},
     },
 };
 
@@ -66,13 +67,31 @@ pub fn require_local(ctx: &CliContext<'_>) -> CliResult<()> {
     Ok(())
 }
 
+/// Returns the location that `--store` or the defaults select.
+pub(super) fn location(ctx: &CliContext<'_>) -> Result<StoreLocation, StoreError> {
+    StoreLocation::resolve(ctx.global.store.as_deref(), &DefaultLocations::detect()?)
+}
+
+/// Upgrades the store if it exists and an earlier release wrote it.
+pub fn upgrade_store(ctx: &mut CliContext<'_>) -> CliResult<()> {
+    if let Some(store) = location(ctx)?.open_for_upgrade(OpenMode::Existing)?
+        && store.format()? < FORMAT
+    {
+        let backup = Upgrade::prepare(&*store)?.apply(&*store, ctx.now())?;
+        let backup = backup.display();
+        ctx.note(format!(
+            "upgraded the store to format {FORMAT}; its backup is {backup}"
+        ))?;
+    }
+    Ok(())
+}
+
 /// Opens the store for a captain or a recovery. No other command creates an etcd store.
 pub fn open_or_create(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     if !uses_etcd(ctx) {
         return open(ctx);
     }
-    let location =
-        StoreLocation::resolve(ctx.global.store.as_deref(), &DefaultLocations::detect()?)?;
+    let location = location(ctx)?;
     if location
         .open_as(OpenMode::Create)?
         .is_some_and(|store| matches!(store.revision(), Ok(0)))
@@ -237,7 +256,7 @@ fn open_store(ctx: &mut CliContext<'_>) -> CliResult<OpenStore> {
     if ctx.global.read_only {
         return Ok(OpenStore::read_only(url)?);
     }
-    let location = StoreLocation::resolve(url, &DefaultLocations::detect()?)?;
+    let location = location(ctx)?;
     // An empty store looks like a lost fleet, so never create one needlessly or silently.
     let new_file = location.file().filter(|file| !file.exists());
     if new_file.is_some() && inventory_path(ctx).is_none() {

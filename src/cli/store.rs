@@ -1,4 +1,4 @@
-//! `pooldeck store`: shows the store and its captains, and moves a fleet to another store.
+//! `pooldeck store`: shows the store and its captains, upgrades it, and moves a fleet to another store.
 
 use std::{fs, path::PathBuf};
 
@@ -21,7 +21,7 @@ use crate::{
         format::{amount, exact_age},
     },
     store::{
-        Commit, LEASE_TTL, Store, StoreError,
+        Commit, LEASE_TTL, NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, Store, StoreError,
         actor::actor,
         audit::AuditEntry,
         failover::EndpointStatus,
@@ -30,6 +30,7 @@ use crate::{
         migrate,
         record::{key, unique_name},
         snapshot::Snapshot,
+        upgrade::{FORMAT, Upgrade},
     },
 };
 
@@ -47,6 +48,13 @@ pub enum StoreCommand {
         #[arg(long, value_name = "URL", help = "New store, as for --store")]
         to: String,
     },
+    /// Convert a store that an earlier release wrote, after backing it up
+    ///
+    /// Stop the captain first. A captain also does this when it starts. With --plan-only, it checks
+    /// that this version can read the store, even while a captain runs.
+    #[command(args = [flags::plan_only(), flags::yes(), flags::output()])]
+    #[command(after_help = example("store upgrade --plan-only"))]
+    Upgrade,
     /// Forget a host that no longer runs a captain or etcd, so that it can join a pool
     #[command(args = [flags::yes(), flags::output()], after_help = example("store forget jump2"))]
     Forget {
@@ -60,6 +68,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &StoreCommand) -> CliResult {
     match command {
         StoreCommand::Status => status(ctx),
         StoreCommand::Migrate { to } => migrate(ctx, to),
+        StoreCommand::Upgrade => upgrade(ctx),
         StoreCommand::Forget { host } => forget(ctx, host),
     }
 }
@@ -70,6 +79,8 @@ pub struct StoreStatusJson {
     store: String,
     fleet: String,
     revision: u64,
+    /// This host's recovery key file, or `null` if no captain has created it yet.
+    recovery_key: Option<PathBuf>,
     /// The latest epoch, or `null` if no captain has ever run.
     epoch: Option<u64>,
     /// `null` if no captain is active.
@@ -98,6 +109,7 @@ impl StoreStatusJson {
             store: snapshot.location.clone(),
             fleet: snapshot.fleet.id.to_string(),
             revision: snapshot.revision,
+            recovery_key: store.local_file(RECOVERY_KEY_FILE).filter(|it| it.exists()),
             epoch: lease.map(|lease| lease.epoch.0),
             lease_holder: lease
                 .filter(|it| it.age <= LEASE_TTL)
@@ -145,6 +157,12 @@ fn status(ctx: &mut CliContext<'_>) -> CliResult {
         ),
         field("Reserved", or_dash(reserved)),
     ];
+    lines.extend(status.recovery_key.iter().map(|file| {
+        field(
+            "Recovery",
+            format!("keep a copy of {} on another host", file.display()),
+        )
+    }));
     if opened.store.replicated().is_some() {
         let now = ctx.now();
         let captain = |row: &CaptainRow| {
@@ -269,13 +287,12 @@ fn migrate(ctx: &mut CliContext<'_>, to: &str) -> CliResult {
                 "the usage history and step logs were not copied: {error}"
             ))?;
         }
-        match copy_notification_settings(&*source, &*target) {
-            Ok(None) => (),
-            Ok(Some(file)) => lines.push(format!(
-                "Notification settings are now in {}.",
-                file.display()
-            )),
-            Err(error) => ctx.warn(error)?,
+        for name in [NOTIFICATIONS_FILE, RECOVERY_KEY_FILE] {
+            match copy_local_file(&*source, &*target, name) {
+                Ok(None) => (),
+                Ok(Some(file)) => lines.push(format!("Copied {name} to {}.", file.display())),
+                Err(error) => ctx.warn(error)?,
+            }
         }
         let scheme = if target.replicated().is_some() {
             ""
@@ -293,13 +310,14 @@ fn migrate(ctx: &mut CliContext<'_>, to: &str) -> CliResult {
     ctx.print_all(lines)
 }
 
-/// Copies `notifications.yaml` to the target store's directory and returns the path of the copy.
+/// Copies the file `name` to the target store's directory and returns the path of the copy.
 /// Returns `None` if the source has no such file or the target already has one.
-fn copy_notification_settings(
+fn copy_local_file(
     source: &dyn Store,
     target: &dyn Store,
+    name: &str,
 ) -> Result<Option<PathBuf>, Diagnostic> {
-    let files = source.notifications_file().zip(target.notifications_file());
+    let files = source.local_file(name).zip(target.local_file(name));
     let Some((from, to)) = files.filter(|(from, to)| from.exists() && !to.exists()) else {
         return Ok(None);
     };
@@ -312,6 +330,52 @@ fn copy_notification_settings(
         .with_hint(format!("copy it to `{}`", to.display()))
     })?;
     Ok(Some(to))
+}
+
+/// Output of `pooldeck store upgrade`.
+#[derive(Serialize, JsonSchema)]
+pub struct StoreUpgradeJson {
+    store: String,
+    /// The store's format before the command.
+    from_format: u32,
+    /// The format that this version uses.
+    to_format: u32,
+    /// The copy of the store in its previous format. `null` if nothing was changed.
+    backup: Option<PathBuf>,
+}
+
+fn upgrade(ctx: &mut CliContext<'_>) -> CliResult {
+    let mode = if ctx.flags.plan_only {
+        OpenMode::ReadOnly
+    } else {
+        ctx.require_writable()?;
+        OpenMode::Existing
+    };
+    let location = session::location(ctx)?;
+    let store = (location.open_for_upgrade(mode)?).ok_or_else(|| location.not_found())?;
+    let upgrade = Upgrade::prepare(&*store)?;
+    let (name, from, mut backup) = (store.location(), upgrade.from, None);
+    let line = if !upgrade.is_needed() {
+        format!("{name} has the current format, {FORMAT}.")
+    } else if ctx.flags.plan_only {
+        format!("{name} can be upgraded from format {from} to {FORMAT}; nothing was changed.")
+    } else {
+        confirm::yes(
+            ctx,
+            &format!("upgrade {name}, which earlier releases then cannot read"),
+        )?;
+        let file = backup.insert(upgrade.apply(&*store, ctx.now())?).display();
+        format!("Upgraded {name} from format {from} to {FORMAT}. Its backup is {file}.")
+    };
+    if ctx.flags.json {
+        return ctx.print_json(&StoreUpgradeJson {
+            store: name,
+            from_format: from,
+            to_format: FORMAT,
+            backup,
+        });
+    }
+    ctx.print_all([line])
 }
 
 fn forget(ctx: &mut CliContext<'_>, host: &str) -> CliResult {

@@ -87,6 +87,7 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
             args.quota_memory.unwrap_or_default(),
         )
         .with_gpus(args.quota_gpus.unwrap_or_default()),
+        created: ctx.now(),
         expires: ctx.now() + args.ttl,
         sha256: Token::digest(&secret),
     };

@@ -9,7 +9,7 @@ use crate::{
     status::{
         Health,
         format::count,
-        what_if::{Failure, WhatIf, ZoneCapacity},
+        what_if::{Failure, SCOPE_WARNING, WhatIf, ZoneCapacity},
     },
 };
 
@@ -21,7 +21,7 @@ pub fn what_if(ctx: &mut CliContext<'_>, failure: &Failure) -> CliResult {
         .rights(&status.snapshot)
         .is_some_and(|it| !it.pools.is_empty())
     {
-        ctx.warn("pools outside this token's scope may take the spares first")?;
+        ctx.warn(SCOPE_WARNING)?;
     }
     if ctx.flags.json {
         let zones = ZoneCapacity::of(&status, status.servers.iter());

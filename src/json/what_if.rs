@@ -58,10 +58,11 @@ struct PoolOutcomeJson {
     loses_endpoint: bool,
     /// The healthy etcd voters that remain. `null` if etcd is external or its state is unknown.
     etcd_voters: Option<usize>,
-    /// How many pods find no node at least, before any spare joins. `null` if that is unknown, or
-    /// the API is lost, so that nothing is rescheduled.
+    /// A lower bound on the pods that become unschedulable, before any spare joins. `null` if the
+    /// pods are unknown or the pool loses its API server.
     unschedulable_pods: Option<u32>,
-    /// The workloads with pods on the failed nodes, worst first. `null` in the same cases.
+    /// The workloads with pods on the failed nodes, worst first. `null` if the pods are unknown or the
+    /// pool loses its API server.
     workloads: Option<Vec<WorkloadJson>>,
     /// `null` if quorum is lost or the API server is unreachable now.
     healing: Option<Healing>,
@@ -94,7 +95,8 @@ struct ZoneJson {
     servers: usize,
     /// The total size of the spare servers.
     spare: CapacityJson,
-    /// What pods could still request on its nodes. `null` if the API server of a pool is unreachable.
+    /// The allocatable CPU of the zone's nodes that no pod requests.
+    /// `null` if the API server of a pool is unreachable.
     unrequested_millicores: Option<u64>,
     unrequested_memory_bytes: Option<u64>,
 }

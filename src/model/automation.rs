@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Capacity, Diagnostic};
 
-/// The `maxUnhealthy` value in the examples of Cluster API's `MachineHealthCheck`.
+/// The share of failed servers at which auto-heal suspects a common cause. It is the `maxUnhealthy`
+/// value in the examples of Cluster API's `MachineHealthCheck`.
 const MASS_FAILURE_PERCENT: usize = 40;
 
 /// Returns whether too many of `total` servers have failed for the faults to be independent.

@@ -103,6 +103,9 @@ pub struct Token {
     /// Limit on the total hardware of those pools, including control planes. A zero component is
     /// unlimited.
     pub quota: Capacity,
+    /// The Unix epoch for a token that predates store format 13.
+    #[serde(default)]
+    pub created: Timestamp,
     pub expires: Timestamp,
     /// Hex SHA-256 of the secret. The secret has 256 random bits, so a slow hash would add nothing.
     pub sha256: String,

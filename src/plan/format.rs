@@ -5,12 +5,12 @@ use std::fmt::Display;
 use crate::model::Capacity;
 pub(crate) use crate::model::plural::count;
 
-/// `1 core`, `8 cores`.
+/// Formats a core count: `1 core`, `8 cores`.
 pub(crate) fn cpus(n: u32) -> String {
     count(n as usize, "core")
 }
 
-/// `8 cores and 31 GiB`, or `8 cores, 31 GiB and 2 GPUs`.
+/// Formats a capacity: `8 cores and 31 GiB`, or `8 cores, 31 GiB and 2 GPUs`.
 pub(crate) fn size(capacity: Capacity) -> String {
     let (cpus, memory) = (cpus(capacity.cores), capacity.memory);
     match capacity.format_gpus() {

@@ -88,7 +88,7 @@ pub(crate) fn worker_objection(
     })
 }
 
-/// kubeadm's minimum: 2 cores and 1700 MB, which is what the kernel leaves of 2 GiB.
+/// The smallest control plane that kubeadm accepts. A 2 GiB server reports about 1700 MB.
 const MIN_CONTROL_PLANE: Capacity = Capacity::new(2, Bytes(1_700 << 20));
 
 const CONTROL_PLANE_NEEDS: &str = "2 cores, 2 GiB of memory and 6 GiB of free disk";

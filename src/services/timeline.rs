@@ -96,6 +96,7 @@ impl Recorder {
             ),
             started_at: at,
             ended_at: Some(at),
+            cleared: true,
             count: 1,
         });
     }
@@ -148,6 +149,8 @@ impl Recorder {
                     clear_since.insert(name.clone(), since);
                     updated.ended_at = (CLEAR_HOLD <= now.duration_since(since).abs())
                         .then(|| since.max(incident.started_at));
+                    updated.cleared =
+                        updated.ended_at.is_some() && evaluation.is_monitored(&incident.target);
                 }
                 None => (),
             }
@@ -214,6 +217,7 @@ impl<'a> Log<'a> {
             {
                 let mut merged = Incident {
                     ended_at: incident.ended_at,
+                    cleared: incident.cleared,
                     count: previous.count.saturating_add(1),
                     ..previous.clone()
                 };
@@ -231,7 +235,7 @@ fn key(incident: &Incident) -> Key {
     (incident.target.clone(), incident.kind.clone())
 }
 
-/// Takes the severity and message of `current` if it is worse.
+/// Copies the severity and message of `current` into `incident` if `current` is more severe.
 fn escalate(incident: &mut Incident, current: &Incident) {
     // After a move, the message could name a pool that the record's readers must not see.
     if incident.severity < current.severity && incident.pool == current.pool {
@@ -266,6 +270,7 @@ fn conditions(
                 message: format::cut(&printable, MAX_MESSAGE_CHARS),
                 started_at: since.map_or(now, |it| it.min(now)),
                 ended_at: None,
+                cleared: false,
                 count: 1,
             };
             let worst = (conditions.entry(key(&incident))).or_insert_with(|| incident.clone());

@@ -278,7 +278,8 @@ impl FleetStatus {
     }
 }
 
-/// Returns the servers, pools and alerts of [`FleetStatus`], for a caller that keeps its snapshot.
+/// Derives the server rows, pool rows and alerts from a borrowed snapshot. [`FleetStatus::new`] derives
+/// the same, but takes ownership.
 pub fn assess(snapshot: &Snapshot, now: Timestamp) -> (Vec<ServerRow>, Vec<PoolRow>, Vec<Alert>) {
     let activities = servers::activities(snapshot, now);
     let servers: Vec<ServerRow> = snapshot

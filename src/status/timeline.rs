@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// More servers than this with the same incident share one row.
+/// The most servers with the same incident that are listed separately. A larger group shares one row.
 const MAX_UNFOLDED: usize = 5;
 /// Maximum time between the starts of the incidents that share a row.
 const FOLD_WINDOW: SignedDuration = SignedDuration::from_mins(2);
@@ -240,9 +240,11 @@ fn incident_entry(name: &str, incident: &Incident) -> TimelineEntry {
         (IncidentKind::Alert(id), _) => (EntryType::Alert, Some(id), None),
     };
     let (target, message) = (&incident.target, &incident.message);
-    let description = match incident.count {
-        ..=1 => format!("{target}: {message}"),
-        count => format!("{target} ({count} times): {message}"),
+    let is_unmonitored = incident.ended_at.is_some() && !incident.cleared;
+    let description = match (incident.count, is_unmonitored) {
+        (_, true) => format!("{target} (monitoring ended): {message}"),
+        (..=1, _) => format!("{target}: {message}"),
+        (count, _) => format!("{target} ({count} times): {message}"),
     };
     let key = TimelineKey::Incident(name.to_owned());
     TimelineEntry {

@@ -36,9 +36,11 @@ use crate::{
     store::heartbeat::ControllerStatus,
 };
 
-/// How many servers a finding names before it abbreviates.
+/// Maximum number of server names in the text of one finding.
 const LISTED: usize = 5;
 const MASS_FAILURE: &str = "auto-heal stops in an outage this large";
+/// Warning for a prediction that was made from only the pools in an API token's scope.
+pub const SCOPE_WARNING: &str = "pools outside this token's scope may take the spares first";
 
 /// The zones and servers that fail together.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema, clap::Args)]
@@ -143,7 +145,7 @@ pub struct Healing {
     pub spares: BTreeSet<ServerName>,
     /// The failed members for which no suitable spare is left.
     pub unreplaced: Vec<ServerName>,
-    /// Whether another pool takes a spare first that this pool could use.
+    /// Whether a spare that this pool could use was assigned to another pool.
     pub is_contested: bool,
     /// Why auto-heal would not start the replacements by itself. `null` if it would.
     pub manual_because: Option<String>,

@@ -69,7 +69,7 @@ impl AuditEntry {
         }
     }
 
-    /// Calls [`Self::about`] with the pool and the server that a command names.
+    /// Sets the entry's pool and server to those that the command affects.
     #[must_use]
     pub fn about_command(self, kind: &CommandKind, snapshot: &Snapshot) -> Self {
         use CommandKind as Kind;

@@ -11,8 +11,8 @@ use crate::model::{PoolName, RunId, ServerName};
 /// Key prefix of [`Incident`] records.
 pub const INCIDENT_PREFIX: &str = "incident/";
 
-/// How many ended incidents are kept, and separately how many can be ongoing. A record takes about
-/// 250 bytes.
+/// Maximum number of ended incidents in the store. Ongoing ones have a separate limit of the same size.
+/// A record takes about 250 bytes.
 pub const MAX_INCIDENTS: usize = 2000;
 /// How long an incident is kept after its end.
 const RETENTION: SignedDuration = SignedDuration::from_hours(24 * 90);
@@ -41,8 +41,11 @@ pub struct Incident {
     /// One line that describes the condition when it reached `severity`.
     pub message: String,
     pub started_at: Timestamp,
-    /// When the last occurrence was seen to be over; `None` while it is ongoing.
+    /// When the last occurrence ended; `None` while it is ongoing.
     pub ended_at: Option<Timestamp>,
+    /// Whether the condition was seen to clear. False while it is ongoing, and if it ended only
+    /// because its server was disabled or removed, or its pool was destroyed.
+    pub cleared: bool,
     /// The number of occurrences, at least 1.
     pub count: u32,
 }
@@ -97,6 +100,7 @@ mod tests {
             message: String::new(),
             started_at: Timestamp::UNIX_EPOCH,
             ended_at: minutes_ago.map(|it| now - SignedDuration::from_mins(it)),
+            cleared: minutes_ago.is_some(),
             count: 1,
         };
         let mut incidents: BTreeMap<_, _> = (1..=2000)

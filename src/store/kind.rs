@@ -65,6 +65,9 @@ pub enum Audience {
 pub enum Recovery {
     /// Rebuilt from the servers' claims, their state backups and the running clusters.
     Restored,
+    /// Restored from the encrypted part of a state backup; contains what the operator loses without
+    /// the recovery key.
+    WithKey(&'static str),
     /// Written again by the captain, or not needed afterwards.
     Regenerated,
     /// Not restored; contains what the operator loses.
@@ -79,14 +82,14 @@ impl RecordKind {
     }
 
     pub const fn policy(self) -> (Audience, Recovery) {
-        use Recovery::{Lost, Regenerated, Restored};
+        use Recovery::{Lost, Regenerated, Restored, WithKey};
         match self {
             Self::Inventory | Self::Failover | Self::Demo | Self::Captain => {
                 (Audience::Everyone, Regenerated)
             }
             Self::Stop => (Audience::Everyone, Restored),
-            Self::Settings => (Audience::Everyone, Lost("fleet settings")),
-            Self::Addons => (Audience::Everyone, Lost("custom and default add-ons")),
+            Self::Settings => (Audience::Everyone, WithKey("fleet settings")),
+            Self::Addons => (Audience::Everyone, WithKey("custom and default add-ons")),
             Self::Recovered | Self::Migrated | Self::Started | Self::Reader => {
                 (Audience::Unscoped, Regenerated)
             }
@@ -94,7 +97,7 @@ impl RecordKind {
             Self::Pool => (Audience::Pool, Restored),
             Self::PoolUsage => (Audience::Pool, Lost("usage by team")),
             Self::Server | Self::Maintenance | Self::Quarantine => (Audience::Server, Restored),
-            Self::Vm => (Audience::Server, Lost("VM records")),
+            Self::Vm => (Audience::Server, WithKey("VM records")),
             Self::Bmc => (Audience::Server, Regenerated),
             Self::Acknowledged => (Audience::Alert, Lost("acknowledgements")),
             Self::Run => (Audience::Run, Lost("past runs")),
@@ -107,11 +110,12 @@ impl RecordKind {
         }
     }
 
-    /// Lists what `recover` does not restore.
-    pub fn lost_in_recovery() -> Vec<&'static str> {
+    /// Lists what `recover` does not restore, with or without the recovery key.
+    pub fn lost_in_recovery(has_key: bool) -> Vec<&'static str> {
         let lost =
             <Self as strum::IntoEnumIterator>::iter().filter_map(|kind| match kind.policy().1 {
                 Recovery::Lost(what) => Some(what),
+                Recovery::WithKey(what) => (!has_key).then_some(what),
                 Recovery::Restored | Recovery::Regenerated => None,
             });
         lost.collect()

@@ -18,6 +18,7 @@ use super::{
     memory::MemoryStore,
     migrate,
     sqlite::{FILE_NAME, SqliteStore, companion_path},
+    upgrade,
 };
 
 /// Members of this group share the system store.
@@ -208,9 +209,10 @@ impl StoreLocation {
     /// because a mistyped prefix would look like a lost fleet.
     ///
     /// # Errors
-    /// Also fails if the fleet was migrated to another store.
+    /// Also fails if the store needs an upgrade, or the fleet was migrated to another store.
     pub fn open(&self) -> Result<Arc<dyn Store>, StoreError> {
         let store = self.open_writable()?;
+        upgrade::require_current(&*store)?;
         migrate::require_not_migrated(&*store)?;
         Ok(store)
     }
@@ -218,11 +220,18 @@ impl StoreLocation {
     /// Returns `None` if the store does not exist and `mode` does not create it. Unlike
     /// [`Self::open`], it accepts the source of a migration.
     pub fn open_as(&self, mode: OpenMode) -> Result<Option<Arc<dyn Store>>, StoreError> {
+        let store = self.open_for_upgrade(mode)?;
+        store.as_deref().map(upgrade::require_current).transpose()?;
+        Ok(store)
+    }
+
+    /// Like [`Self::open_as`], but also accepts a format that [`upgrade::Upgrade`] can convert.
+    pub fn open_for_upgrade(&self, mode: OpenMode) -> Result<Option<Arc<dyn Store>>, StoreError> {
         let is_missing = self.file().is_some_and(|file| !file.exists());
         match (self, mode) {
             (Self::Etcd(etcd), _) => etcd.open(mode),
             (_, OpenMode::ReadOnly | OpenMode::Existing) if is_missing => Ok(None),
-            (_, OpenMode::ReadOnly) => self.open_read_only().map(Some),
+            (_, OpenMode::ReadOnly) => self.open_reader().map(Some),
             _ => self.open_writable().map(Some),
         }
     }
@@ -261,6 +270,12 @@ impl StoreLocation {
 
     /// Opens an existing store for reading.
     pub fn open_read_only(&self) -> Result<Arc<dyn Store>, StoreError> {
+        let store = self.open_reader()?;
+        upgrade::require_current(&*store)?;
+        Ok(store)
+    }
+
+    fn open_reader(&self) -> Result<Arc<dyn Store>, StoreError> {
         Ok(match self {
             Self::Memory => Arc::new(MemoryStore::new()?),
             Self::Explicit(file) => Arc::new(SqliteStore::open_read_only(file)?),

@@ -189,7 +189,8 @@ pub fn records(store: &dyn Store) -> Result<BTreeMap<String, String>, StoreError
     Ok(all.into_iter().map(|(key, it)| (key, it.value)).collect())
 }
 
-fn in_use(store: &dyn Store) -> Diagnostic {
+/// Returns the error for a store whose lease a captain holds.
+pub(super) fn in_use(store: &dyn Store) -> Diagnostic {
     let message = format!(
         "a captain is using {}; nothing was changed",
         store.location()

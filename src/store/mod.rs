@@ -30,6 +30,7 @@ pub mod record;
 pub mod replica;
 pub mod snapshot;
 pub mod sqlite;
+pub mod upgrade;
 pub mod usage;
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
@@ -45,8 +46,10 @@ use crate::{
 /// The number of the commit that last wrote a key; 0 if the key does not exist.
 pub type Revision = u64;
 
-/// Increment it when tables, keys or JSON records change incompatibly.
-const FORMAT_VERSION: u32 = 12;
+/// Name of the notification settings, for [`Store::local_file`].
+pub const NOTIFICATIONS_FILE: &str = "notifications.yaml";
+/// Name of the key that encrypts the configuration in state backups, for [`Store::local_file`].
+pub const RECOVERY_KEY_FILE: &str = "recovery.key";
 
 /// A value and its revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,9 +136,14 @@ pub trait Store: Send + Sync {
     fn fleet(&self) -> FleetId;
     /// Returns the location for display, such as `/var/lib/pooldeck`.
     fn location(&self) -> String;
-    /// Returns where the notification settings belong, or `None` if the backend has no directory.
-    fn notifications_file(&self) -> Option<PathBuf> {
+    /// Returns the path of a file that belongs with the store on this host, or `None` if the backend
+    /// has no directory.
+    fn local_file(&self, _name: &str) -> Option<PathBuf> {
         None
+    }
+    /// Returns the format of the stored records. See [`upgrade`].
+    fn format(&self) -> Result<u32, StoreError> {
+        Ok(upgrade::FORMAT)
     }
     /// Returns the captain behind this store, if the store is a copy read through the HTTP API.
     fn remote(&self) -> Option<&dyn Remote> {
@@ -178,7 +186,8 @@ pub trait Store: Send + Sync {
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError>;
     /// Returns the current or most recent lease.
     fn lease(&self) -> Result<Option<Lease>, StoreError>;
-    /// Atomically replaces the fleet ID and all records, and clears the cache.
+    /// Atomically replaces the fleet ID and all records, which have the current format, and clears
+    /// the cache.
     ///
     /// # Errors
     /// [`StoreError::Fenced`] if the lease is held, [`StoreError::Conflict`] if the store's

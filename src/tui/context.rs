@@ -40,6 +40,8 @@ pub struct Settings {
     pub read_only: bool,
     /// Labels the fleet as simulated.
     pub demo: bool,
+    /// Whether the API token in use can see only some pools.
+    pub scoped: bool,
     /// Program name and fleet-selecting flags, used as the prefix of suggested commands.
     pub program: String,
 }
@@ -55,6 +57,7 @@ impl Default for Settings {
             zone: TimeZone::UTC,
             read_only: false,
             demo: false,
+            scoped: false,
             program: PROGRAM.to_owned(),
         }
     }

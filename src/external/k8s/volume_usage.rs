@@ -9,7 +9,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use kube::{
     Api, Client, ResourceExt,
-    api::{GetParams, ListParams, LogParams},
+    api::{ListParams, LogParams},
     core::Request,
 };
 use serde::Deserialize;
@@ -130,8 +130,7 @@ async fn read_summary(
     node: &str,
     claims: &BoundClaims<'_>,
 ) -> Option<Vec<(String, Bytes)>> {
-    let path = format!("{node}/proxy/stats/summary");
-    let get = Request::new("/api/v1/nodes").get(&path, &GetParams::default());
+    let get = Request::new("/api/v1/nodes").get_subresource("proxy/stats/summary", node);
     let summary: Summary = request(client.request(get.ok()?)).await.ok()?;
     let own_file_system = |stats: VolumeStats| {
         let ClaimName { namespace, name } = stats.pvc_ref?;

@@ -87,8 +87,8 @@ impl WorkloadImpact {
         }
     }
 
-    /// Returns whether, after a node fails, pods are replaced only once its Node is deleted. Kubernetes
-    /// cannot tell that they have stopped; see its documentation on force deletion.
+    /// Returns whether the workload's pods on a failed node are replaced only after the Node object is
+    /// deleted. See "Force Delete `StatefulSet` Pods" in the Kubernetes documentation.
     pub fn awaits_node_deletion(&self) -> bool {
         self.workload.kind == "StatefulSet" && self.unschedulable < self.pods
     }

@@ -45,7 +45,7 @@ impl<'a> Evaluation<'a> {
         )
     }
 
-    /// Like [`Self::new`], for the result of [`crate::status::assess`].
+    /// Creates an evaluation from the server rows and alerts that [`crate::status::assess`] returns.
     pub(crate) fn of(
         snapshot: &'a Snapshot,
         servers: &'a [ServerRow],
@@ -102,21 +102,31 @@ impl<'a> Evaluation<'a> {
         self.started <= at
     }
 
-    /// Whether the absence of an alert means that its cause is gone. Alerts also disappear when
-    /// data is missing, during a run, and behind a worse condition.
+    /// Returns whether the absence of an alert means that its cause is gone. Alerts also disappear
+    /// when data is missing, during a run, and behind a worse condition.
     pub(crate) fn is_conclusive(&self, target: &AlertTarget) -> bool {
+        if !self.is_monitored(target) {
+            return true;
+        }
         match target {
             AlertTarget::Fleet | AlertTarget::Run(_) => self.is_observed(target),
             AlertTarget::Pool(name) => {
-                !self.snapshot.fleet.pools.contains_key(name)
-                    || self.is_watched(name) && open_run_of(self.snapshot, name).is_none()
+                self.is_watched(name) && open_run_of(self.snapshot, name).is_none()
             }
-            AlertTarget::Server(name) => self.server(name).is_none_or(|row| {
-                row.state == ServerState::Disabled
-                    || self.is_observed(target)
-                        && self.is_healthy(row)
-                        && self.knows_bmc(target, row)
+            AlertTarget::Server(name) => self.server(name).is_some_and(|row| {
+                self.is_observed(target) && self.is_healthy(row) && self.knows_bmc(target, row)
             }),
+        }
+    }
+
+    /// Returns false for a pool that no longer exists, and for a disabled or removed server.
+    pub(crate) fn is_monitored(&self, target: &AlertTarget) -> bool {
+        match target {
+            AlertTarget::Fleet | AlertTarget::Run(_) => true,
+            AlertTarget::Pool(name) => self.snapshot.fleet.pools.contains_key(name),
+            AlertTarget::Server(name) => {
+                (self.server(name)).is_some_and(|row| row.state != ServerState::Disabled)
+            }
         }
     }
 

@@ -48,7 +48,7 @@ impl Notifier {
         previous_error: Option<String>,
     ) -> Option<Self> {
         let mut worker = Worker {
-            path: store.notifications_file()?,
+            path: store.local_file(crate::store::NOTIFICATIONS_FILE)?,
             store,
             epoch,
             started: Timestamp::now(),

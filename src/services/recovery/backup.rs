@@ -2,13 +2,19 @@
 //!
 //! Uploads run in the background. Failures are reported and retried, and delay no other pool.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jiff::{SignedDuration, Timestamp};
 use secrecy::SecretString;
 
-use super::pool_state::{BackupFile, PoolState};
+use super::{
+    Configuration, RecoveryKey, SavedConfiguration,
+    pool_state::{BackupFile, PoolState},
+};
 use crate::{
     external::ssh::{OutputTail, Transport, UnitName, UnitState, upload::run_upload},
     model::{
@@ -41,6 +47,7 @@ struct Attempt {
     at: Timestamp,
     revision: Revision,
     state: PoolState,
+    configuration: Option<Arc<Configuration>>,
     /// Servers whose upload has not ended.
     pending: BTreeSet<ServerName>,
     stored: BTreeSet<ServerName>,
@@ -100,10 +107,12 @@ impl StateBackup {
     }
 
     /// Returns the uploads to start now. The result of each must be passed to [`Self::finish`].
-    /// `identity` supplies the controller's script variables.
+    /// `key` encrypts the fleet's configuration, and `identity` supplies the controller's script
+    /// variables.
     pub fn take_due(
         &mut self,
         snapshot: &Snapshot,
+        key: Option<&RecoveryKey>,
         identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
         now: Timestamp,
     ) -> Vec<Upload> {
@@ -116,6 +125,7 @@ impl StateBackup {
         self.checked = Some((revision, now));
         self.attempts
             .retain(|name, it| snapshot.fleet.pools.contains_key(name) || !it.pending.is_empty());
+        let configuration = key.map(|_| Arc::new(Configuration::of(snapshot)));
         let mut uploads = Vec::new();
         for state in PoolState::all(snapshot) {
             let last = self.attempts.get_mut(&state.name);
@@ -130,16 +140,26 @@ impl StateBackup {
                 let is_stored = servers.iter().all(|it| last.stored.contains(&it.name));
                 last.pending.is_empty()
                     && !(last.failed && is_within(last.at, RETRY_INTERVAL))
-                    && (last.state != state || !is_stored)
+                    && (last.state != state || last.configuration != configuration || !is_stored)
             });
             if !is_due {
                 continue;
             }
-            let text = encode(&BackupFile::new(snapshot, state.clone()));
+            let encrypted = configuration.as_deref().zip(key).map(|(it, key)| {
+                let saved = SavedConfiguration {
+                    revision,
+                    at: now,
+                    configuration: it.clone(),
+                };
+                saved.encrypt(snapshot, key).map_err(|it| it.to_string())
+            });
+            let text = (encrypted.transpose())
+                .and_then(|it| encode(&BackupFile::new(snapshot, state.clone(), it)));
             let mut attempt = Attempt {
                 at: now,
                 revision,
                 state,
+                configuration: configuration.clone(),
                 pending: BTreeSet::new(),
                 stored: BTreeSet::new(),
                 failed: text.is_err(),
@@ -208,12 +228,13 @@ fn holders<'a>(
             .map(|(name, _)| {
                 let is_leaving = state.pool.changing.contains(name) && !is_staying(snapshot, name);
                 let is_new = last.is_none_or(|it| !it.stored.contains(name));
-                (is_leaving, is_new, name)
+                // Recovery learns the addresses of VMs from a backup, so it must find one elsewhere.
+                (is_leaving, snapshot.vms.contains_key(name), is_new, name)
             })
             .collect();
         members.sort_unstable();
         let members = members.into_iter().enumerate();
-        ranked.extend(members.map(|(nth, (is_leaving, _, name))| (is_leaving, nth, role, name)));
+        ranked.extend(members.map(|(nth, (is_leaving, .., name))| (is_leaving, nth, role, name)));
     }
     ranked.sort_unstable();
     let servers = ranked.into_iter();

@@ -5,20 +5,24 @@
 //!
 //! # Trust
 //!
-//! Root on a member can read and forge its backup, and a signing key would be lost along with the
-//! store. A [`BackupFile`] therefore describes one pool and is accepted only for that pool.
-//! Repositories and SSH settings come from the inventory, runs are never restored, and a backup
-//! cannot cause a cleanup.
+//! Root on a member can read and forge its backup. The plain part of a [`BackupFile`] therefore
+//! describes one pool and is accepted only for that pool. Repositories and SSH settings come from
+//! the inventory, runs are never restored, and a backup cannot cause a cleanup. The
+//! [`Configuration`] is encrypted and authenticated with a [`RecoveryKey`] that no member has.
 
 pub mod backup;
 pub mod collect;
+mod configuration;
 mod evidence;
+mod key;
 mod persist;
 mod pool_state;
 mod rebuild;
 
 pub use self::{
+    configuration::{Configuration, SavedConfiguration},
     evidence::{ClusterDescription, Evidence, FetchedBackup, HostHistory, PoolSettings},
+    key::RecoveryKey,
     persist::{require_empty, write},
     pool_state::BackupFile,
     rebuild::{Conflict, EvidenceSource, RecoveredPool, Recovery, rebuild},

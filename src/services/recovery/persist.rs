@@ -68,6 +68,17 @@ pub fn write(
         let members = recovered.pool.members.iter();
         machines.extend(members.map(|(name, member)| (name, &member.machine)));
     }
+    let mut servers = BTreeMap::<_, ServerRecord>::new();
+    if let Some(saved) = recovery.saved.as_ref().map(|it| &it.configuration) {
+        records.insert(key::SETTINGS.to_owned(), json(&saved.settings)?);
+        records.insert(key::ADDONS.to_owned(), json(&saved.addons)?);
+        for (name, vm) in saved.ready_vms() {
+            records.insert(key::vm(name), json(vm)?);
+        }
+        for (name, tenancy) in &saved.tenancies {
+            servers.entry(name).or_default().tenancy = Some(tenancy.clone());
+        }
+    }
     let mut unfenced = BTreeSet::new();
     for (name, machine) in machines {
         let host = evidence
@@ -82,10 +93,13 @@ pub fn write(
                 name: name.clone(),
                 ..host.server.clone()
             }),
-            ..ServerRecord::default()
+            ..servers.remove(name).unwrap_or_default()
         };
-        records.insert(key::server(name), json(&record)?);
+        servers.insert(name, record);
         unfenced.insert(name.clone());
+    }
+    for (name, record) in servers {
+        records.insert(key::server(name), json(&record)?);
     }
     let record = RecoveryRecord {
         at: evidence.at,

@@ -1,4 +1,4 @@
-//! The contents of a state backup: one pool's records, and nothing about any other pool.
+//! The contents of a state backup: one pool's records, and the fleet's encrypted configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +25,8 @@ pub struct BackupFile {
     /// Time of the pool's latest run event.
     pub last_event_at: Option<Timestamp>,
     pub state: PoolState,
+    /// An encrypted [`super::SavedConfiguration`]. Only this field may describe other pools.
+    pub configuration: Option<String>,
 }
 
 /// The records that recovery restores. A backup is due whenever they change.
@@ -41,6 +43,9 @@ pub struct PoolState {
     /// Servers that were replaced in this pool, or in one that no longer exists.
     pub quarantined: BTreeMap<ServerName, Quarantine>,
     pub stop: Option<EmergencyStop>,
+    /// The pool's `pool set` values as text, for an operator who has lost the recovery key.
+    #[serde(default)]
+    pub described_settings: String,
 }
 
 /// A pool's record in a backup, without its repositories, protection and automation settings.
@@ -58,7 +63,11 @@ pub struct BackupPool {
 }
 
 impl BackupFile {
-    pub(super) fn new(snapshot: &Snapshot, state: PoolState) -> Self {
+    pub(super) fn new(
+        snapshot: &Snapshot,
+        state: PoolState,
+        configuration: Option<String>,
+    ) -> Self {
         let recovered = snapshot.recovered.as_ref().map(|record| record.run);
         let last_run = snapshot.runs.keys().last().copied().max(recovered);
         let runs = snapshot.runs.values();
@@ -69,6 +78,7 @@ impl BackupFile {
             last_run: last_run.map_or(0, |run| run.0),
             last_event_at: runs.map(|run| run.last_event_at).max(),
             state,
+            configuration,
         }
     }
 }
@@ -104,6 +114,7 @@ impl PoolState {
                     .map(|(name, it)| (name.clone(), it.clone()))
                     .collect(),
                 stop: snapshot.stop.clone(),
+                described_settings: pool.describe_settings(),
             }
         })
     }

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    SavedConfiguration,
     evidence::{
         ClaimedHost, ClusterDescription, Evidence, HostEvidence, NodeDescription, PoolSettings,
     },
@@ -47,6 +48,8 @@ pub struct Recovery {
     pub quarantined: BTreeMap<ServerName, Quarantine>,
     /// Set if the backup of any pool has it, so that no single backup can lift it.
     pub stop: Option<EmergencyStop>,
+    /// Set by [`Recovery::configure`].
+    pub saved: Option<SavedConfiguration>,
     pub conflicts: Vec<Conflict>,
     /// Pools that cannot be rebuilt now, with the reason.
     pub unrecoverable: BTreeMap<PoolName, String>,
@@ -103,6 +106,7 @@ pub fn rebuild(evidence: &Evidence) -> Recovery {
         maintenance: BTreeMap::new(),
         quarantined: BTreeMap::new(),
         stop: None,
+        saved: None,
         conflicts: Vec::new(),
         unrecoverable: BTreeMap::new(),
         busy: BTreeMap::new(),
@@ -146,6 +150,16 @@ const fn skip_ahead(counter: u64) -> u64 {
 }
 
 impl Recovery {
+    /// Adds a decrypted configuration, and applies its settings to the rebuilt pools.
+    pub fn configure(&mut self, saved: SavedConfiguration) {
+        for (name, recovered) in &mut self.pools {
+            if let Some(settings) = saved.configuration.pools.get(name) {
+                settings.clone().apply_to(&mut recovered.pool);
+            }
+        }
+        self.saved = Some(saved);
+    }
+
     pub fn pool_of(&self, server: &ServerName) -> Option<&Pool> {
         let mut pools = self.pools.values().map(|recovered| &recovered.pool);
         pools.find(|pool| pool.members.contains_key(server))

@@ -239,6 +239,7 @@ fn forged_backup(members: &[ForgedMember]) -> BTreeMap<PoolName, FetchedBackup> 
             epoch: u64::MAX,
             last_run: u64::MAX,
             last_event_at: None,
+            configuration: None,
             state: PoolState {
                 name: pool_name.clone(),
                 generation: 0,
@@ -247,6 +248,7 @@ fn forged_backup(members: &[ForgedMember]) -> BTreeMap<PoolName, FetchedBackup> 
                 maintenance: BTreeMap::new(),
                 quarantined: BTreeMap::new(),
                 stop: None,
+                described_settings: String::new(),
             },
         };
         let backup = FetchedBackup {

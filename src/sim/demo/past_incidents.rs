@@ -60,6 +60,7 @@ pub fn record(fleet: &Fleet, now: Timestamp, commit: &mut Commit) -> Result<(), 
             message: message.to_owned(),
             started_at: start,
             ended_at: Some(end),
+            cleared: true,
             count,
         };
         let key = format!("{INCIDENT_PREFIX}{:015}-0", start.as_millisecond());

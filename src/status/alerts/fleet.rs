@@ -1,4 +1,6 @@
-//! Fleet-wide alerts: emergency stop, inventory errors, signing keys, the store and network partitions.
+//! Fleet-wide alerts: emergency stop, inventory errors, signing keys, API tokens, the store and network partitions.
+
+use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget::Fleet};
 use crate::{
@@ -16,8 +18,11 @@ const MB: u64 = 1_000_000;
 const LOW_DISK_BYTES: u64 = 1_000 * MB;
 /// SQLite checkpoints at about 4 MB, so a WAL this large means that a reader blocks checkpoints.
 const MAX_WAL_BYTES: u64 = 64 * MB;
+/// How long before its expiry a token is reported. One that was issued for less than twice this time
+/// is meant to expire, and is not reported.
+const TOKEN_NOTICE: SignedDuration = SignedDuration::from_hours(14 * 24);
 
-pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
+pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp) -> Vec<Alert> {
     let mut alerts = Vec::new();
     if let Some(stop) = &snapshot.stop {
         let message = format!("stopped by {}, no new work starts", stop.by);
@@ -32,6 +37,7 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
         keys.first()
             .map(|key| Alert::new(Fleet, AlertKind::SigningKey, &key.message, &key.remedy)),
     );
+    alerts.extend(expiring_tokens(snapshot, now));
     if let Some(captain) = &snapshot.captain {
         let running = captain.captains.as_deref();
         alerts.extend(running.and_then(|it| failover::alert(snapshot, it)));
@@ -60,6 +66,20 @@ pub fn invalid_inventory(errors: &[String]) -> Option<Alert> {
     let message = format!("invalid inventory: {}", first_line(errors.first()?));
     let hint = "run `pooldeck inventory check`; the last valid inventory stays in effect";
     Some(Alert::new(Fleet, AlertKind::Inventory, message, hint))
+}
+
+/// Reports the long-lived API tokens that expire within [`TOKEN_NOTICE`], with the earliest date.
+fn expiring_tokens(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
+    let expiring = snapshot.tokens.values().filter(|it| {
+        now < it.expires
+            && it.expires.duration_since(now) <= TOKEN_NOTICE
+            && TOKEN_NOTICE * 2 <= it.expires.duration_since(it.created)
+    });
+    let date = expiring.clone().map(|it| it.expires).min()?.strftime("%F");
+    let names = list(expiring.map(|it| &it.name), 3);
+    let message = format!("API tokens expire from {date}: {names}");
+    let hint = "replace each with `pooldeck token create`, then revoke the old one";
+    Some(Alert::new(Fleet, AlertKind::TokenExpiry, message, hint))
 }
 
 /// Reports the servers that a takeover would have enabled.
@@ -157,7 +177,9 @@ mod tests {
                 store_free: Some(Bytes(megabytes * MB)),
                 ..ControllerStatus::default()
             });
-            detect(&snapshot, &[]).first().map(|alert| alert.health)
+            detect(&snapshot, &[], Timestamp::UNIX_EPOCH)
+                .first()
+                .map(|alert| alert.health)
         };
         assert_eq!(health(1_500), None);
         assert_eq!(health(900), Some(Health::Degraded));

@@ -41,6 +41,7 @@ pub enum AlertKind {
     Stopped,
     Partition,
     Notifications,
+    TokenExpiry,
     StateBackup,
     Inventory,
     InventoryOutdated,
@@ -112,6 +113,7 @@ impl AlertKind {
             | Self::Failover
             | Self::Stopped
             | Self::Partition
+            | Self::TokenExpiry
             | Self::Notifications => Area::Captain,
             Self::StateBackup => Area::Backups,
             Self::Inventory | Self::InventoryOutdated | Self::SigningKey | Self::Sources => {
@@ -261,7 +263,7 @@ pub(super) fn detect(
     pools: &[PoolRow],
     now: Timestamp,
 ) -> Vec<Alert> {
-    let mut alerts = fleet::detect(snapshot, servers);
+    let mut alerts = fleet::detect(snapshot, servers, now);
     alerts.extend(automation::detect(snapshot, now));
     alerts.extend(vms::detect(snapshot));
     alerts.extend(overdue::detect(snapshot, servers, now));

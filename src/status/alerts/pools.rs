@@ -18,6 +18,8 @@ use crate::{
     store::snapshot::Snapshot,
 };
 
+/// How long before the end of life of its Kubernetes version a pool gets an alert.
+const END_OF_LIFE_NOTICE_DAYS: i32 = 30;
 /// A new pool is assumed to be in setup, with nothing worth backing up, for this long.
 const FIRST_BACKUP_DUE: SignedDuration = SignedDuration::from_hours(24);
 const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
@@ -293,14 +295,15 @@ fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<A
     Some(alert(pool, AlertKind::PatchOverdue, message, &hint))
 }
 
-/// Judges the oldest kubelet, because the pool's record does not follow a manual upgrade.
+/// Reports a Kubernetes version that is at or near its end of life. It uses the oldest kubelet's
+/// version, because the pool's record does not follow a manual upgrade.
 fn end_of_life(pool: &Pool, row: &PoolRow, now: Timestamp) -> Option<Alert> {
-    let message = pool
-        .repos
-        .releases
-        .end_of_life(row.versions.first()?, now, 0)?;
+    let message =
+        pool.repos
+            .releases
+            .end_of_life(row.versions.first()?, now, END_OF_LIFE_NOTICE_DAYS)?;
     let hint = format!(
-        "it gets no security fixes; run `pooldeck pool upgrade {} --version VERSION`",
+        "it gets no security fixes after that date; run `pooldeck pool upgrade {} --version VERSION`",
         pool.name
     );
     Some(alert(pool, AlertKind::EndOfLife, message, &hint))

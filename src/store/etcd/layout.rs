@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     model::{Epoch, FleetId},
-    store::{FORMAT_VERSION, Revision, StoreError},
+    store::{Revision, StoreError, upgrade::FORMAT},
 };
 
 /// Prefix of the four metadata keys below.
@@ -55,7 +55,7 @@ pub struct Head {
 impl Head {
     pub const fn new(fleet: FleetId, revision: Revision) -> Self {
         Self {
-            format: FORMAT_VERSION,
+            format: FORMAT,
             fleet,
             revision,
         }

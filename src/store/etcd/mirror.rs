@@ -10,7 +10,10 @@ use super::layout::{
 };
 use crate::{
     model::Epoch,
-    store::{Commit, FORMAT_VERSION, Revision, StoreError, Versioned},
+    store::{
+        Commit, Revision, StoreError, Versioned,
+        upgrade::{FORMAT, OLDEST_FORMAT, format_error},
+    },
 };
 
 /// The keys below [`layout::META`].
@@ -28,14 +31,8 @@ impl Meta {
         let find = |name| pairs.iter().find(|pair| keys.name(pair) == name);
         let head = find(HEAD).ok_or_else(|| damaged(format!("`{}` is missing", keys.of(HEAD))))?;
         let head = Stored::<Head>::decode(head)?;
-        if head.value.format != FORMAT_VERSION {
-            return Err(StoreError::location(
-                format!(
-                    "the store has format {}, expected {FORMAT_VERSION}",
-                    head.value.format
-                ),
-                "use the same version of pooldeck on every host",
-            ));
+        if !(OLDEST_FORMAT..=FORMAT).contains(&head.value.format) {
+            return Err(format_error("the store", head.value.format));
         }
         Ok(Self {
             head,
@@ -114,6 +111,10 @@ impl Mirror {
     /// if they do not continue this copy, for example because a checkpoint has replaced them.
     pub fn advance(&mut self, keys: &Keys, pairs: &[KeyValue]) -> Result<bool, StoreError> {
         let meta = Meta::decode(keys, pairs)?;
+        // The format goes back if etcd is restored from a snapshot that predates an upgrade.
+        if meta.head.value.format < self.meta.head.value.format {
+            return Err(format_error("the store", meta.head.value.format));
+        }
         let mut entries = Vec::new();
         for pair in pairs {
             if let Some(number) = keys.name(pair).strip_prefix(LOG) {

@@ -47,8 +47,7 @@ const KUBERNETES_PREFIX: &str = "/registry/";
 pub struct EtcdStore {
     shared: Arc<Shared>,
     cache: HostCache,
-    location: String,
-    notifications: PathBuf,
+    location: EtcdLocation,
     read_only: bool,
 }
 
@@ -102,8 +101,7 @@ impl EtcdStore {
         Ok(Some(Self {
             shared,
             cache,
-            location: location.url.to_string(),
-            notifications: location.local_file("notifications.yaml"),
+            location: location.clone(),
             read_only,
         }))
     }
@@ -115,7 +113,7 @@ impl EtcdStore {
     fn writable(&self) -> Result<&Replica, StoreError> {
         if self.read_only {
             return Err(StoreError::location(
-                format!("`{}` is open for reading only", self.location),
+                format!("`{}` is open for reading only", self.location.url),
                 "remove `--read-only`",
             ));
         }
@@ -133,11 +131,15 @@ impl Store for EtcdStore {
     }
 
     fn location(&self) -> String {
-        self.location.clone()
+        self.location.url.to_string()
     }
 
-    fn notifications_file(&self) -> Option<PathBuf> {
-        Some(self.notifications.clone())
+    fn local_file(&self, name: &str) -> Option<PathBuf> {
+        Some(self.location.local_file(name))
+    }
+
+    fn format(&self) -> Result<u32, StoreError> {
+        Ok(self.replica().current()?.meta.head.value.format)
     }
 
     fn replicated(&self) -> Option<&dyn Replicated> {

@@ -77,8 +77,13 @@ pub(super) fn commit(connection: &Connection, commit: &Commit) -> Result<(), Sto
     Ok(())
 }
 
-/// Replaces the fleet ID and all records.
-pub(super) fn restore(connection: &Connection, state: &RestoredState) -> Result<(), StoreError> {
+/// Replaces the fleet ID, all records and their format.
+pub(super) fn restore(
+    connection: &Connection,
+    format: u32,
+    state: &RestoredState,
+) -> Result<(), StoreError> {
+    connection.pragma_update(None, "user_version", format)?;
     connection.execute(
         "UPDATE store SET fleet = ?1, revision = max(revision, ?2)",
         params![state.fleet.0, state.revision],

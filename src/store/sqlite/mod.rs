@@ -23,6 +23,7 @@ use self::file::{Database, SyncMode};
 pub(super) use self::standalone::CacheFile;
 use super::{
     Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, disk, host, host::Clock,
+    lease::LeaseRecord, upgrade::FORMAT,
 };
 use crate::model::{Epoch, FleetId};
 
@@ -35,7 +36,6 @@ pub struct SqliteStore {
     location: String,
     path: PathBuf,
     dir: PathBuf,
-    notifications: PathBuf,
     clock: Clock,
     durable: Database,
     /// `None` for a copy of the durable file that was opened read-only.
@@ -95,7 +95,6 @@ impl SqliteStore {
             fleet: durable.read(durable::fleet)?,
             location: path.display().to_string(),
             path: path.to_owned(),
-            notifications: sibling_path(path, "notifications.yaml"),
             dir: path.parent().unwrap_or(Path::new("/")).to_owned(),
             clock,
             durable,
@@ -115,8 +114,12 @@ impl Store for SqliteStore {
         self.location.clone()
     }
 
-    fn notifications_file(&self) -> Option<PathBuf> {
-        Some(self.notifications.clone())
+    fn local_file(&self, name: &str) -> Option<PathBuf> {
+        Some(sibling_path(&self.path, name))
+    }
+
+    fn format(&self) -> Result<u32, StoreError> {
+        Ok(self.durable.read(schema::FileFormat::read)?.version)
     }
 
     fn get(&self, key: &str) -> Result<Option<Versioned>, StoreError> {
@@ -201,7 +204,7 @@ impl Store for SqliteStore {
                 return Err(StoreError::Conflict("the store".to_owned()));
             }
             durable::set_lease(connection, &lease)?;
-            durable::restore(connection, state)
+            durable::restore(connection, FORMAT, state)
         })?;
         // Cached observations belong to the previous fleet ID. Failing to clear them is harmless:
         // the next probes overwrite them.
@@ -229,6 +232,28 @@ impl Store for SqliteStore {
     fn is_durable(&self) -> bool {
         true
     }
+}
+
+/// Creates a store at `path` whose records, `state`, have the given `format`.
+pub(super) fn write_copy(
+    path: &Path,
+    format: u32,
+    state: &RestoredState,
+) -> Result<(), StoreError> {
+    if path.symlink_metadata().is_ok() {
+        return Err(StoreError::io("create", path, "the file exists"));
+    }
+    file::create(path, &schema::DURABLE, |connection| {
+        let transaction = connection.unchecked_transaction()?;
+        transaction.execute("INSERT INTO store (one, fleet) VALUES (1, '')", ())?;
+        let lease = LeaseRecord {
+            epoch: state.epoch,
+            ..LeaseRecord::default()
+        };
+        durable::set_lease(&transaction, &lease)?;
+        durable::restore(&transaction, format, state)?;
+        Ok(transaction.commit()?)
+    })
 }
 
 impl From<rusqlite::Error> for StoreError {

@@ -1,17 +1,20 @@
-//! Table definitions and format versions. There are no migrations: other versions are rejected.
+//! Table definitions and format versions.
 
-use std::{cmp::Ordering, path::Path};
+use std::{ops::RangeInclusive, path::Path};
 
 use rusqlite::{Connection, TransactionBehavior};
 
-use crate::store::{FORMAT_VERSION, StoreError, error::RECOVER_HINT};
+use crate::store::{
+    StoreError,
+    upgrade::{FORMAT, OLDEST_FORMAT, format_error},
+};
 
 /// The format of one database file.
 pub(super) struct Schema {
     /// SQLite's `application_id`, which distinguishes our files from other programs'.
     application_id: u32,
-    /// Stored as `user_version`. Increment it when tables or JSON records change incompatibly.
-    version: u32,
+    /// The values of `user_version` that these tables have had. A new file gets the last.
+    versions: RangeInclusive<u32>,
     tables: &'static str,
 }
 
@@ -19,7 +22,7 @@ pub(super) struct Schema {
 /// never repeats a revision.
 pub(super) const DURABLE: Schema = Schema {
     application_id: u32::from_be_bytes(*b"pool"),
-    version: FORMAT_VERSION,
+    versions: OLDEST_FORMAT..=FORMAT,
     tables: "
         CREATE TABLE store (one INTEGER PRIMARY KEY CHECK (one = 1), fleet TEXT NOT NULL,
             revision INTEGER NOT NULL DEFAULT 0) STRICT;
@@ -33,7 +36,7 @@ pub(super) const DURABLE: Schema = Schema {
 /// `cache.db`. The `boot` table holds the boot ID of the last integrity check.
 pub(super) const CACHE: Schema = Schema {
     application_id: u32::from_be_bytes(*b"pdca"),
-    version: 1,
+    versions: 1..=1,
     tables: "
         CREATE TABLE boot (one INTEGER PRIMARY KEY CHECK (one = 1), id TEXT NOT NULL) STRICT;
         CREATE TABLE cache (key TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT, WITHOUT ROWID;
@@ -46,7 +49,7 @@ impl Schema {
         header.get(68..72) == Some(&self.application_id.to_be_bytes())
     }
 
-    /// Rejects files of other programs and other format versions.
+    /// Rejects files of other programs and unknown format versions.
     pub fn check(&self, path: &Path, found: FileFormat) -> Result<(), StoreError> {
         let path = path.display();
         if found.application_id != self.application_id {
@@ -55,16 +58,10 @@ impl Schema {
                 "choose another location with `--store sqlite:DIR`",
             ));
         }
-        let (writer, hint) = match found.version.cmp(&self.version) {
-            Ordering::Equal => return Ok(()),
-            Ordering::Less => ("an older", RECOVER_HINT),
-            Ordering::Greater => ("a newer", "upgrade pooldeck on this host"),
-        };
-        let message = format!(
-            "`{path}` was written by {writer} pooldeck (store format {}, expected {})",
-            found.version, self.version
-        );
-        Err(StoreError::location(message, hint))
+        if !self.versions.contains(&found.version) {
+            return Err(format_error(&format!("`{path}`"), found.version));
+        }
+        Ok(())
     }
 
     /// Creates the tables in an empty database, unless another process already has.
@@ -73,7 +70,7 @@ impl Schema {
         if FileFormat::read(&transaction)?.version == 0 {
             transaction.execute_batch(self.tables)?;
             transaction.pragma_update(None, "application_id", self.application_id)?;
-            transaction.pragma_update(None, "user_version", self.version)?;
+            transaction.pragma_update(None, "user_version", self.versions.end())?;
         }
         Ok(transaction.commit()?)
     }
@@ -83,7 +80,7 @@ impl Schema {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FileFormat {
     application_id: u32,
-    version: u32,
+    pub version: u32,
 }
 
 impl FileFormat {

@@ -11,7 +11,8 @@ use std::{
 use crate::model::{Diagnostic, ErrorKind, PoolName, access::AccessRequest};
 
 /// Writes a kubeconfig to a new file with mode 0600, and returns a message for the operator.
-/// `command` is `pooldeck pool` without a subcommand. Without a request, the kubeconfig is the admin's.
+/// Writes a limited kubeconfig to a new file, or the admin kubeconfig if there is no request.
+/// `command` is the command line `pooldeck pool`, without a subcommand.
 pub fn issue(
     command: &[OsString],
     pool: &PoolName,

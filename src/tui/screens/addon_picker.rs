@@ -1,5 +1,7 @@
 //! The add-ons of a new pool: a checklist with the settings of each checked add-on below it.
 
+use std::collections::BTreeSet;
+
 use crossterm::event::Event;
 use ratatui::{buffer::Buffer, layout::Rect, text::Span};
 
@@ -7,7 +9,7 @@ use super::Hint;
 use crate::{
     model::{
         Cni, Diagnostic,
-        addon::{AddonName, Assignment},
+        addon::{AddonName, Assignment, Capability},
     },
     plan::addons::AddonSelection,
     status::FleetStatus,
@@ -29,14 +31,15 @@ struct Entry {
     name: AddonName,
     description: String,
     is_default: bool,
-    /// The CNI that this add-on installs. It is listed, and checked, only while that is selected.
+    provides: BTreeSet<Capability>,
+    /// The CNI that this add-on installs. The add-on is shown only while the form selects that CNI.
     cni: Option<Cni>,
     checked: bool,
     /// Each setting's field, labelled with its key, and its initial value.
     settings: Vec<(Field, String)>,
 }
 
-/// An index into the entries, and into that entry's settings unless the row is the add-on itself.
+/// Identifies a row by the index of its add-on and, for a setting's row, the index of the setting.
 type Row = (usize, Option<usize>);
 
 #[derive(Default)]
@@ -44,6 +47,8 @@ pub struct AddonPicker {
     entries: Vec<Entry>,
     /// An index into [`Self::rows`].
     cursor: usize,
+    /// Whether the pool has the CNI `none`.
+    lacks_cni: bool,
 }
 
 impl AddonPicker {
@@ -64,6 +69,7 @@ impl AddonPicker {
                 name: name.clone(),
                 description: addon.description.clone(),
                 is_default: catalog.defaults.contains(name),
+                provides: addon.provides.clone(),
                 cni: cnis.find(|it| it.addon().as_ref() == Some(name)),
                 checked: catalog.defaults.contains(name),
                 settings: settings.collect(),
@@ -71,7 +77,7 @@ impl AddonPicker {
         });
         Self {
             entries: entries.collect(),
-            cursor: 0,
+            ..Self::default()
         }
     }
 
@@ -79,18 +85,39 @@ impl AddonPicker {
         self.entries.is_empty()
     }
 
-    /// Lists the add-on of `cni`, if it has one, instead of that of another CNI.
+    /// Checks the add-on that installs `cni`, and hides the add-ons of the other CNIs.
     pub fn set_cni(&mut self, cni: Cni) {
+        self.lacks_cni = cni == Cni::None;
         for entry in self.entries.iter_mut().filter(|it| it.cni.is_some()) {
             entry.checked = entry.cni == Some(cni);
         }
         self.cursor = self.cursor.min(self.rows().len().saturating_sub(1));
     }
 
+    /// Returns why `pool create` omits a checked default add-on, or `None` if it installs it.
+    fn omission(&self, entry: &Entry) -> Option<String> {
+        if !entry.checked || !entry.is_default {
+            return None;
+        }
+        if self.lacks_cni {
+            return Some("needs a CNI".to_owned());
+        }
+        let mut others = self
+            .entries
+            .iter()
+            .filter(|it| it.checked && !it.is_default);
+        let other = others.find(|it| !it.provides.is_disjoint(&entry.provides))?;
+        Some(format!("replaced by {}", other.name))
+    }
+
+    fn is_installed(&self, entry: &Entry) -> bool {
+        entry.checked && self.omission(entry).is_none()
+    }
+
     fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         for (index, entry) in self.entries.iter().enumerate() {
-            if entry.checked {
+            if self.is_installed(entry) {
                 rows.push((index, None));
                 rows.extend((0..entry.settings.len()).map(|it| (index, Some(it))));
             } else if entry.cni.is_none() {
@@ -111,7 +138,7 @@ impl AddonPicker {
     fn chosen(&self) -> impl Iterator<Item = &Entry> {
         self.entries
             .iter()
-            .filter(|it| it.checked && it.cni.is_none())
+            .filter(|it| self.is_installed(it) && it.cni.is_none())
     }
 
     /// Returns the names of the checked add-ons, separated by commas.
@@ -145,7 +172,7 @@ impl AddonPicker {
         let set = self
             .entries
             .iter()
-            .filter(|it| it.checked)
+            .filter(|it| self.is_installed(it))
             .flat_map(|entry| {
                 let changed = entry
                     .settings
@@ -187,7 +214,12 @@ impl AddonPicker {
             let entry = &mut self.entries[index];
             entry.checked = !entry.checked || entry.cni.is_some();
             let missing = entry.settings.iter().position(|(it, _)| it.is_missing());
-            self.cursor += missing.filter(|_| entry.checked).map_or(0, |it| it + 1);
+            let setting = missing.map(|it| (index, Some(it)));
+            // The toggle can also show or hide the settings of a default add-on further up.
+            let rows = self.rows();
+            let position = |row| rows.iter().position(|it| *it == row);
+            let cursor = setting.and_then(position).or(position((index, None)));
+            self.cursor = cursor.unwrap_or_default();
             return true;
         }
         let cursor = moved(
@@ -224,7 +256,11 @@ impl AddonPicker {
         let lines = rows.iter().enumerate().skip(first).map(|(index, row)| {
             let (entry, focused) = (&self.entries[row.0], index == self.cursor);
             let Some(field) = self.field(*row) else {
-                let text = format!("[{}] {}", if entry.checked { 'x' } else { ' ' }, entry.name);
+                let text = match (self.omission(entry), entry.checked) {
+                    (Some(reason), _) => format!("[-] {} ({reason})", entry.name),
+                    (None, true) => format!("[x] {}", entry.name),
+                    (None, false) => format!("[ ] {}", entry.name),
+                };
                 return if focused {
                     Span::styled(text, theme.cursor).into()
                 } else {

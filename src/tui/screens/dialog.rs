@@ -47,8 +47,8 @@ impl From<CommandKind> for Outcome {
 type Complete = dyn Fn(&Context, &[&str]) -> Result<Outcome, Diagnostic>;
 type Describe = dyn Fn(&Context) -> String;
 
-/// Submitted with Enter once its required fields are filled, or with the confirmation key if it has
-/// no fields.
+/// A modal form or confirmation. Enter submits a form once its required fields are filled. A dialog
+/// without fields needs the confirmation key.
 pub struct Dialog {
     pub title: String,
     text: String,

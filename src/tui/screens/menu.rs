@@ -154,8 +154,8 @@ impl Menu {
     }
 }
 
-/// Orders the results of a search. Runs come last, and before them the items that match only in the
-/// middle of a word, as `lab` does in "Available".
+/// Returns the sort key of a search result. Matches at the start of a word come first, then matches
+/// inside a word, such as `lab` in "Available", and then runs.
 fn rank(item: &Action, query: &str) -> (bool, bool) {
     let label = item.label.to_lowercase();
     let starts_word = |word| {

@@ -127,8 +127,8 @@ pub struct Picker {
     changes: Vec<ServerName>,
     /// Preselected servers and those that the planner chose. They sort to the top.
     pinned: BTreeSet<ServerName>,
-    /// If the last key was `+` or `-`: the focused field, the sign and the three sizes before it. A
-    /// digit then turns the key into the start of a relative size.
+    /// The state before the last key, if that was `+` or `-`: the focused field, the sign and the three
+    /// size texts. If a digit follows, the key is undone and starts a relative size such as `+32`.
     sign: Option<(Focus, char, [String; 3])>,
     accept_less: bool,
     focus: Focus,

@@ -242,7 +242,7 @@ pub(super) fn report(ctx: &Context, name: &PoolName, grouping: Grouping) -> Opti
     ))
 }
 
-/// Says why there is no [`report`].
+/// Returns the text to show when [`report`] returns `None`.
 pub(super) fn placeholder(ctx: &Context, name: &PoolName) -> Line<'static> {
     match ctx.status.pool(name) {
         Some(_) => " Loading…".into(),

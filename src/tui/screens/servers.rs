@@ -278,7 +278,7 @@ pub fn sort_by_name(rows: &mut [&ServerRow]) {
     rows.sort_by(|a, b| natural_cmp(a.name.as_str(), b.name.as_str()));
 }
 
-/// Applies a filter. Its selectors see the server's labels, and `zone`, `pool` and `role`.
+/// Returns whether a server matches the filter. A label selector can also use `zone`, `pool` and `role`.
 pub fn matches(ctx: &Context, filter: &Filter, row: &ServerRow) -> bool {
     let pool = row.pool.as_ref().map_or("", PoolName::as_str);
     let labels = || {
@@ -301,7 +301,7 @@ pub fn matches(ctx: &Context, filter: &Filter, row: &ServerRow) -> bool {
     filter.matches_labelled(&fields, labels)
 }
 
-/// Says which subnets the named servers are reached in, or returns `None` if none is known.
+/// Returns a sentence that lists the subnets of the named servers, or `None` if none is known.
 pub fn subnet<'a>(
     status: &FleetStatus,
     names: impl Iterator<Item = &'a ServerName>,

@@ -13,7 +13,7 @@ use crate::{
     model::{Diagnostic, ServerName, usage::Resource},
     status::{
         Health, format,
-        what_if::{Failure, WhatIf, ZoneCapacity},
+        what_if::{Failure, SCOPE_WARNING, WhatIf, ZoneCapacity},
     },
     tui::{
         Msg,
@@ -43,7 +43,7 @@ enum Focus {
 pub struct WhatIfPage {
     marked: Failure,
     capacity: Vec<ZoneCapacity>,
-    /// `None` is the row of the servers without a zone, which cannot fail as one.
+    /// The table of zones. The row with the key `None` sums the servers without a zone, and cannot be marked.
     zones: KeyedTable<Option<String>>,
     servers: KeyedTable<ServerName>,
     filter: Filter,
@@ -171,6 +171,9 @@ impl WhatIfPage {
         }
         for (health, finding) in result.findings() {
             text.finding(health, &finding);
+        }
+        if ctx.settings.scoped {
+            text.finding(Health::Degraded, &format::sentence(SCOPE_WARNING));
         }
         let servers = format::count(result.failed.len(), "server");
         let mut sections = vec![text.section(format!("If {} ({servers})", failure.describe()))];

@@ -47,3 +47,4 @@ mod unreachable;
 mod usage;
 mod vms;
 mod workloads;
+mod year;

@@ -89,7 +89,7 @@ async fn end_of_life_alert_follows_the_versions_of_the_nodes() {
             .iter()
             .any(|it| it.kind == AlertKind::EndOfLife && it.subject == "web")
     };
-    assert!(!alerts("v1.35.4", "2027-02-28"));
-    assert!(alerts("v1.35.4", "2027-03-01"));
+    assert!(!alerts("v1.35.4", "2027-01-29"));
+    assert!(alerts("v1.35.4", "2027-01-30"));
     assert!(!alerts("v1.99.0", "2040-01-01"));
 }

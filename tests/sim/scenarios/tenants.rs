@@ -31,6 +31,7 @@ async fn shop_token(site: &TestSite) -> Token {
         role: TokenRole::Operator,
         pools: vec!["shop*".parse().unwrap()],
         quota: Capacity::default(),
+        created: jiff::Timestamp::UNIX_EPOCH,
         expires: site.sim.clock.now(),
         sha256: String::new(),
     };

@@ -105,6 +105,25 @@ async fn power_failure_is_one_outage_and_one_reboot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn disabling_a_dead_server_is_not_shown_as_its_recovery() {
+    let mut site = TestSite::uniform(&[], 2);
+    let captain = site.captain();
+    let server = site.fleet.inventory.keys().next().unwrap().clone();
+    minutes(1).await;
+    site.sim.power_off(&server);
+    minutes(3).await;
+    captain.abort();
+    site.fleet.inventory.get_mut(&server).unwrap().enabled = false;
+    let _captain = site.restarting_captain();
+    minutes(3).await;
+
+    let outage = &outages_of(&site, &server)[0];
+    assert!(outage.ended_at.is_some(), "{outage:?}");
+    let expected = format!("{server} (monitoring ended): SSH unreachable");
+    assert_eq!(outage.description, expected);
+}
+
+#[tokio::test(start_paused = true)]
 async fn restart_neither_repeats_nor_ends_an_incident() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();

@@ -174,6 +174,7 @@ impl TestSite {
             idle_after: Duration::from_mins(1),
             unreachable_timeout: self.unreachable_timeout,
             retention: self.retention,
+            recovery_key: None,
             clock: Arc::new(move || clock.now()),
             bmcs: Arc::new(self.sim.clone()),
             proxmox: Arc::new(self.sim.clone()),

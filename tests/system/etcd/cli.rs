@@ -105,3 +105,38 @@ fn fleet_moves_to_etcd_and_back() {
         1
     );
 }
+
+#[test]
+fn older_format_is_upgraded_and_newer_one_is_refused() {
+    let etcd = Cluster::start(1);
+    let (store, url) = (etcd.store_on("a"), etcd.url("a"));
+    let incident = r#"{"kind":"outage","target":{"Pool":"web"},"pool":"web","severity":"critical",
+        "message":"down","started_at":"2026-12-01T00:00:00Z","ended_at":"2026-12-01T00:05:00Z","count":1}"#;
+    let commit = pooldeck::store::Commit {
+        writes: [("incident/1".to_owned(), Some(incident.to_owned()))].into(),
+        ..Default::default()
+    };
+    store.commit(&commit).unwrap();
+    let head =
+        |format| serde_json::json!({"format": format, "fleet": store.fleet(), "revision": 1});
+    let set_format = |format: u32| {
+        let put = async |it: &mut etcd_client::Client| {
+            it.put("/test/meta/head", head(format).to_string(), None)
+                .await
+        };
+        etcd.call(0, put).unwrap();
+    };
+
+    set_format(99);
+    assert!(error(&url, "store upgrade --plan-only").contains("a newer pooldeck"));
+    set_format(12);
+    assert!(error(&url, "timeline").contains("store upgrade`"));
+    let backup = json(&url, "store upgrade --yes").unwrap()["backup"].clone();
+    let entries = json(&url, "timeline --since 2026-01-01T00:00:00Z").unwrap();
+    assert_eq!(entries["timeline"][0]["description"], "web: down");
+    let backup = format!("sqlite:{}", backup.as_str().unwrap());
+    assert_eq!(
+        json(&backup, "store upgrade --plan-only").unwrap()["from_format"],
+        12
+    );
+}

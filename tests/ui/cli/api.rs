@@ -315,7 +315,7 @@ fn timeline_hides_the_incidents_of_other_pools() {
         let incident = json!({
             "kind": "outage", "target": {"Server": "s09"}, "pool": pool, "severity": "critical",
             "message": message, "started_at": jiff::Timestamp::now(),
-            "ended_at": jiff::Timestamp::now(), "count": 1,
+            "ended_at": jiff::Timestamp::now(), "cleared": true, "count": 1,
         });
         commit
             .writes
@@ -357,6 +357,7 @@ fn bad_requests_change_nothing() {
     let expired = Token::secret(&"old".parse().unwrap(), [1; 32]);
     let token = Token {
         name: "old".parse().unwrap(),
+        created: jiff::Timestamp::UNIX_EPOCH,
         expires: jiff::Timestamp::now(),
         sha256: Token::digest(&expired),
         ..api.snapshot().tokens["root"].clone()

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 81] = [
+const COMMANDS: [(&str, Requires); 82] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -39,6 +39,7 @@ const COMMANDS: [(&str, Requires); 81] = [
     ("token revoke ci", Requires::Yes),
     ("store status", Requires::Nothing),
     ("store migrate", Requires::TestedElsewhere),
+    ("store upgrade", Requires::TestedElsewhere),
     ("store forget", Requires::TestedElsewhere),
     ("fleet show", Requires::Nothing),
     ("fleet set --reserve-spares 2", Requires::Nothing),

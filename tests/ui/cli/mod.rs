@@ -24,6 +24,7 @@ mod runs;
 mod shell_support;
 mod spares;
 mod status;
+mod store_upgrade;
 mod support;
 mod vms;
 

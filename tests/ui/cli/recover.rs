@@ -7,6 +7,7 @@ use pooldeck::{
     cli::{self, Cli, CliCommand, CliContext, CliError, CliExit},
     services::recovery::collect::collect_evidence,
     sim::Simulator,
+    store::{snapshot::Snapshot, sqlite::SqliteStore},
 };
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -14,7 +15,7 @@ use tokio::runtime::Runtime;
 use super::{
     SIZES,
     json::assert_matches_schema,
-    support::{CliFleet, run},
+    support::{CliFleet, eventually, run},
 };
 
 struct RecoverOutput {
@@ -29,7 +30,12 @@ fn recover(rack: &Simulator, dir: &Path, flags: &[&str]) -> RecoverOutput {
     let line = |n| format!("    s{n:02}: {{ pooldeck_use: {} }}", n < SIZES.len());
     let hosts: Vec<String> = (1..=SIZES.len()).map(line).collect();
     let hosts = hosts.join("\n");
-    fs::write(&inventory, format!("all:\n  hosts:\n{hosts}\n")).unwrap();
+    let proxmox = "{ url: 'https://pve.invalid:8006', token_id: a@pve!b, token_env: TOKEN, ssh_public_keys: id.pub }";
+    fs::write(dir.join("id.pub"), "ssh-ed25519 AAAAoperator\n").unwrap();
+    let text = format!(
+        "all:\n  vars:\n    ansible_user: ops\n    pooldeck_proxmox: {proxmox}\n  hosts:\n{hosts}\n"
+    );
+    fs::write(&inventory, text).unwrap();
     let store = format!("sqlite:{}", dir.join("new.db").display());
     let mut line = vec![
         "pooldeck",
@@ -153,6 +159,78 @@ fn recover_previews_confirms_and_writes_once() {
         };
         assert_eq!(of(&shown), of(&before), "{field}: {shown}");
     }
+}
+
+#[test]
+fn recovery_key_restores_settings_addons_and_vms() {
+    let mut fleet = CliFleet::new(&SIZES).probed();
+    super::vms::configure_proxmox(&fleet);
+    let definition = include_str!("../../../assets/addons/network-policy.yaml");
+    let definition = definition.replacen("name: network-policy", "name: own", 1);
+    fs::write(fleet.dir.path().join("own.yaml"), definition).unwrap();
+    let recipient = age::pq::Identity::generate().to_public();
+    for line in [
+        "vm create --yes",
+        "pool create web --control-plane-server s01 --server vm-01 --yes --wait",
+        &format!("pool set web --backup-to s3://backups/web --backup-recipient {recipient}"),
+        "pool set web --autoscale propose --max-cores 64",
+        "addon add own.yaml",
+        "fleet set --reserve-spares 2",
+    ] {
+        // A new VM becomes a spare only after its first probe.
+        eventually(line, || (fleet.run(line).code == 0).then_some(()));
+    }
+    let read = |file: &Path| Snapshot::read(&SqliteStore::open(file).unwrap()).unwrap();
+    let before = read(&fleet.dir.path().join("store.db"));
+    let key = fleet.dir.path().join("store.recovery.key");
+    let with_key = ["--key", key.to_str().unwrap()];
+    eventually("the latest settings are backed up", || {
+        let trial = tempfile::tempdir().unwrap();
+        let written = recover(
+            &fleet.rack,
+            trial.path(),
+            &[with_key[0], with_key[1], "--yes"],
+        );
+        written.result.ok()?;
+        (read(&trial.path().join("new.db")).fleet.settings == before.fleet.settings).then_some(())
+    });
+    fleet.kill_captain();
+    let new = tempfile::tempdir().unwrap();
+    let (rack, dir) = (&fleet.rack, new.path());
+
+    let locked = recover(rack, dir, &["--plan-only"]).stdout;
+    for part in [
+        "--key FILE",
+        "VM records",
+        "unsigned backup gives as",
+        "s3://backups/web",
+    ] {
+        assert!(locked.contains(part), "{part}: {locked}");
+    }
+    let other = dir.join("other.key");
+    fs::write(&other, "A".repeat(43) + "=").unwrap();
+    let wrong = error_text(recover(
+        rack,
+        dir,
+        &["--yes", "--key", other.to_str().unwrap()],
+    ));
+    assert!(wrong.contains("decrypts no state backup"), "{wrong}");
+
+    let written = recover(rack, dir, &[with_key[0], with_key[1], "--yes"]);
+    assert!(written.result.is_ok(), "{}", written.stderr);
+    assert!(written.stderr.contains("API tokens"), "{}", written.stderr);
+    let after = read(&dir.join("new.db"));
+    let mut web = after.fleet.pools["web"].clone();
+    web.generation = before.fleet.pools["web"].generation;
+    assert_eq!(web, before.fleet.pools["web"]);
+    assert_eq!(
+        (after.fleet.settings, after.fleet.addons, after.vms),
+        (before.fleet.settings, before.fleet.addons, before.vms)
+    );
+    assert_eq!(
+        fs::read(dir.join("new.recovery.key")).unwrap(),
+        fs::read(key).unwrap()
+    );
 }
 
 #[test]

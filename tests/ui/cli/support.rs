@@ -19,6 +19,7 @@ use pooldeck::{
         BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server,
         ServerName, SshAccess,
     },
+    services::recovery::RecoveryKey,
     sim::{
         Clock, Simulator,
         host::{SimHardware, SimHost},
@@ -84,6 +85,9 @@ impl CliFleet {
             proxmox: Arc::new(rack.clone()),
             downloader: Arc::new(rack.clone()),
             retention,
+            recovery_key: Some(
+                RecoveryKey::read_or_create(&dir.path().join("store.recovery.key")).unwrap(),
+            ),
             ..options
         };
         let world = Arc::new(rack.clone());

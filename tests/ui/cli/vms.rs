@@ -7,6 +7,18 @@ use pooldeck::{
 
 use super::{SIZES, json::assert_matches_schema, support::CliFleet};
 
+/// Adds the simulated Proxmox cluster to the stored inventory.
+pub fn configure_proxmox(fleet: &CliFleet) {
+    let store = SqliteStore::open(&fleet.dir.path().join("store.db")).unwrap();
+    let mut inventory = Snapshot::read(&store).unwrap().inventory;
+    inventory.proxmox = Some(proxmox::settings(&inventory.servers["s01"]).into());
+    let mut commit = Commit::default();
+    commit
+        .writes
+        .insert(key::INVENTORY.to_owned(), Some(json(&inventory).unwrap()));
+    store.commit(&commit).unwrap();
+}
+
 #[test]
 fn vms_are_previewed_confirmed_and_followed() {
     let fleet = CliFleet::new(&SIZES).probed();
@@ -18,14 +30,7 @@ fn vms_are_previewed_confirmed_and_followed() {
         );
     };
     refused("vm list", "pooldeck_proxmox");
-    let store = SqliteStore::open(&fleet.dir.path().join("store.db")).unwrap();
-    let mut inventory = Snapshot::read(&store).unwrap().inventory;
-    inventory.proxmox = Some(proxmox::settings(&inventory.servers["s01"]).into());
-    let mut commit = Commit::default();
-    commit
-        .writes
-        .insert(key::INVENTORY.to_owned(), Some(json(&inventory).unwrap()));
-    store.commit(&commit).unwrap();
+    configure_proxmox(&fleet);
 
     let preview = fleet.run("vm create --node pve2 --memory 300GiB --plan-only");
     let list = fleet.run("vm list").stdout;

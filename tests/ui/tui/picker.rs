@@ -193,6 +193,20 @@ fn new_pool_can_be_created_without_a_cni() {
 }
 
 #[test]
+fn omitted_default_addon_is_not_shown_as_checked() {
+    let status = fixture::changed(|it| {
+        std::sync::Arc::make_mut(&mut it.fleet.addons).defaults =
+            vec!["network-policy".parse().unwrap()];
+    });
+    Driver::on(status, "N db Tab 8 Tab Tab Tab Tab")
+        .shows("network-policy")
+        .press("Space Space Space")
+        .lacks("network-policy")
+        .press("Tab")
+        .shows("[-] network-policy (needs a CNI)");
+}
+
+#[test]
 fn new_pool_can_be_created_with_an_endpoint() {
     let plan = Driver::at("N db Tab 8 Tab Tab Tab lb.example")
         .shows("invalid endpoint")

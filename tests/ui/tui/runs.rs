@@ -224,6 +224,7 @@ fn with_outages(count: usize) -> pooldeck::status::FleetStatus {
                 message: "lost power".to_owned(),
                 started_at: fixture::ago(300),
                 ended_at: Some(fixture::ago(180)),
+                cleared: true,
                 count: 1,
             };
             it.incidents.insert(index.to_string(), incident);

@@ -145,8 +145,7 @@ fn exit_message_lists_open_runs() {
         pty.press(keys);
         assert!(pty.ended().success());
         pty.assert_restored();
-        let text = pty.screen().contents();
-        let last = text.trim_end().rsplit("run 12 ").next().unwrap();
-        assert!(last.starts_with(expected), "{text}");
+        // The message follows the sequences that restore the terminal.
+        pty.until(&format!("run 12 {expected}"));
     }
 }

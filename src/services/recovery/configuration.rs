@@ -1,0 +1,126 @@
+//! The part of a state backup that is encrypted with the [`RecoveryKey`].
+//!
+//! These records select code to run, hosts to connect to and the recipients of backups, and they
+//! describe every pool. A server that holds the backup must neither read nor change them.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{Evidence, RecoveryKey};
+use crate::{
+    model::{
+        AutomationSettings, BackupSettings, FleetSettings, Pool, PoolName, Server, ServerName,
+        addon::AddonCatalog,
+        patching::PatchingSettings,
+        proxmox::ProxmoxSettings,
+        tenancy::Tenancy,
+        vm::{Vm, VmPhase},
+    },
+    store::{Revision, snapshot::Snapshot},
+};
+
+/// The records that no server or cluster can report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Configuration {
+    pub settings: FleetSettings,
+    pub addons: Arc<AddonCatalog>,
+    pub vms: BTreeMap<ServerName, Vm>,
+    pub tenancies: BTreeMap<ServerName, Tenancy>,
+    pub pools: BTreeMap<PoolName, PoolConfiguration>,
+}
+
+/// The fields of a [`Pool`] that `pool set` changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolConfiguration {
+    env: Option<String>,
+    protected: bool,
+    automation: AutomationSettings,
+    patching: PatchingSettings,
+    backups: Option<BackupSettings>,
+    usage_label: Option<String>,
+}
+
+/// A [`Configuration`], and the store revision and time at which it was saved.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SavedConfiguration {
+    pub revision: Revision,
+    pub at: Timestamp,
+    pub configuration: Configuration,
+}
+
+impl Configuration {
+    pub(super) fn of(snapshot: &Snapshot) -> Self {
+        let fleet = &snapshot.fleet;
+        let pools = fleet.pools.iter();
+        Self {
+            settings: fleet.settings,
+            addons: fleet.addons.clone(),
+            vms: snapshot.vms.clone(),
+            tenancies: fleet.tenancies.clone(),
+            pools: pools
+                .map(|(name, pool)| (name.clone(), PoolConfiguration::of(pool)))
+                .collect(),
+        }
+    }
+
+    /// Returns the VMs whose records are restored. Any other VM may have left its phase since the
+    /// backup, and continuing that phase could change or delete a VM that is in use.
+    pub fn ready_vms(&self) -> impl Iterator<Item = (&ServerName, &Vm)> {
+        self.vms.iter().filter(|(_, vm)| vm.phase == VmPhase::Ready)
+    }
+
+    /// Returns the ready VMs as servers, with their pinned host keys.
+    pub fn vm_servers(&self, proxmox: &ProxmoxSettings) -> impl Iterator<Item = Server> {
+        self.ready_vms()
+            .filter_map(|(_, vm)| Some(proxmox.server(&vm.spec, vm.connection.as_ref()?)))
+    }
+}
+
+impl PoolConfiguration {
+    fn of(pool: &Pool) -> Self {
+        Self {
+            env: pool.env.clone(),
+            protected: pool.protected,
+            automation: pool.automation,
+            patching: pool.patching.clone(),
+            backups: pool.backups.clone(),
+            usage_label: pool.usage_label.clone(),
+        }
+    }
+
+    pub(super) fn apply_to(self, pool: &mut Pool) {
+        Self {
+            env: pool.env,
+            protected: pool.protected,
+            automation: pool.automation,
+            patching: pool.patching,
+            backups: pool.backups,
+            usage_label: pool.usage_label,
+        } = self;
+    }
+}
+
+impl SavedConfiguration {
+    /// Returns the value of [`super::BackupFile::configuration`].
+    pub(super) fn encrypt(&self, snapshot: &Snapshot, key: &RecoveryKey) -> io::Result<String> {
+        key.encrypt(&snapshot.fleet.id, &serde_json::to_vec(self)?)
+    }
+
+    /// Returns the newest configuration in any pool's backup that one of `keys` decrypts, and that key.
+    pub fn newest<'a>(
+        evidence: &Evidence,
+        keys: &'a [RecoveryKey],
+    ) -> Option<(Self, &'a RecoveryKey)> {
+        let files = evidence.backups.values().map(|it| &it.file);
+        let texts = files.filter_map(|it| it.configuration.as_ref());
+        let decrypted = texts.filter_map(|text| {
+            keys.iter().find_map(|key| {
+                let plain = key.decrypt(&evidence.fleet, text)?;
+                Some((serde_json::from_slice::<Self>(&plain).ok()?, key))
+            })
+        });
+        decrypted.max_by_key(|(it, _)| it.revision)
+    }
+}

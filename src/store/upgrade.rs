@@ -1,0 +1,136 @@
+//! Converts a store that an earlier release wrote to the current format.
+//!
+//! The format of a release is frozen. See "Change the store's format" in `docs/contributing.md`.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use jiff::Timestamp;
+use serde_json::{Map, Value};
+
+use super::{
+    LEASE_TTL, RestoredState, Store, StoreError,
+    error::RECOVER_HINT,
+    json,
+    memory::MemoryStore,
+    migrate,
+    record::cache_key,
+    snapshot::{Snapshot, decode},
+    sqlite,
+};
+use crate::model::Diagnostic;
+
+/// Rewrites all records, by key, from one format to the next. It works on JSON values, because the
+/// record types describe only the current format.
+type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
+
+/// The oldest format that can be upgraded.
+pub(super) const OLDEST_FORMAT: u32 = 12;
+/// The format that this build reads and writes.
+pub const FORMAT: u32 = 13;
+
+/// One migration for each format after [`OLDEST_FORMAT`], in order.
+const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [add_incident_cleared];
+
+/// Format 13 records whether an incident was seen to clear. Format 12 assumed that of every ended one.
+fn add_incident_cleared(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
+    for (key, text) in records {
+        if key.starts_with("incident/") {
+            let mut incident: Map<String, Value> = decode(key, text)?;
+            let has_ended = incident.get("ended_at").is_some_and(|it| !it.is_null());
+            incident.insert("cleared".to_owned(), has_ended.into());
+            *text = json(&incident)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the error for a store at `location` whose `format` is not [`FORMAT`].
+pub(super) fn format_error(location: &str, format: u32) -> StoreError {
+    let (writer, hint) = match format {
+        ..OLDEST_FORMAT => ("an older", RECOVER_HINT),
+        OLDEST_FORMAT..FORMAT => (
+            "an older",
+            "stop the older captain, then run `pooldeck store upgrade`",
+        ),
+        FORMAT.. => ("a newer", "upgrade pooldeck on this host"),
+    };
+    let message = format!(
+        "{location} was written by {writer} pooldeck (store format {format}, expected {FORMAT})"
+    );
+    StoreError::location(message, hint)
+}
+
+/// Fails unless the store has the current format.
+pub(super) fn require_current(store: &dyn Store) -> Result<(), StoreError> {
+    match store.format()? {
+        FORMAT => Ok(()),
+        other => Err(format_error(&store.location(), other)),
+    }
+}
+
+/// A store's records before and after their conversion. Nothing has been written yet.
+pub struct Upgrade {
+    /// The format that the store has now.
+    pub from: u32,
+    old: RestoredState,
+    new: RestoredState,
+}
+
+impl Upgrade {
+    /// Converts the records in memory, and checks that this build can decode all of them.
+    ///
+    /// # Errors
+    /// If the format is not supported, the store was migrated, or a record is invalid.
+    pub fn prepare(store: &dyn Store) -> Result<Self, StoreError> {
+        migrate::require_not_migrated(store)?;
+        let from = store.format()?;
+        let pending = from.checked_sub(OLDEST_FORMAT);
+        let pending = pending.and_then(|done| MIGRATIONS.get(done as usize..));
+        let pending = pending.ok_or_else(|| format_error(&store.location(), from))?;
+        // The revision is read before the records, so that `apply` detects a commit in between.
+        let old = RestoredState {
+            fleet: store.fleet(),
+            epoch: store.lease()?.map(|it| it.epoch).unwrap_or_default(),
+            revision: store.revision()?,
+            records: migrate::records(store)?,
+        };
+        let mut new = old.clone();
+        for migration in pending {
+            migration(&mut new.records)?;
+        }
+        let trial = MemoryStore::new()?;
+        trial.restore(0, &new)?;
+        Snapshot::read(&trial)?;
+        Ok(Self { from, old, new })
+    }
+
+    /// Returns whether the store's format is older than [`FORMAT`].
+    pub const fn is_needed(&self) -> bool {
+        self.from < FORMAT
+    }
+
+    /// Saves the old records as a SQLite store on this host, then replaces them in one transaction.
+    /// Returns the path of that backup.
+    ///
+    /// # Errors
+    /// If a captain holds the lease, the store has changed since [`Self::prepare`], or the backup
+    /// cannot be written. The store then keeps its old format.
+    pub fn apply(&self, store: &dyn Store, now: Timestamp) -> Result<PathBuf, Diagnostic> {
+        if let Some(lease) = store.lease()?.filter(|it| it.age <= LEASE_TTL) {
+            let cause = format!("{} holds the lease", lease.holder);
+            return Err(migrate::in_use(store).with_cause(cause));
+        }
+        let name = format!("format-{}-{}.db", self.from, now.strftime("%Y%m%dT%H%M%SZ"));
+        let backup = store.local_file(&name).ok_or(StoreError::ReadOnly)?;
+        sqlite::write_copy(&backup, self.from, &self.old)?;
+        // `restore` clears the cache. Observations are repeated, but usage and step output are not.
+        let history = store.read_cache("")?.into_iter();
+        let history = history.filter(|(key, _)| !cache_key::is_status(key));
+        let history = history.map(|(key, value)| (key, Some(value))).collect();
+        store.restore(self.old.revision, &self.new)?;
+        if let Err(error) = store.write_cache(&history) {
+            tracing::warn!(%error, "the usage history was lost in the store's upgrade");
+        }
+        Ok(backup)
+    }
+}

@@ -1,0 +1,150 @@
+//! The stores in `tests/stores`, which earlier versions wrote, still open and continue their runs.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
+
+use flate2::read::GzDecoder;
+use pooldeck::{
+    sim::demo::{DemoOptions, demo},
+    store::{Commit, Store, snapshot::Snapshot, sqlite::SqliteStore, upgrade::FORMAT},
+};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::{
+    json::assert_matches_schema,
+    support::{CliOutput, eventually, run},
+};
+
+const OLDEST_FORMAT: u32 = 12;
+
+/// A copy of the recorded store of one format.
+struct Recorded(TempDir);
+
+impl Recorded {
+    fn new(format: u32) -> Self {
+        let name = format!("tests/stores/format-{format}.db.gz");
+        let recorded = File::open(Path::new(env!("CARGO_MANIFEST_DIR")).join(name));
+        let recorded = recorded.expect("record each format with tests/stores/record");
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = File::create(dir.path().join("store.db")).unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o600))
+            .unwrap();
+        io::copy(&mut GzDecoder::new(recorded), &mut file).unwrap();
+        Self(dir)
+    }
+
+    fn url(&self) -> String {
+        format!("sqlite:{}", self.0.path().join("store.db").display())
+    }
+
+    fn open(&self) -> SqliteStore {
+        SqliteStore::open(&self.0.path().join("store.db")).unwrap()
+    }
+
+    fn run(&self, line: &str) -> CliOutput {
+        run(line, &[("--store", &self.url())], self.0.path())
+    }
+
+    fn json(&self, line: &str) -> Value {
+        let output = self.run(&format!("{line} -o json"));
+        serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+    }
+
+    fn assert_refuses(&self, line: &str, reason: &str) {
+        let output = self.run(line);
+        assert!(
+            output.code == 1 && output.stderr.contains(reason),
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn every_format_keeps_its_records_and_finishes_its_open_run() {
+    let check = |format| {
+        let store = Recorded::new(format);
+        assert_eq!(store.json("store upgrade --yes")["from_format"], format);
+        let snapshot = Snapshot::read(&store.open()).unwrap();
+        let (fleet, web) = (&snapshot.fleet, &snapshot.fleet.pools["web"]);
+        assert_eq!(fleet.settings.reserve_spares, 2);
+        assert!(web.backups.is_some() && web.patching.window.is_some());
+        let counts = [
+            fleet.addons.custom.len(),
+            snapshot.tokens.len(),
+            snapshot.vms.len(),
+        ];
+        assert_eq!(counts, [1, 1, 1]);
+        let mut incidents = snapshot.incidents.values();
+        assert!(incidents.len() > 0 && incidents.all(|it| it.cleared == it.ended_at.is_some()));
+
+        let mut open = snapshot.runs.values().filter(|it| it.is_open());
+        let run = open.find(|it| it.plan().request.pool() == Some(&web.name));
+        let id = run.unwrap().id();
+        let _demo = demo(DemoOptions::default(), Some(&store.url())).unwrap();
+        let resumed = store.run(&format!("run resume {id} --yes"));
+        assert_eq!(resumed.code, 0, "{resumed:?}");
+        let outcome = eventually("the run has ended", || {
+            Snapshot::read(&store.open()).unwrap().runs[&id]
+                .outcome
+                .clone()
+        });
+        assert_eq!(outcome, pooldeck::run::Outcome::Succeeded);
+    };
+    std::thread::scope(|scope| {
+        for format in OLDEST_FORMAT..=FORMAT {
+            scope.spawn(move || check(format));
+        }
+    });
+}
+
+#[test]
+fn upgrade_needs_confirmation_and_a_free_lease_and_keeps_a_backup() {
+    let store = Recorded::new(OLDEST_FORMAT);
+    let (old, usage) = (store.open(), "usage/fleet".to_owned());
+    old.write_cache(&[(usage.clone(), Some("{}".to_owned()))].into())
+        .unwrap();
+    let values = |store: &SqliteStore| pooldeck::store::migrate::records(store).unwrap();
+    let before = values(&old);
+
+    store.assert_refuses("pool list", "store upgrade`");
+    store.assert_refuses("pool list --read-only", "store upgrade`");
+    store.assert_refuses("store upgrade", "--yes");
+    let epoch = old.campaign("an older captain").unwrap().unwrap();
+    assert!(store.json("store upgrade --plan-only")["backup"].is_null());
+    old.renew(epoch).unwrap();
+    store.assert_refuses("store upgrade --yes", "an older captain holds the lease");
+    assert_eq!(old.format().unwrap(), OLDEST_FORMAT);
+    old.resign(epoch).unwrap();
+
+    let upgraded = store.json("store upgrade --yes");
+    assert_matches_schema(&upgraded, "StoreUpgradeJson");
+    assert_eq!(old.format().unwrap(), FORMAT);
+    assert_eq!(old.lease().unwrap().unwrap().epoch, epoch);
+    assert!(old.read_cache(&usage).unwrap().contains_key(&usage));
+    let backup = SqliteStore::open(Path::new(upgraded["backup"].as_str().unwrap())).unwrap();
+    assert_eq!(
+        (backup.format().unwrap(), backup.fleet(), values(&backup)),
+        (OLDEST_FORMAT, old.fleet(), before)
+    );
+    assert_eq!(backup.lease().unwrap().unwrap().epoch, epoch);
+    assert!(store.json("store upgrade --yes")["backup"].is_null());
+}
+
+#[test]
+fn undecodable_record_prevents_the_upgrade() {
+    let store = Recorded::new(OLDEST_FORMAT);
+    let commit = Commit {
+        writes: [("pool/web".to_owned(), Some("{}".to_owned()))].into(),
+        ..Commit::default()
+    };
+    store.open().commit(&commit).unwrap();
+    for flag in ["--plan-only", "--yes"] {
+        store.assert_refuses(&format!("store upgrade {flag}"), "pool/web");
+    }
+    assert_eq!(store.open().format().unwrap(), OLDEST_FORMAT);
+}
