@@ -4,9 +4,12 @@
 The host needs dpkg-dev and rpm.
 """
 
+import contextlib
+import gzip
 import json
 import pathlib
 import shlex
+import sqlite3
 import unittest
 
 from harness.lab import BINARY, LAB_SOURCE, Scenario, eventually, run
@@ -34,6 +37,16 @@ class Packages(Scenario):
     def install(self):
         self.host(f"dpkg -i /root/{self.deb.name}")
 
+    def place_store(self, name: str, version: int):
+        """Copies the oldest recorded store to the service's directory, with `version` as its format."""
+        file = self.lab.work / name
+        file.write_bytes(gzip.decompress((LAB_SOURCE.parent / "stores/format-12.db.gz").read_bytes()))
+        with contextlib.closing(sqlite3.connect(file)) as store:
+            store.execute(f"PRAGMA user_version = {version}")
+            store.execute("PRAGMA journal_mode = wal")
+        self.upload(file)
+        self.host(f"rm -f /var/lib/pooldeck/{name}* && install -o pooldeck -g pooldeck -m 660 /root/{name} /var/lib/pooldeck")
+
     def set_variables(self, file: str, **variables):
         directory = "/etc/pooldeck/inventory/host_vars/s02"
         self.host(f"mkdir -p {directory} && echo {shlex.quote(json.dumps(variables))} >{directory}/{file}.yaml")
@@ -53,6 +66,8 @@ class Packages(Scenario):
         built = run(BUILD, "--binary", binary, "--output", self.lab.work, env=fast)[0].split()
         paths = {pathlib.Path(it).suffix: pathlib.Path(it) for it in built}
         type(self).deb, type(self).rpm = paths[".deb"], paths[".rpm"]
+        type(self).tarball = paths[".gz"]
+        self.assertEqual(run("sh", "-c", f"cd {self.lab.work} && sha256sum --check SHA256SUMS")[0].count("OK"), 3)
 
     def test_2_installation_starts_nothing(self):
         self.upload(self.deb)
@@ -99,11 +114,27 @@ class Packages(Scenario):
         self.lab.ctl("reboot", "s01")
         self.assert_captain_works()
 
-    def test_5_purge_keeps_the_state(self):
+    def test_5_package_keeps_a_captain_whose_store_it_cannot_read(self):
+        # The check reads the service's settings again, but the running captain does not.
+        self.host("cp -p /etc/default/pooldeck /root/settings && echo POOLDECK_STORE=sqlite:/var/lib/pooldeck/other.db >>/etc/default/pooldeck")
+        self.place_store("other.db", 99)
+        before = self.unit("MainPID")
+        self.assertIn("was not restarted", self.host(f"dpkg -i /root/{self.deb.name} 2>&1"))
+        self.assertEqual(self.unit("MainPID"), before)
+        self.assertIn("written by a newer pooldeck", self.host("journalctl -u pooldeck-check-store"))
+
+        self.place_store("other.db", 12)
+        self.install()
+        eventually("the captain upgrades the store", lambda: "upgraded the store" in self.host("journalctl -u pooldeck"))
+        self.host("ls /var/lib/pooldeck/other.format-12-*.db")
+        self.host("mv /root/settings /etc/default/pooldeck && systemctl restart pooldeck")
+        self.assert_captain_works()
+
+    def test_6_purge_keeps_the_state(self):
         self.host("dpkg --purge pooldeck")
         self.assert_state_is_kept()
 
-    def test_6_rpm_has_the_same_files_and_takes_over_the_state(self):
+    def test_7_rpm_has_the_same_files_and_takes_over_the_state(self):
         listing = run("dpkg-deb", "--contents", self.deb)[0].splitlines()
         in_deb = {line.split()[-1][1:] for line in listing if line.startswith("-")}
         listing = run("rpm", "-qplv", self.rpm)[0].splitlines()
@@ -121,6 +152,15 @@ class Packages(Scenario):
         self.assertEqual(len(self.operator("run list")["runs"]), 1)
         self.host("rpm --erase pooldeck")
         self.assert_state_is_kept()
+
+    def test_8_tarball_takes_over_the_state(self):
+        # These are the steps of docs/guides/install.md.
+        self.upload(self.tarball)
+        self.host(f"tar -xf /root/{self.tarball.name} -C /usr/local --strip-components 1 --no-overwrite-dir")
+        self.host("install -m 600 /usr/local/share/pooldeck/pooldeck.env /etc/default/pooldeck")
+        self.host("systemd-sysusers && systemd-tmpfiles --create pooldeck.conf && systemctl daemon-reload")
+        self.host("systemctl enable --now pooldeck")
+        self.assert_captain_works()
 
 
 if __name__ == "__main__":

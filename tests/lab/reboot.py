@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Rolling reboots: OS updates, a failure that pauses the run, a killed captain, and etcd quorum."""
+"""Rolling reboots: OS updates, a failure that pauses the run, and a killed captain."""
 
 import os
 import signal
 import unittest
 
-from harness.lab import Scenario, eventually
+from harness.lab import eventually
+from harness.reboots import RebootScenario
 
 # A local repository with an upgrade for an installed package, and newer versions of packages that must not change.
 PUBLISH_UPDATES = r"""
@@ -25,35 +26,8 @@ echo 'deb [trusted=yes] file:/srv/updates ./' >/etc/apt/sources.list
 BROKEN_SOURCE = "/etc/apt/sources.list.d/broken.list"
 
 
-class Reboot(Scenario):
-    servers = 5
-
-    def create(self, *args):
-        request = ("pool", "create", "web", *args)
-        eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300)
-        self.lab.pooldeck(*request, "--yes", "--wait")
-        self.await_plan()
-
-    def await_plan(self) -> str:
-        return eventually("a reboot can be planned", lambda: self.lab.pooldeck("pool", "reboot", "web", "--plan-only"))
-
-    def boot_ids(self) -> dict[str, str]:
-        return {name: self.lab.sh(name, "cat /proc/sys/kernel/random/boot_id") for name in self.lab.members("web")}
-
-    def rebooted(self, before: dict[str, str]) -> set[str]:
-        return {name for name, boot_id in self.boot_ids().items() if boot_id != before[name]}
-
-    def last_run(self) -> dict:
-        return max(self.lab.json("run", "list")["runs"], key=lambda run: run["id"])
-
-    def cordoned(self) -> list[str]:
-        query = "jsonpath={.items[?(@.spec.unschedulable==true)].metadata.name}"
-        return self.lab.kubectl("s01", "get", "nodes", "-o", query).split()
-
-    def assert_succeeds(self):
-        self.assertEqual(eventually("the run ends", lambda: self.last_run()["outcome"], 900, interval=3), "succeeded")
-        self.assertEqual(self.lab.nodes("s01"), dict.fromkeys(self.lab.members("web"), True))
-        self.assertEqual(self.cordoned(), [])
+class Reboot(RebootScenario):
+    servers, named_servers = 1, ("s03", "s05")
 
     def test_1_single_control_plane_warns_of_downtime(self):
         # s05 logs in as an ordinary user, whom pam_nologin rejects during shutdown and boot.
@@ -103,30 +77,6 @@ class Reboot(Scenario):
         self.assert_succeeds()
         self.assertEqual(self.rebooted(before), {"s03", "s05"})
         self.assertEqual(records.read_text().count(marker), 1)
-
-    def test_4_control_plane_is_not_rebooted_while_an_etcd_member_is_down(self):
-        self.stop_captain()
-        self.lab.up(self.servers)
-        self.create("--control-planes", 3, "--server", "s04")
-        self.assertNotIn("API downtime", self.await_plan())
-        before = self.boot_ids()
-        # The node stays Ready, so only etcd's own member list shows this.
-        self.lab.sh("s05", "mv /etc/kubernetes/manifests/etcd.yaml /root/; pkill -x etcd")
-        # etcd shuts down gracefully, and the kubelet restarts it until it notices that the manifest is gone.
-        eventually("etcd has stopped", lambda: self.lab.sh("s05", "! pgrep -x etcd && sleep 3 && ! pgrep -x etcd && echo gone"))
-        output = self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--wait", code=1)
-        self.assertIn("quorum", output)
-        self.assertEqual(self.rebooted(before), set())
-
-    def test_5_three_control_planes_reboot_once_etcd_is_healthy(self):
-        before = self.boot_ids()
-        self.lab.sh("s05", "mv /root/etcd.yaml /etc/kubernetes/manifests/")
-        eventually("s05 serves the API", lambda: self.lab.kubectl("s05", "get", "--raw=/readyz"), 300)
-        eventually("every node is Ready", lambda: all(self.lab.nodes("s01").values()), 300)
-        self.await_plan()
-        self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--no-wait")
-        self.assert_succeeds()
-        self.assertEqual(self.rebooted(before), set(before))
 
 
 if __name__ == "__main__":

@@ -12,9 +12,7 @@ class HealthScenario(Scenario):
     admin = "s01"
 
     def create(self, *args):
-        request = ("pool", "create", "web", *args)
-        eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300)
-        self.lab.pooldeck(*request, "--yes", "--wait")
+        super().create(*args)
         # The captain exits a minute after its last client, unless a pool needs it.
         self.lab.pooldeck("pool", "set", "web", "--auto-heal", "propose")
         self.await_healthy()

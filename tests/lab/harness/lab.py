@@ -259,6 +259,12 @@ class Scenario(unittest.TestCase):
                 os.kill(pid, signal.SIGTERM)
             eventually("the controller exits", lambda: self.captain_pid() != pid, 60)
 
+    def create(self, *args):
+        """Creates the pool `web`, as soon as the servers have been probed."""
+        request = ("pool", "create", "web", *args)
+        eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300)
+        self.lab.pooldeck(*request, "--yes", "--wait")
+
     def count(self, description: str, amount=1):
         type(self).counters = {**self.counters, description: self.counters.get(description, 0) + amount}
 

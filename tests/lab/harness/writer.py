@@ -110,8 +110,8 @@ def write(connect, writer: str):
 
     stop = threading.Thread(target=sys.stdin.read)
     stop.start()
-    # At most an hour, in case the scenario is stuck.
-    for number in range(36_000):
+    # At most two hours, in case the scenario is stuck.
+    for number in range(72_000):
         threading.Thread(target=create, args=(f"write-{writer}-{number}",)).start()
         stop.join(0.1)
         if not stop.is_alive():
