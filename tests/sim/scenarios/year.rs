@@ -13,7 +13,7 @@ use pooldeck::{
         token::{Token, TokenRole},
     },
     status::FleetStatus,
-    store::{Store, command::CommandKind, record::key},
+    store::{Store, command::CommandKind, pool_usage, record::key},
 };
 use tokio::time::sleep;
 
@@ -31,12 +31,16 @@ const RETENTION: Retention = Retention {
     journal: 2 << 20,
 };
 
-/// Returns the size of all records and cache entries.
-fn stored_bytes(store: &dyn Store) -> usize {
+/// Returns the bytes of all records and cache entries, by the first segment of their keys.
+fn stored_bytes(store: &dyn Store) -> BTreeMap<String, usize> {
     let records = store.list("").unwrap().into_iter();
     let records = records.map(|(key, it)| (key, it.value));
-    let entries = records.chain(store.read_cache("").unwrap());
-    entries.map(|(key, value)| key.len() + value.len()).sum()
+    let mut sizes = BTreeMap::new();
+    for (key, value) in records.chain(store.read_cache("").unwrap()) {
+        let kind = key.split('/').next().unwrap().to_owned();
+        *sizes.entry(kind).or_default() += key.len() + value.len();
+    }
+    sizes
 }
 
 /// Adds a run, an outage, a reboot and an audit entry to the store.
@@ -98,7 +102,10 @@ async fn store_is_bounded_and_expiries_are_announced() {
         if site.has_alert("web/certificate") {
             site.expect_success(site.start(renew("web")).await).await;
         }
-        sizes.push(stored_bytes(&*site.store));
+        let mut size = stored_bytes(&*site.store);
+        // These are rings, which so few samples do not fill. Their keys are checked below.
+        size.remove("pool-usage");
+        sizes.push(size);
         captain.abort();
         skip_to(start + DAY * (day + i32::try_from(stride).unwrap())).await;
     }
@@ -116,8 +123,16 @@ async fn store_is_bounded_and_expiries_are_announced() {
     }
     // Nothing but runs is kept for more than 90 days.
     let peaks: Vec<_> = (sizes.chunks(sizes.len().div_ceil(3)))
-        .map(|it| it.iter().max().unwrap())
+        .map(|it| {
+            it.iter()
+                .map(|it| it.values().sum::<usize>())
+                .max()
+                .unwrap()
+        })
         .collect();
-    assert!(*peaks[2] <= peaks[1] * 21 / 20, "{sizes:?}");
+    assert!(peaks[2] <= peaks[1] * 21 / 20, "{sizes:?}");
+    let ring: Vec<_> = pool_usage::keys(&"web".parse().unwrap()).collect();
+    let stored = site.store.read_cache("pool-usage/").unwrap();
+    assert!(!stored.is_empty() && stored.keys().all(|it| ring.contains(it)));
     site.assert_consistent();
 }
