@@ -1,6 +1,7 @@
 //! Converts a store that an earlier release wrote to the current format.
 //!
-//! The format of a release is frozen. See "Change the store's format" in `docs/contributing.md`.
+//! Any change to a stored record needs a new format version and a migration. See "Change the store's
+//! format" in `docs/contributing.md`.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -25,7 +26,7 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 
 /// The oldest format that can be upgraded.
 pub(super) const OLDEST_FORMAT: u32 = 12;
-/// The format that this build reads and writes.
+/// The version of the store's record format that this build reads and writes.
 pub const FORMAT: u32 = 13;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.

@@ -85,7 +85,8 @@ impl RecoveryKey {
         atomic_write::write(path, self.text.expose_secret().as_bytes(), options)
     }
 
-    /// Compresses and encrypts `plain` for one fleet. Returns the nonce and ciphertext in base64.
+    /// Compresses and encrypts `plain`, so that it decrypts only with this key and the same fleet ID.
+    /// Returns the nonce and ciphertext in base64.
     pub(super) fn encrypt(&self, fleet: &FleetId, plain: &[u8]) -> io::Result<String> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(plain)?;

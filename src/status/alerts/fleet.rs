@@ -18,8 +18,8 @@ const MB: u64 = 1_000_000;
 const LOW_DISK_BYTES: u64 = 1_000 * MB;
 /// SQLite checkpoints at about 4 MB, so a WAL this large means that a reader blocks checkpoints.
 const MAX_WAL_BYTES: u64 = 64 * MB;
-/// How long before its expiry a token is reported. One that was issued for less than twice this time
-/// is meant to expire, and is not reported.
+/// How long before an API token expires the `token-expiry` alert fires. Tokens with a lifetime under
+/// 28 days are treated as temporary and raise no alert.
 const TOKEN_NOTICE: SignedDuration = SignedDuration::from_hours(14 * 24);
 
 pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp) -> Vec<Alert> {
