@@ -7,7 +7,7 @@ use std::{
     env,
     fs::{self, DirBuilder, File},
     io,
-    os::unix::fs::DirBuilderExt,
+    os::unix::fs::{DirBuilderExt, MetadataExt, lchown},
     path::{Path, PathBuf},
 };
 
@@ -153,8 +153,19 @@ fn io_error(verb: &str, path: &Path, error: &io::Error) -> Diagnostic {
     .with_hint("check its permissions, or set KUBECONFIG to another file")
 }
 
-/// Reads a kubeconfig, which is a mapping whose lists have the right type. A missing file is empty.
+/// Reads a kubeconfig. A missing or empty file has no entries.
+///
+/// Rejects YAML that has none of a kubeconfig's fields, so that a mistyped path receives no
+/// credentials.
 fn read(path: &Path) -> Result<Value, Diagnostic> {
+    const FIELDS: [&str; 6] = [
+        "kind",
+        "clusters",
+        "users",
+        "contexts",
+        "current-context",
+        "preferences",
+    ];
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         result => result.map_err(|error| io_error("read", path, &error))?,
@@ -165,7 +176,11 @@ fn read(path: &Path) -> Result<Value, Diagnostic> {
     };
     let mut config = match serde_yaml::from_str(&text) {
         Ok(Value::Null) => Mapping::new(),
-        Ok(Value::Mapping(config)) => config,
+        Ok(Value::Mapping(it))
+            if it.is_empty() || FIELDS.iter().any(|key| it.contains_key(*key)) =>
+        {
+            it
+        }
         Ok(_) => return Err(invalid()),
         Err(error) => return Err(invalid().with_cause(error)),
     };
@@ -262,7 +277,7 @@ fn insert(config: &mut Value, issued: &Value, names: &EntryNames) {
     }
 }
 
-/// Replaces the file, or the target of the symbolic link, at `path`.
+/// Replaces the file, or the target of the symbolic link, at `path`, and keeps its owner.
 fn write(path: &Path, mut config: Value) -> io::Result<()> {
     mark_ambiguous(&mut config);
     let text = serde_yaml::to_string(&config).map_err(io::Error::other)?;
@@ -274,20 +289,38 @@ fn write(path: &Path, mut config: Value) -> io::Result<()> {
         sync: true,
     };
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    atomic_write::write(&target, text.as_bytes(), options)
+    let old = fs::metadata(&target);
+    atomic_write::write(&target, text.as_bytes(), options)?;
+    match old {
+        // Under sudo, the new file belongs to root.
+        Ok(old) if rustix::process::geteuid().is_root() => {
+            lchown(&target, Some(old.uid()), Some(old.gid()))
+        }
+        _ => Ok(()),
+    }
 }
 
-/// Makes the serializer quote the strings that kubectl, which reads YAML 1.1, would take for
-/// booleans. It does so by prefixing two control characters, which [`write`] removes again.
+/// Returns whether kubectl, which reads YAML 1.1, could take the unquoted `text` for a boolean or a
+/// number, such as `yes`, `1_000` or `0X1F`.
+fn is_ambiguous(text: &str) -> bool {
+    let text = text.to_lowercase();
+    let is_numeric = text.starts_with(|it: char| it.is_ascii_digit() || "+-.".contains(it))
+        && text
+            .chars()
+            .all(|it| it.is_ascii_hexdigit() || "_xo+-.".contains(it));
+    is_numeric || ["y", "n", "yes", "no", "on", "off"].contains(&text.as_str())
+}
+
+/// Makes the serializer quote each string that [`is_ambiguous`], by prefixing two control
+/// characters. [`write`] removes them again.
 fn mark_ambiguous(value: &mut Value) {
-    const AMBIGUOUS: [&str; 6] = ["y", "n", "yes", "no", "on", "off"];
     const BOOLEANS: [&str; 3] = [
         "insecure-skip-tls-verify",
         "disable-compression",
         "provideClusterInfo",
     ];
     match value {
-        Value::String(text) if AMBIGUOUS.contains(&text.to_lowercase().as_str()) => {
+        Value::String(text) if is_ambiguous(text) => {
             text.insert_str(0, "\x01\x01");
         }
         Value::Sequence(all) => all.iter_mut().for_each(mark_ambiguous),
@@ -362,6 +395,30 @@ mod tests {
     }
 
     #[test]
+    fn strings_that_kubectl_reads_as_numbers_are_quoted() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "users: [{name: me, user: {exec: {args: ['1_000', '0X1F', '-1_0.5']}}}]";
+        let file = files(dir.path(), &[text]);
+        file.merge(ISSUED, "2026_01", None).unwrap();
+        let merged = fs::read_to_string(&file.path).unwrap();
+        for text in ["1_000", "0X1F", "-1_0.5", "2026_01"] {
+            assert!(merged.contains(&format!(" \"{text}\"\n")), "{merged}");
+            assert!(!merged.contains(&format!(" {text}\n")), "{merged}");
+        }
+    }
+
+    #[test]
+    fn owner_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = files(dir.path(), &[""]);
+        // Only root can give a file away. Other users check that it stays theirs.
+        drop(lchown(&file.path, Some(65534), None));
+        let owner = file.path.metadata().unwrap().uid();
+        file.merge(ISSUED, "web", None).unwrap();
+        assert_eq!(file.path.metadata().unwrap().uid(), owner);
+    }
+
+    #[test]
     fn names_of_another_cluster_are_rejected_in_any_file() {
         let ours = "clusters: [{name: web, cluster: {certificate-authority-data: QUJD}}]";
         for text in [
@@ -391,6 +448,7 @@ mod tests {
             "a: [",
             "text",
             "kind: Pod",
+            "all: {hosts: {s01: {}}}",
             "users: 1",
             "users: [1]",
             "users: [{user: 1}]",
