@@ -111,7 +111,9 @@ impl Freshness {
                 let mut runs = snapshot.runs.values();
                 return runs.any(|run| run.is_open() && run.plan().request.pool() == Some(pool));
             };
-            let fresh = |at| requested_at.duration_since(at) < fleet.stale_after();
+            // A node may have failed since the previous captain exited.
+            let fresh =
+                |at| started < Some(at) && requested_at.duration_since(at) < fleet.stale_after();
             let health =
                 PoolHealth::new(fleet, &snapshot.observed, &fleet.pools[pool], requested_at);
             let inspected_at = status.inspection.as_ref().map(|it| it.at);
