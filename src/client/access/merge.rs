@@ -153,10 +153,10 @@ fn io_error(verb: &str, path: &Path, error: &io::Error) -> Diagnostic {
     .with_hint("check its permissions, or set KUBECONFIG to another file")
 }
 
-/// Reads a kubeconfig. A missing or empty file has no entries.
+/// Reads a kubeconfig. A missing or empty file is treated as an empty kubeconfig.
 ///
-/// Rejects YAML that has none of a kubeconfig's fields, so that a mistyped path receives no
-/// credentials.
+/// Fails if the file is some other kind of YAML. Otherwise a typo in `$KUBECONFIG` could write
+/// credentials into an unrelated file.
 fn read(path: &Path) -> Result<Value, Diagnostic> {
     const FIELDS: [&str; 6] = [
         "kind",
@@ -277,7 +277,9 @@ fn insert(config: &mut Value, issued: &Value, names: &EntryNames) {
     }
 }
 
-/// Replaces the file, or the target of the symbolic link, at `path`, and keeps its owner.
+/// Writes `config` to `path` atomically, with mode 0600, following a symbolic link.
+///
+/// When running as root, the file keeps its previous owner and group.
 fn write(path: &Path, mut config: Value) -> io::Result<()> {
     mark_ambiguous(&mut config);
     let text = serde_yaml::to_string(&config).map_err(io::Error::other)?;
@@ -311,8 +313,10 @@ fn is_ambiguous(text: &str) -> bool {
     is_numeric || ["y", "n", "yes", "no", "on", "off"].contains(&text.as_str())
 }
 
-/// Makes the serializer quote each string that [`is_ambiguous`], by prefixing two control
-/// characters. [`write`] removes them again.
+/// Forces double quotes around the strings for which [`is_ambiguous`] returns true.
+///
+/// The serializer has no option for that, but it quotes strings that contain control characters.
+/// This adds two as a prefix, and [`write`] removes them from the output.
 fn mark_ambiguous(value: &mut Value) {
     const BOOLEANS: [&str; 3] = [
         "insecure-skip-tls-verify",
