@@ -1,5 +1,9 @@
 //! The forms that the command registry defines.
 
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
 use super::{
     actions::{Action, Group, Target},
     context::Context,
@@ -16,7 +20,10 @@ use super::{
 };
 use crate::{
     commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, find, registry},
-    model::{Diagnostic, Pool, name::natural_cmp, note::parse_expiry},
+    model::{
+        Diagnostic, Pool, name::natural_cmp, note::parse_expiry, patching::PatchingUpdate,
+        pool_update::AutomationUpdate, units::Interval,
+    },
     plan::control_planes::CONTROL_PLANES,
     status::{format, upgrades::AvailableUpgrades},
 };
@@ -150,7 +157,9 @@ fn form(
         .map(|(describe, pool)| format!("\nNow: {}.", describe(pool)));
     let text = format!("{}.{}", spec.summary(), now.unwrap_or_default());
     let (fixed, shown, next_title) = (fixed_values(fixed), fields.to_vec(), title.clone());
-    let current = |field: &Field| current_choice(pool?, spec, &field.id);
+    let settings = pool.filter(|_| spec.path == "pool set");
+    let settings = settings.map(current_settings).unwrap_or_default();
+    let current = |field: &Field| settings.get(&field.id).cloned();
     let unchanged: Vec<_> = fields.iter().map(current).collect();
     let mut dialog = Dialog::new(title, &text, move |ctx, texts| {
         // Sending only the changes keeps a concurrent change of another setting.
@@ -187,15 +196,17 @@ fn form(
         })
     });
     for field in fields {
-        let value = current(field).or_else(|| value_of(initial, &field.id));
-        let has_value = current(field).is_some();
-        let mut input = input(ctx, field, options(ctx, spec, field, pool), has_value);
+        let options = options(ctx, spec, field, pool);
+        let mut input = input(ctx, field, options, current(field).as_deref());
         if (spec.path, field.id.as_str()) == ("pool upgrade", "version")
             && input.as_choice().is_none()
         {
             input.help += ". No newer one is known; \"Available upgrades\" in the menu checks.";
         }
-        dialog = dialog.field(input.with_value(&value.unwrap_or_default()));
+        if let Some(value) = value_of(initial, &field.id) {
+            input = input.with_value(&value);
+        }
+        dialog = dialog.field(input);
     }
     let names = fields.iter().flat_map(|field| {
         let names = field.flag.iter().chain([&field.id]);
@@ -204,16 +215,33 @@ fn form(
     dialog.naming(FieldNames::new(names))
 }
 
-/// Returns the pool's present value of a setting that is picked from a list.
-fn current_choice(pool: &Pool, spec: &Spec, id: &str) -> Option<String> {
-    Some(match (spec.path, id) {
-        ("pool set", "auto_heal") => pool.automation.auto_heal.to_string(),
-        ("pool set", "autoscale") => pool.automation.autoscale.to_string(),
-        ("pool set", "renew_certs") => pool.automation.renew_certs.to_string(),
-        ("pool set", "auto_patch") => pool.patching.auto_patch.to_string(),
-        ("pool set", "workload_gate") => pool.patching.workload_gate.to_string(),
-        _ => return None,
-    })
+/// Returns the pool's value for each field of `pool set` that has one, by field ID.
+fn current_settings(pool: &Pool) -> BTreeMap<String, String> {
+    fn text(value: &Value) -> String {
+        match value {
+            Value::Null => String::new(),
+            Value::String(text) => text.clone(),
+            Value::Array(values) => values.iter().map(text).collect::<Vec<_>>().join(", "),
+            other => other.to_string(),
+        }
+    }
+    let backups = pool.backups.as_ref();
+    let sections = [
+        json!(AutomationUpdate::between(None, pool.automation)),
+        json!(PatchingUpdate::to(&pool.patching)),
+        json!({
+            "env": pool.env,
+            "usage_label": pool.usage_label,
+            "selector": pool.scheduling.selector.to_string(),
+            "control_plane_selector": pool.scheduling.control_plane_selector.to_string(),
+            "backup_to": backups.map(|it| it.target.destination.to_string()),
+            "backup_every": backups.map(|it| Interval(it.every)),
+            "backup_keep": backups.map(|it| it.keep),
+        }),
+    ];
+    let fields = sections.iter().filter_map(Value::as_object).flatten();
+    let values = fields.map(|(id, value)| (id.clone(), text(value)));
+    values.filter(|(_, text)| !text.is_empty()).collect()
 }
 
 /// Returns the values that a field offers, or none if it takes text. `pool` is the form's subject.
@@ -261,17 +289,24 @@ fn options(ctx: &Context, spec: &Spec, field: &Field, pool: Option<&Pool>) -> Ve
     }
 }
 
-/// Returns the form's field for an option of a command. Unless the option has a default or
-/// `has_value` is set, a list of `options` starts with "no value".
-fn input(ctx: &Context, field: &Field, options: Vec<String>, has_value: bool) -> field::Field {
-    let (label, default) = (label(&field.id), field.default.as_deref());
+/// Returns the form's field for an option of a command.
+///
+/// The `current` value, or else the option's default, is the placeholder of a text field and the
+/// initial choice among `options`. Without either, the choices start with "not set".
+fn input(
+    ctx: &Context,
+    field: &Field,
+    options: Vec<String>,
+    current: Option<&str>,
+) -> field::Field {
+    let (label, default) = (label(&field.id), current.or(field.default.as_deref()));
     let empty = |optional| if field.required { "required" } else { optional };
     let input = match field.kind {
         FieldKind::Flag => field::Field::choice(&label, "", Choice::one(["no", "yes"])),
         _ if options.is_empty() => field::Field::text(&label, default.unwrap_or(empty(""))),
         FieldKind::List => field::Field::choice(&label, empty("not set"), Choice::many(options)),
         FieldKind::Value => {
-            let none = (default.is_none() && !has_value).then(String::new);
+            let none = default.is_none().then(String::new);
             let choice = Choice::one(none.into_iter().chain(options));
             field::Field::choice(&label, empty("not set"), choice)
                 .with_value(default.unwrap_or_default())
