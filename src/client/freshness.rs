@@ -143,8 +143,7 @@ impl Freshness {
 
 /// Returns whether the last probe of a server can be used for planning.
 ///
-/// Probes from before a run `released` the server are stale, and so are connection errors from
-/// before the captain `started`.
+/// Probes from before a run `released` the server or before the captain `started` are stale.
 fn is_current(
     status: &ServerStatus,
     fresh: SignedDuration,
@@ -152,12 +151,8 @@ fn is_current(
     started: Option<Timestamp>,
     now: Timestamp,
 ) -> bool {
-    let since = match status.error {
-        Some(_) => released.max(started),
-        None => released,
-    };
     let is_recent = |at| now.duration_since(at) < fresh;
-    since < status.probed_at() && status.last_attempt.is_some_and(is_recent)
+    released.max(started) < status.probed_at() && status.last_attempt.is_some_and(is_recent)
 }
 
 #[cfg(test)]
@@ -165,10 +160,38 @@ mod tests {
     use jiff::ToSpan;
 
     use super::*;
-    use crate::model::{ConnectError, ConnectErrorKind};
+    use crate::{
+        model::{ClusterStatus, ConnectError, ConnectErrorKind, control_plane::Inspection},
+        sim::{Clock, fleet, populate::populate},
+        store::memory::MemoryStore,
+    };
 
     #[test]
-    fn connection_error_from_previous_captain_is_stale() {
+    fn pool_status_from_previous_captain_is_stale() {
+        let now: Timestamp = "2026-12-24T02:00:00Z".parse().unwrap();
+        let store = MemoryStore::new().unwrap();
+        let mut fleet = fleet::generate(18, 1, Clock::starting(now, 1)).unwrap();
+        let pools = populate(&mut fleet, &store).unwrap();
+        let mut snapshot = Snapshot::read(&store).unwrap();
+        let inspection = Inspection {
+            at: now + 1.second(),
+            result: Err("timed out".to_owned()),
+        };
+        let status = ClusterStatus {
+            last_attempt: Some(now - 10.seconds()),
+            inspection: Some(inspection.into()),
+            ..ClusterStatus::default()
+        };
+        for pool in pools {
+            snapshot.observed.pools.insert(pool.name, status.clone());
+        }
+        let waits = |started| Freshness::of(&snapshot, started, now).pools.is_some();
+        assert!(waits(Some(now - 5.seconds())));
+        assert!(!waits(Some(now - 20.seconds())) && !waits(None));
+    }
+
+    #[test]
+    fn probe_from_previous_captain_is_stale() {
         let now: Timestamp = "2026-12-24T02:00:00Z".parse().unwrap();
         let ago = |seconds: i64| now - seconds.seconds();
         let status = |probed, error| ServerStatus {
@@ -203,9 +226,10 @@ mod tests {
             is_current(&status(20, unreachable()), fresh, None, None, now),
             "the same captain is still running"
         );
-        assert!(is_current(&status(20, None), fresh, None, started, now));
+        assert!(!is_current(&status(20, None), fresh, None, started, now));
+        assert!(is_current(&status(4, None), fresh, None, started, now));
         assert!(
-            !is_current(&status(20, None), fresh, Some(ago(10)), started, now),
+            !is_current(&status(20, None), fresh, Some(ago(10)), None, now),
             "a run released the server after the probe"
         );
         let sampled = ServerStatus {
@@ -214,6 +238,6 @@ mod tests {
         };
         assert!(is_current(&sampled, fresh, None, None, now));
         assert!(!is_current(&sampled, fresh, Some(ago(10)), None, now));
-        assert!(!is_current(&status(181, None), fresh, None, started, now));
+        assert!(!is_current(&status(181, None), fresh, None, None, now));
     }
 }
