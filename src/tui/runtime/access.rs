@@ -10,15 +10,21 @@ use std::{
 
 use crate::model::{Diagnostic, ErrorKind, PoolName, access::AccessRequest};
 
-/// Writes a kubeconfig to a new file with mode 0600, and returns a message for the operator.
-/// Writes a limited kubeconfig to a new file, or the admin kubeconfig if there is no request.
-/// `command` is the command line `pooldeck pool`, without a subcommand.
+/// Writes a limited kubeconfig, or the admin's if there is no `request`, to a new file with mode
+/// 0600. Returns a message for the operator.
+///
+/// `command` is the command line `pooldeck pool`, without a subcommand. `path` may start with `~/`.
 pub fn issue(
     command: &[OsString],
     pool: &PoolName,
     request: Option<&AccessRequest>,
     path: &Path,
 ) -> Result<String, Diagnostic> {
+    let expanded = path
+        .strip_prefix("~")
+        .ok()
+        .and_then(|it| Some(std::env::home_dir()?.join(it)));
+    let path = expanded.as_deref().unwrap_or(path);
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
