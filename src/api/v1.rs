@@ -28,8 +28,11 @@ use crate::{
         Diagnostic, ErrorKind, ServerName,
         access::{AccessRequest, AccessRole, parse_subject},
     },
-    status::timeline::TimelineFilter,
-    status::what_if::{Failure, WhatIf, ZoneCapacity},
+    status::{
+        time_zone,
+        timeline::TimelineFilter,
+        what_if::{Failure, WhatIf, ZoneCapacity},
+    },
     store::record::key,
 };
 
@@ -117,7 +120,7 @@ fn alerts(call: &Call) -> ApiResult<AlertListJson> {
 
 fn timeline(call: &Call) -> ApiResult<TimelineJson> {
     let since = call.query.get("since");
-    let since = since.map(|it| TimelineFilter::parse_since(it, call.view.at));
+    let since = since.map(|it| TimelineFilter::parse_since(it, call.view.at, &time_zone::local()));
     let filter = TimelineFilter {
         since: since.transpose()?,
         pool: call.query.get("pool").map(|it| it.parse()).transpose()?,

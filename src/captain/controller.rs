@@ -121,6 +121,7 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
         };
         Ok(Self {
             usage,
+            timeline: Recorder::new(&state.snapshot, (options.clock)()),
             pool_backups: BackupSchedule::new(&state),
             serving_certificates: ServingCertificates::default(),
             state,
@@ -144,7 +145,6 @@ impl<T: Transport, C: ClusterApi> Controller<T, C> {
             captains: None,
             manuals: ManualUploader::default(),
             scanner: Scanner::new((options.clock)()),
-            timeline: Recorder::new((options.clock)()),
             gateway: None,
             cache: CacheWriter::default(),
             last_needed: (options.clock)(),

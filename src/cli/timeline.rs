@@ -13,7 +13,7 @@ use crate::{
     json::TimelineJson,
     model::{PoolName, ServerName},
     status::{
-        format,
+        format, time_zone,
         timeline::{self, TimelineEntry, TimelineFilter},
     },
 };
@@ -21,7 +21,7 @@ use crate::{
 /// Arguments of `pooldeck timeline`.
 #[derive(Debug, Args)]
 pub struct TimelineArgs {
-    /// Show only entries since a duration ago, such as 12h or 7d, or since an RFC 3339 time
+    /// Show only entries since a duration ago, such as 12h or 7d, or since a time, such as 18:00
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
     /// Show only this pool and the servers that were in it
@@ -34,7 +34,7 @@ pub struct TimelineArgs {
 
 pub fn timeline(ctx: &mut CliContext<'_>, args: &TimelineArgs) -> CliResult {
     let since = args.since.as_deref();
-    let since = since.map(|it| TimelineFilter::parse_since(it, ctx.now()));
+    let since = since.map(|it| TimelineFilter::parse_since(it, ctx.now(), &time_zone::local()));
     let filter = TimelineFilter {
         since: since.transpose()?,
         pool: args.pool.clone(),

@@ -158,7 +158,9 @@ impl<'a> Visibility<'a> {
             }),
             Audience::Incident => incidents.get(rest).is_some_and(|it| match &it.pool {
                 Some(pool) => self.pool(pool.as_str()),
-                None => it.server().is_some_and(|it| self.server(it.as_str())),
+                None => {
+                    it.is_monitoring_gap() || it.server().is_some_and(|it| self.server(it.as_str()))
+                }
             }),
         }
     }

@@ -154,7 +154,8 @@ fn parse_duration(text: &str) -> Option<SignedDuration> {
     (!text.is_empty()).then(|| SignedDuration::from_mins(minutes))
 }
 
-fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+/// Parses an RFC 3339 time, `2026-11-21 18:00` in `zone`, or `18:00` as its next occurrence after `now`.
+pub(crate) fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     let at = |civil: DateTime| civil.to_zoned(zone.clone()).ok().map(|it| it.timestamp());
     if let Ok(exact) = text.parse() {
         return Some(exact);

@@ -26,6 +26,8 @@ const INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 const CLEAR_HOLD: SignedDuration = SignedDuration::from_secs(30);
 /// A recurrence within this time of the end continues the same incident.
 const MERGE_WINDOW: SignedDuration = SignedDuration::from_mins(10);
+/// A shorter time without a captain, such as a restart or a failover, is not recorded.
+const MIN_GAP: SignedDuration = SignedDuration::from_mins(1);
 const MAX_MESSAGE_CHARS: usize = 200;
 
 /// The target and kind of an incident. Repeats of the same outage or alert have the same key.
@@ -43,18 +45,22 @@ pub struct Recorder {
     seen: BTreeMap<Key, Timestamp>,
     /// When the condition of each ongoing incident was first seen to be absent, by incident name.
     clear_since: BTreeMap<String, Timestamp>,
-    reboots: Vec<Incident>,
+    /// Reboots and the period before this captain started, until they are committed.
+    buffered: Vec<Incident>,
 }
 
 impl Recorder {
-    /// Creates the recorder of a captain that starts `now`.
-    pub const fn new(now: Timestamp) -> Self {
+    /// Creates the recorder of a captain that starts `now`. If the previous captain's last heartbeat
+    /// in `snapshot` is over a minute old, the time since then is recorded as not monitored.
+    pub fn new(snapshot: &Snapshot, now: Timestamp) -> Self {
+        let heartbeat = snapshot.captain.as_ref().map(|it| it.at);
+        let gap = heartbeat.filter(|at| MIN_GAP < now.duration_since(*at));
         Self {
             started: now,
             evaluated_at: None,
             seen: BTreeMap::new(),
             clear_since: BTreeMap::new(),
-            reboots: Vec::new(),
+            buffered: Vec::from_iter(gap.map(|at| Incident::monitoring_gap(at, now))),
         }
     }
 
@@ -84,8 +90,8 @@ impl Recorder {
         });
         let target = AlertTarget::Server(server.clone());
         // Bounds the buffer while the store rejects commits.
-        self.reboots.truncate(MAX_INCIDENTS - 1);
-        self.reboots.push(Incident {
+        self.buffered.truncate(MAX_INCIDENTS - 1);
+        self.buffered.push(Incident {
             kind: IncidentKind::Reboot(run.map(Run::id)),
             pool: pool_of(snapshot, &target),
             target,
@@ -107,12 +113,12 @@ impl Recorder {
         let thousands = snapshot.fleet.servers.len().div_ceil(1000).clamp(1, 6);
         let interval = INTERVAL * i32::try_from(thousands).unwrap_or(1);
         let is_due = (self.evaluated_at).is_none_or(|at| interval <= now.duration_since(at).abs());
-        if !is_due && self.reboots.is_empty() {
+        if !is_due && self.buffered.is_empty() {
             return Changes::new();
         }
         let mut log = Log::new(&snapshot.incidents, now);
-        for reboot in &self.reboots {
-            log.start(reboot.clone());
+        for incident in &self.buffered {
+            log.start(incident.clone());
         }
         if is_due {
             self.evaluated_at = Some(now);
@@ -126,9 +132,9 @@ impl Recorder {
         log.changes
     }
 
-    /// Discards the buffered reboots. Call it once the result of [`Self::changes`] is committed.
+    /// Discards the buffered incidents. Call it once the result of [`Self::changes`] is committed.
     pub fn on_committed(&mut self) {
-        self.reboots.clear();
+        self.buffered.clear();
     }
 
     fn evaluate(&mut self, snapshot: &Snapshot, log: &mut Log<'_>, now: Timestamp) {

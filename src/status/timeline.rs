@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{AlertTarget, FleetStatus, Health, format};
 use crate::{
-    model::{Diagnostic, PoolName, RunId, ServerName, automation::parse_duration},
+    model::{
+        Diagnostic, PoolName, RunId, ServerName, automation::parse_duration, note::parse_time,
+    },
     run::{Outcome, Run},
     store::{
         audit::AuditEntry,
-        incident::{Incident, IncidentKind},
+        incident::{Incident, IncidentKind, NO_CAPTAIN},
         metadata::{AlertId, Severity},
         snapshot::Snapshot,
     },
@@ -108,12 +110,16 @@ impl TimelineEntry {
     }
 
     /// Returns `ongoing` or a duration such as `3m12s`. Empty for an event without a duration.
+    ///
+    /// A condition that recurred has an upper bound, such as `<12m05s`, because the entry also spans
+    /// the time between its occurrences.
     pub fn lasted(&self) -> String {
+        let bound = if self.count > 1 { "<" } else { "" };
         match self.ended_at.map(|end| end.duration_since(self.at)) {
             None => "ongoing".to_owned(),
-            Some(duration) if duration.is_zero() => String::new(),
-            Some(duration) if duration.as_hours() >= 48 => format::age(duration),
-            Some(duration) => format::elapsed(duration),
+            Some(span) if span.is_zero() => String::new(),
+            Some(span) if span.as_hours() >= 48 => format!("{bound}{}", format::age(span)),
+            Some(span) => format!("{bound}{}", format::elapsed(span)),
         }
     }
 }
@@ -129,31 +135,43 @@ pub struct TimelineFilter {
 }
 
 impl TimelineFilter {
-    /// Parses a duration before `now`, such as `12h`, or an RFC 3339 time.
+    /// Parses a duration before `now` (`12h`), the latest occurrence of a time of day in `zone`
+    /// (`18:00`), a date and time in `zone` (`2026-11-21 18:00`) or an RFC 3339 time.
     ///
     /// # Errors
-    /// If `text` is neither, or the duration is negative.
-    pub fn parse_since(text: &str, now: Timestamp) -> Result<Timestamp, Diagnostic> {
+    /// If `text` is none of these, or the duration is negative.
+    pub fn parse_since(
+        text: &str,
+        now: Timestamp,
+        zone: &TimeZone,
+    ) -> Result<Timestamp, Diagnostic> {
         let duration = parse_duration(text).ok().filter(|it| !it.is_negative());
         let since = duration.and_then(|it| now.checked_sub(it).ok());
-        since.or_else(|| text.parse().ok()).ok_or_else(|| {
+        // The next occurrence after this time yesterday is the latest one.
+        let time = || {
+            let yesterday = now.to_zoned(zone.clone()).yesterday().ok()?;
+            parse_time(text, yesterday.timestamp(), zone)
+        };
+        since.or_else(time).ok_or_else(|| {
             Diagnostic::invalid_input(
                 format!("invalid duration or time `{}`", text.escape_debug()),
-                "use a duration such as 30m, 12h or 7d, or a time such as 2026-11-21T18:00:00Z",
+                "use a duration such as 12h or 7d, or a time such as 18:00, '2026-11-21 18:00' or 2026-11-21T18:00:00Z",
             )
         })
     }
 
-    /// Returns the matching entries, newest first.
+    /// Returns the matching entries, newest first. A period without a captain matches every pool
+    /// and server.
     pub fn select<'a>(&self, status: &'a FleetStatus) -> impl Iterator<Item = &'a TimelineEntry> {
         status.timeline.iter().filter(move |entry| {
             let involves = |server: &ServerName| match &entry.key {
                 TimelineKey::Run(id, _) => status.run(*id).is_some_and(|it| involves(it, server)),
                 _ => entry.server.as_ref() == Some(server),
             };
+            let is_selected = (self.pool.is_none() || self.pool == entry.pool)
+                && self.server.as_ref().is_none_or(involves);
             entry.ended_at.is_none_or(|end| self.since <= Some(end))
-                && (self.pool.is_none() || self.pool == entry.pool)
-                && self.server.as_ref().is_none_or(involves)
+                && (is_selected || entry.alert.as_ref().map(AlertId::kind) == Some(NO_CAPTAIN))
         })
     }
 }
@@ -323,5 +341,32 @@ pub const fn outcome_health(outcome: &Outcome) -> Health {
         Outcome::RolledBack | Outcome::Cancelled => Health::Maintenance,
         Outcome::SucceededWithout(_) | Outcome::Failed(_) => Health::Degraded,
         Outcome::Stuck(_) => Health::Down,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn since_accepts_durations_and_local_times() {
+        let now = "2026-11-22T08:00:00Z".parse().unwrap();
+        let zone = TimeZone::fixed(jiff::tz::offset(1));
+        let since = |text| {
+            Some(
+                TimelineFilter::parse_since(text, now, &zone)
+                    .ok()?
+                    .to_string(),
+            )
+        };
+        for text in ["15h", "18:00", "2026-11-21 18:00", "2026-11-21T17:00:00Z"] {
+            assert_eq!(
+                since(text).as_deref(),
+                Some("2026-11-21T17:00:00Z"),
+                "{text}"
+            );
+        }
+        assert_eq!(since("08:30").as_deref(), Some("2026-11-22T07:30:00Z"));
+        assert_eq!((since("-1h"), since("25:00")), (None, None));
     }
 }

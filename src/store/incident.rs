@@ -17,6 +17,9 @@ pub const MAX_INCIDENTS: usize = 2000;
 /// How long an incident is kept after its end.
 const RETENTION: SignedDuration = SignedDuration::from_hours(24 * 90);
 
+/// The [`AlertId::kind`] of a period without a captain.
+pub const NO_CAPTAIN: &str = "no-captain";
+
 /// What the captain observed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -51,6 +54,26 @@ pub struct Incident {
 }
 
 impl Incident {
+    /// Creates the record of a period without a captain.
+    pub fn monitoring_gap(from: Timestamp, to: Timestamp) -> Self {
+        Self {
+            kind: IncidentKind::Alert(AlertId::new("fleet", NO_CAPTAIN)),
+            target: AlertTarget::Fleet,
+            pool: None,
+            severity: Severity::Warning,
+            message: "not monitored, because no captain was running".to_owned(),
+            started_at: from,
+            ended_at: Some(to),
+            cleared: true,
+            count: 1,
+        }
+    }
+
+    /// Returns whether this is a period without a captain, which concerns every pool and server.
+    pub fn is_monitoring_gap(&self) -> bool {
+        matches!(&self.kind, IncidentKind::Alert(id) if id.kind() == NO_CAPTAIN)
+    }
+
     /// Returns the target if it is a server.
     pub const fn server(&self) -> Option<&ServerName> {
         match &self.target {

@@ -277,3 +277,37 @@ async fn cancel_has_a_request_and_one_result() {
         ["cancelled", "cancel requested", "confirmed"]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn period_without_a_captain_is_listed_for_every_pool() {
+    let site = TestSite::new(12, 3);
+    let captain = site.captain();
+    minutes(1).await;
+    captain.abort();
+    let stopped = site.sim.clock.now();
+    minutes(20).await;
+    let captain = site.captain();
+    minutes(15).await;
+    // A restart is too short to be recorded.
+    captain.abort();
+    let _captain = site.restarting_captain();
+    minutes(2).await;
+
+    let filter = TimelineFilter {
+        pool: "web".parse().ok(),
+        ..TimelineFilter::default()
+    };
+    let status = status(&site);
+    let gaps: Vec<_> = filter
+        .select(&status)
+        .filter(|it| it.pool.is_none())
+        .collect();
+    let [gap] = gaps[..] else {
+        panic!("{gaps:#?}");
+    };
+    assert!(
+        stopped.duration_since(gap.at).abs().as_secs() <= 2,
+        "{gap:?}"
+    );
+    assert_eq!(gap.ended_at.unwrap().duration_since(gap.at).as_mins(), 20);
+}
