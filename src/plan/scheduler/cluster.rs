@@ -1,8 +1,9 @@
 //! A cluster's nodes and pods, indexed for the scheduler's filters.
 
 use std::{
-    cell::OnceCell,
+    cell::{OnceCell, RefCell},
     collections::{BTreeMap, BTreeSet},
+    rc::Rc,
 };
 
 use super::{Forecast, NodeFate, Obstacle, drain::Drain, lower_bound::Guarantee};
@@ -16,6 +17,9 @@ pub(super) type NodeId = usize;
 
 /// The domain of each node, named by its first node. `None` if the node lacks the label.
 pub(super) type Topology = [Option<NodeId>];
+
+/// By node: whether its labels, taints and conditions admit a pod.
+pub(super) type Admitted = Rc<[bool]>;
 
 /// The key of the topology in which each node is its own domain. It is not a valid label.
 const PER_NODE: &str = "";
@@ -35,6 +39,8 @@ pub struct Cluster<'a> {
     topologies: BTreeMap<&'a str, Vec<Option<NodeId>>>,
     /// Templates with anti-affinity or host ports.
     exclusive: Vec<TemplateId>,
+    /// Cached results of [`Self::admitted`]. Most templates have the same few node constraints.
+    admissions: RefCell<Vec<(&'a PodTemplate, Admitted)>>,
 }
 
 pub(super) struct Node<'a> {
@@ -60,8 +66,7 @@ pub(super) struct Template<'a> {
 
 /// How a template relates to nodes and other templates, wherever the pods are.
 pub(super) struct Relations<'a> {
-    /// By node: whether its labels, taints and conditions admit the pod.
-    pub admitted: Vec<bool>,
+    pub admitted: Admitted,
     pub conflicts: Vec<Conflict<'a>>,
     /// Templates that match all of its pod affinity terms.
     pub anchors: Vec<TemplateId>,
@@ -115,6 +120,7 @@ impl<'a> Cluster<'a> {
                 .chain(extended.iter().copied())
                 .collect(),
             topologies: BTreeMap::new(),
+            admissions: RefCell::default(),
             exclusive: (0..specs.len())
                 .filter(|id| is_exclusive(&specs[*id]))
                 .collect(),
@@ -285,11 +291,7 @@ impl<'a> Cluster<'a> {
                 .collect()
         };
         relations.get_or_init(|| Relations {
-            admitted: self
-                .nodes
-                .iter()
-                .map(|it| it.rejects(spec).is_none())
-                .collect(),
+            admitted: self.admitted(spec),
             conflicts: if spec.anti_affinity.is_empty() {
                 self.conflicts(spec, self.exclusive.iter().copied())
             } else {
@@ -319,6 +321,28 @@ impl<'a> Cluster<'a> {
                 })
                 .collect(),
         })
+    }
+
+    /// Returns, by node, whether [`Node::rejects`] accepts a pod of `spec`.
+    fn admitted(&self, spec: &'a PodTemplate) -> Admitted {
+        // Bounds the search, because each pod with a local volume has its own constraints.
+        const MAX_CACHED: usize = 32;
+        let mut cache = self.admissions.borrow_mut();
+        if let Some((_, admitted)) = cache
+            .iter()
+            .find(|it| has_same_node_constraints(it.0, spec))
+        {
+            return Rc::clone(admitted);
+        }
+        let admitted: Admitted = self
+            .nodes
+            .iter()
+            .map(|it| it.rejects(spec).is_none())
+            .collect();
+        if cache.len() < MAX_CACHED {
+            cache.push((spec, Rc::clone(&admitted)));
+        }
+        admitted
     }
 
     fn conflicts(
@@ -361,6 +385,15 @@ impl<'a> Cluster<'a> {
 
 const fn is_exclusive(spec: &PodTemplate) -> bool {
     !spec.anti_affinity.is_empty() || !spec.host_ports.is_empty()
+}
+
+/// Compares every field that [`Node::rejects`] reads.
+fn has_same_node_constraints(a: &PodTemplate, b: &PodTemplate) -> bool {
+    a.pinned == b.pinned
+        && a.volume_affinity == b.volume_affinity
+        && a.node_selector == b.node_selector
+        && a.node_affinity == b.node_affinity
+        && a.tolerations == b.tolerations
 }
 
 impl<'a> Node<'a> {

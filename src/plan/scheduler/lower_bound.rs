@@ -25,6 +25,8 @@ pub(super) struct Guarantee<'d, 'a> {
     anchors: &'d [TemplateId],
     /// How many pods of the same template are rivals.
     siblings: u32,
+    /// The upper bound on how many of its queued pods are placed.
+    at_most: u32,
 }
 
 /// Rivals that block whole domains, through anti-affinity, a host port or skew.
@@ -72,6 +74,7 @@ impl<'d, 'a> Guarantee<'d, 'a> {
             affinity,
             anchors: &relations.anchors,
             siblings: 0,
+            at_most: drain.queue[&id].at_most,
         }
     }
 
@@ -92,7 +95,7 @@ impl<'d, 'a> Guarantee<'d, 'a> {
 
     /// Returns how many queued pods are placed in every order.
     pub fn at_least(mut self) -> u32 {
-        let (mut proven, mut limit) = (0, self.drain.queue[&self.id].at_most);
+        let (mut proven, mut limit) = (0, self.at_most);
         // A binary search that starts with the usual answer: all of them.
         let mut attempt = limit;
         while proven < limit {
@@ -239,7 +242,7 @@ impl<'d, 'a> Guarantee<'d, 'a> {
     /// needs at least. Returns `None` if they cannot take that much.
     fn exhaustion(&self, node: NodeId, (resource, amount): (usize, i64)) -> Option<(i64, i64)> {
         let arrivals = &self.drain.arrivals[node];
-        let unplaced = i64::from(self.drain.queue[&self.id].at_most - self.siblings);
+        let unplaced = i64::from(self.at_most - self.siblings);
         let slack = self.drain.cluster.nodes[node].free[resource] - amount;
         (arrivals.total[resource] - amount.saturating_mul(unplaced) > slack)
             .then(|| (slack + 1, slack / arrivals.largest[resource] + 1))
