@@ -111,8 +111,8 @@ impl TimelineEntry {
 
     /// Returns `ongoing` or a duration such as `3m12s`. Empty for an event without a duration.
     ///
-    /// A condition that recurred has an upper bound, such as `<12m05s`, because the entry also spans
-    /// the time between its occurrences.
+    /// If an outage or alert occurred several times, the duration runs from its first start to its
+    /// last end. That includes healthy time, so it is shown as an upper bound: `<12m05s`.
     pub fn lasted(&self) -> String {
         let bound = if self.count > 1 { "<" } else { "" };
         match self.ended_at.map(|end| end.duration_since(self.at)) {
@@ -160,8 +160,8 @@ impl TimelineFilter {
         })
     }
 
-    /// Returns the matching entries, newest first. A period without a captain matches every pool
-    /// and server.
+    /// Returns the matching entries, newest first. The pool and server filters never exclude a
+    /// period without a captain, because nothing was monitored then.
     pub fn select<'a>(&self, status: &'a FleetStatus) -> impl Iterator<Item = &'a TimelineEntry> {
         status.timeline.iter().filter(move |entry| {
             let involves = |server: &ServerName| match &entry.key {

@@ -39,7 +39,8 @@ pub struct Cluster<'a> {
     topologies: BTreeMap<&'a str, Vec<Option<NodeId>>>,
     /// Templates with anti-affinity or host ports.
     exclusive: Vec<TemplateId>,
-    /// Cached results of [`Self::admitted`]. Most templates have the same few node constraints.
+    /// Cache of the nodes that pass a pod template's node selector, affinity and tolerations.
+    /// Templates with identical constraints share an entry.
     admissions: RefCell<Vec<(&'a PodTemplate, Admitted)>>,
 }
 

@@ -13,7 +13,8 @@ use crate::model::{Diagnostic, ErrorKind, PoolName, access::AccessRequest};
 /// Writes a limited kubeconfig, or the admin's if there is no `request`, to a new file with mode
 /// 0600. Returns a message for the operator.
 ///
-/// `command` is the command line `pooldeck pool`, without a subcommand. `path` may start with `~/`.
+/// `command` holds the program and arguments of `pooldeck pool`, to which this appends `kubeconfig`.
+/// A leading `~/` in `path` expands to the home directory.
 pub fn issue(
     command: &[OsString],
     pool: &PoolName,
