@@ -107,7 +107,7 @@ class HighAvailability(RebootScenario):
 
     def test_03_degraded_control_plane_is_reported(self):
         eventually("two control planes are Ready", lambda: self.ready() == 2)
-        self.assertIn("2 of 3 control planes", self.lab.pooldeck("alert", "list", code=None))
+        self.assertIn("2 of 3 etcd voters are healthy", self.lab.pooldeck("alert", "list", code=None))
 
     def test_04_control_plane_rejoins(self):
         self.lab.ctl("on", self.lost)

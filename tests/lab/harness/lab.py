@@ -229,12 +229,16 @@ def eventually(description: str, condition, timeout=120, interval=0.5):
 
 
 class Scenario(unittest.TestCase):
-    """Tests that share one lab and run in name order. After a failure the rest are skipped."""
+    """Tests that share one lab and run in name order. After a failure the rest are skipped.
+
+    Missing text is the exception. It fails the scenario at its end, so that one slow run reports every changed message.
+    """
 
     servers, foreign = 6, False
     named_servers: tuple[str, ...] = ()
     failed_test, passed = None, 0
     counters: dict[str, int] = {}
+    missing_texts: tuple[str, ...] = ()
 
     @classmethod
     def setUpClass(cls):
@@ -246,6 +250,14 @@ class Scenario(unittest.TestCase):
     def tearDownClass(cls):
         summary = {"passed": cls.passed, "violations": 0, **cls.counters}
         print("summary: " + " ".join(f"{name}={count}" for name, count in summary.items()), flush=True)
+        if cls.missing_texts:
+            raise CheckFailed("\n".join(cls.missing_texts))
+
+    def assertIn(self, member, container, msg=None):
+        if isinstance(container, str) and member not in container:
+            type(self).missing_texts += (f"{self.id()}: {member!r} not found in:\n{container[-4000:]}\n{msg or ''}",)
+        else:
+            super().assertIn(member, container, msg)
 
     def captain_pid(self, *exclude: int) -> int:
         """Returns the PID of a controller that is not in `exclude`, or 0."""
