@@ -17,19 +17,6 @@ check() {
     [ -z "$missing" ] || unsatisfied "images are missing: $missing"
 }
 
-# cri_pull IMAGE: pulls with the credentials and mirrors of CRI. ctr accepts a password only in argv, kubeadm pulls only
-# its own images and a mirror need not have crictl, so this sends the gRPC request itself: a five-byte frame header and
-# `PullImageRequest { 1: ImageSpec { 1: IMAGE } }` (k8s.io/cri-api, runtime/v1/api.proto).
-cri_pull() {
-    { printf '\0\0'; three_bytes $((${#1} + 6)); first_field $((${#1} + 3)); first_field ${#1}; printf %s "$1"; } >"$work/request"
-    run_logged 1200 "pulling $1" "$work/response" curl -q -sS --noproxy '*' --http2-prior-knowledge --unix-socket /run/containerd/containerd.sock \
-        -H 'content-type: application/grpc' -H 'te: trailers' --data-binary "@$work/request" -D - -o /dev/null http://localhost/runtime.v1.ImageService/PullImage || :
-    [ -z "$(say "$1" | without_present_images)" ] ||
-        with_cause "$1:" "$work/response" '^(grpc-message|curl):' | tr -d '\r' | paste -sd ' ' >>"$work/pull-errors"
-}
-# first_field LENGTH: prints the protobuf tag of field 1, and its length as a two-byte varint.
-first_field() { three_bytes $((0x0a8000 | ($1 & 127) << 8 | $1 >> 7)); }
-
 apply() {
     rm -rf "$work"
     mkdir -p "$work" "$STATE/kept"
@@ -38,7 +25,7 @@ apply() {
     install_node
     if must_pull_through_cri; then
         has curl || { packages_begin; packages install curl; }
-        for image in $(extra_images | without_present_images); do cri_pull "$image"; done
+        for image in $(extra_images | without_present_images); do cri_pull "$image" & done
     fi
     finish_pulls
     undo_prepare

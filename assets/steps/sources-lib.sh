@@ -101,8 +101,8 @@ EnvironmentFile=-$proxy_env"
 # Caches the list, because kubeadm takes at least 0.1 s to start.
 load_image_list() { listed=$(timeout 20 kubeadm config images list --kubernetes-version "$POOLDECK_VERSION" --image-repository "$POOLDECK_IMAGES" 2>/dev/null); }
 sandbox_image() { say "$listed" | grep '/pause:'; }
-# ctr pulls in parallel, but ignores CRI's credentials, inline mirrors and snapshotter. If any is configured, kubeadm pulls
-# its images through CRI, and the kubelet pulls the others on first use.
+# ctr ignores CRI's credentials, inline mirrors and snapshotter. If any is configured, kubeadm's images are pulled through
+# CRI, and the kubelet pulls the others on first use.
 must_pull_through_cri() {
     containerd_has "${cri_images:?}.registry." || ! containerd_has "$cri_images snapshotter = 'overlayfs'" || registry_config_path | grep -q :
 }
@@ -128,10 +128,26 @@ pull() {
     run_logged 1200 "pulling $pulled" "$pull_log" "$@" ||
         with_cause "$pulled:" "$pull_log" '^(ctr:|error|failed to pull)' | paste -sd ' ' >>"$work/pull-errors"
 }
+# cri_pull IMAGE: pulls with the credentials and mirrors of CRI, and appends a failure to $work/pull-errors.
+# ctr accepts a password only in argv and a mirror need not have crictl, so this sends the gRPC request itself: a five-byte
+# frame header and `PullImageRequest { 1: ImageSpec { 1: IMAGE } }` (k8s.io/cri-api, runtime/v1/api.proto).
+cri_pull() {
+    pull_request=$(mktemp -p "${work:?}") pull_log=$(mktemp -p "$work")
+    { printf '\0\0'; three_bytes $((${#1} + 6)); first_field $((${#1} + 3)); first_field ${#1}; printf %s "$1"; } >"$pull_request"
+    run_logged 1200 "pulling $1" "$pull_log" curl -q -sS --noproxy '*' --http2-prior-knowledge --unix-socket /run/containerd/containerd.sock \
+        -H 'content-type: application/grpc' -H 'te: trailers' --data-binary "@$pull_request" -D - -o /dev/null http://localhost/runtime.v1.ImageService/PullImage || :
+    [ -z "$(say "$1" | without_present_images)" ] ||
+        with_cause "$1:" "$pull_log" '^(grpc-message|curl):' | tr -d '\r' | paste -sd ' ' >>"$work/pull-errors"
+}
+# first_field LENGTH: prints the protobuf tag of field 1, and its length as a two-byte varint.
+first_field() { three_bytes $((0x0a8000 | ($1 & 127) << 8 | $1 >> 7)); }
 start_pulls() {
     images=$(images_missing) || retry_later 'containerd is not responding' 'check `journalctl -u containerd`'
     [ -n "$images" ] || return 0
-    if must_pull_through_cri; then
+    if must_pull_through_cri && has curl; then
+        for image in $images; do cri_pull "$image" & done
+    elif must_pull_through_cri; then
+        # kubeadm cannot skip the control plane's images, which a worker does not need.
         pull "the images in $POOLDECK_IMAGES" kubeadm config images pull --kubernetes-version "$POOLDECK_VERSION" \
             --image-repository "$POOLDECK_IMAGES" --cri-socket unix:///run/containerd/containerd.sock &
     else

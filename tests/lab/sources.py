@@ -64,8 +64,11 @@ class Sources(Scenario):
         self.assertEqual(self.lab.sh(self.plane, "pgrep -x etcd"), etcd)
 
     def test_4_pool_grows_from_the_new_registry(self):
+        self.lab.ctl("install", self.spare, "curl")
         self.pool("resize", "web", "--add", self.spare)
-        self.assertNotIn(IMAGES, self.lab.sh(self.spare, "ctr -n k8s.io images ls -q"))
+        images = self.lab.sh(self.spare, "ctr -n k8s.io images ls -q")
+        self.assertNotIn(IMAGES, images)
+        self.assertNotIn("kube-apiserver", images)
 
     def test_5_password_is_only_in_the_containerd_configuration(self):
         run("grep", "-rlE", f"{PASSWORD}|{AUTH}", self.lab.state, code=1)
