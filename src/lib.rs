@@ -19,6 +19,7 @@ pub mod rules;
 pub mod run;
 pub mod services;
 pub mod sim;
+pub mod start;
 pub mod status;
 pub mod steps;
 pub mod store;

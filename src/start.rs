@@ -1,23 +1,29 @@
-//! Wires up the commands that need a terminal or a transport: dashboard, wall, demo, captain and
-//! recovery.
+//! The entry point, and the commands that need a terminal or a transport: dashboard, wall, demo,
+//! captain and recovery.
 
 use std::{
     env,
     ffi::OsString,
     fmt::Display,
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
+    process::ExitCode,
     sync::Arc,
     time::Duration,
 };
 
 use jiff::Timestamp;
-use pooldeck::{
+use tokio::runtime::Runtime;
+use tracing::Level;
+use tracing_subscriber::{filter::Targets, prelude::*};
+
+use crate::{
     api::{ApiServer, ServerOptions},
     captain::{self, ControllerOptions, ExitReason, InventoryProvider},
     cli::{
-        self, CaptainArgs, CliContext, CliError, CliExit, CliResult, DemoArgs, DisplayFlags,
-        ListenArgs, RecoverArgs, WallArgs, session, wrong_fleet,
+        self, CaptainArgs, Cli, CliCommand, CliContext, CliError, CliExit, CliResult, DemoArgs,
+        DisplayFlags, ListenArgs, RecoverArgs, WallArgs, session, wrong_fleet,
     },
+    client::declarative::PoolFile,
     external::{
         k8s::watch::KubeApi,
         ssh::openssh::{OpenSsh, SshOptions},
@@ -34,16 +40,51 @@ use pooldeck::{
     tui,
     wall::{
         self,
+        feed::FeedMessage,
         publish::{self, PublishOptions},
     },
 };
-use tokio::runtime::Runtime;
 
 const DEMO_NOTICE: &str =
     "Demo: all servers are simulated. Watch \"lab\" heal and \"batch\" scale up";
 
+/// Parses the command line, runs the command and returns its exit code.
+pub fn main() -> ExitCode {
+    let args = Cli::try_parse_from(env::args_os()).unwrap_or_else(|error| error.exit());
+    if matches!(
+        args.command,
+        Some(CliCommand::Captain(_) | CliCommand::Demo(_))
+    ) {
+        captain::use_one_malloc_arena();
+    }
+    let ctx = &mut CliContext {
+        global: args.global,
+        flags: args.flags,
+        interactive: io::stdin().is_terminal() && io::stderr().is_terminal(),
+        stdout: &mut io::stdout().lock(),
+        stderr: &mut io::stderr(),
+        stdin: &mut io::stdin().lock(),
+    };
+    let result = match &args.command {
+        None => match &args.change {
+            Some((spec, arguments)) => cli::execute(ctx, spec, &**arguments),
+            None => dashboard(ctx, &args.display),
+        },
+        Some(CliCommand::Fleet(command)) => cli::dispatch(ctx, command),
+        Some(CliCommand::Recover(args)) => recover(ctx, args),
+        Some(CliCommand::Wall(args)) => wall(ctx, args),
+        Some(CliCommand::Demo(args)) => demo(ctx, args),
+        Some(CliCommand::Captain(args)) => captain(ctx, args),
+        Some(CliCommand::Completions { shell }) => cli::completions(ctx, *shell),
+        Some(CliCommand::Man { directory }) => cli::man_pages(ctx, directory),
+        Some(CliCommand::Schema { pools: true }) => ctx.print_json(&PoolFile::schema()),
+        Some(CliCommand::Schema { pools: false }) => ctx.print_json(&cli::schema::<FeedMessage>()),
+    };
+    ExitCode::from(result.unwrap_or_else(|error| ctx.report(error)).code())
+}
+
 /// Opens the dashboard, starting a captain if necessary.
-pub fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult {
+fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult {
     let mut options = dashboard_options(ctx, display)?;
     let Some((opened, launcher)) = session::open_for_dashboard(ctx)? else {
         return ctx.print_all([session::no_inventory()]);
@@ -98,7 +139,7 @@ fn pool_command(ctx: &CliContext<'_>) -> io::Result<Vec<OsString>> {
 }
 
 /// Runs a simulated fleet with its captain and, unless it is headless, a dashboard.
-pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
+fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     ctx.require_writable()?;
     let options = DemoOptions {
         servers: args.servers as usize,
@@ -133,7 +174,7 @@ pub fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     Ok(CliExit::Success)
 }
 
-pub fn recover(ctx: &mut CliContext<'_>, args: &RecoverArgs) -> CliResult {
+fn recover(ctx: &mut CliContext<'_>, args: &RecoverArgs) -> CliResult {
     let runtime = Runtime::new()?;
     cli::recover(ctx, args, |servers, fleet| {
         let collect = async {
@@ -151,7 +192,7 @@ pub fn recover(ctx: &mut CliContext<'_>, args: &RecoverArgs) -> CliResult {
     })
 }
 
-pub fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
+fn wall(ctx: &mut CliContext<'_>, args: &WallArgs) -> CliResult {
     let source = if let Some(via) = &args.via {
         wall::ViewSource::Via(via.parse().map_err(|error| invalid_flag("--via", error))?)
     } else if let (None, Some(urls)) = (&args.view, &ctx.global.api) {
@@ -199,16 +240,15 @@ fn print_feed(ctx: &mut CliContext<'_>, source: wall::ViewSource) -> CliResult {
 }
 
 /// Runs the captain until it is idle, terminated or fenced.
-pub fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
+fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     ctx.require_writable()?;
     session::require_local(ctx)?;
+    let targets = Targets::new()
+        .with_target("pooldeck", Level::WARN)
+        .with_target("pooldeck::client::access", Level::INFO);
+    let log = tracing_subscriber::fmt().with_writer(io::stderr).finish();
     // Fails only if a subscriber is already installed.
-    drop(
-        tracing_subscriber::fmt()
-            .with_env_filter("pooldeck=warn,pooldeck::client::access=info")
-            .with_writer(io::stderr)
-            .try_init(),
-    );
+    drop(log.with(targets).try_init());
     if args.detached {
         // Survive a logout. This fails only for a process group leader, which we are not when
         // another command starts us.
