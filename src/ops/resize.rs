@@ -25,6 +25,7 @@ use crate::{
         pods::{PodImpact, risk},
         removal,
         repos::{self, ResolvedRepos},
+        scheduler::Cluster,
         select::{self, CapacityWeights, WorkerOption},
         warm,
         workers::{self, WorkerQuery, WorkerSelection},
@@ -520,8 +521,9 @@ fn select_workers<'a>(
     };
     let totals = ResizeTotals::of(pool, request);
     let shrinks = totals.as_ref().is_some_and(|totals| totals.shrinks);
-    let risks = nodes
-        .filter(|_| shrinks)
+    let shrinking = nodes.filter(|_| shrinks).map(|it| Cluster::new(it, &[]));
+    let risks = shrinking
+        .as_ref()
         .map(risk::removal_risks)
         .unwrap_or_default();
     let disrupted_pods = |name: &ServerName| risks.get(name.as_str()).copied().unwrap_or(0);
@@ -562,9 +564,9 @@ fn select_workers<'a>(
         movable: &movable,
         accept_less: request.accept_less,
     };
-    let selection = workers::choose(&query).map(|first| match nodes {
-        Some(cluster) if shrinks => workers::avoid_stranding(cluster, pool, &query, first),
-        _ => first,
+    let selection = workers::choose(&query).map(|first| match &shrinking {
+        Some(cluster) => workers::avoid_stranding(cluster, pool, &query, first),
+        None => first,
     });
     let mut selection = selection.map_err(|near_match| {
         let all = fixed.iter().chain(&movable);

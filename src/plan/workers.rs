@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use super::{
     NearMatch, format,
     pods::risk,
+    scheduler::Cluster,
     select,
     select::{CapacityWeights, SelectionGoal, SelectionRank, WorkerOption},
 };
-use crate::model::{Bytes, Capacity, ClusterStatus, Pool, Role, ServerName};
+use crate::model::{Bytes, Capacity, Pool, Role, ServerName};
 
 /// Allowed shortfall of a near match. Four "64 GB" servers have 250.8 GiB, not 256.
 const SHORT_PERCENT: u64 = 5;
@@ -133,7 +134,7 @@ fn choose_among<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, 
 /// Workers that are safe to remove one by one may not be together, such as the only two with a
 /// label. Selects again a few times, each time avoiding one more of them.
 pub(crate) fn avoid_stranding<'a>(
-    cluster: &ClusterStatus,
+    cluster: &Cluster<'_>,
     pool: &Pool,
     query: &WorkerQuery<'_, 'a>,
     mut best: WorkerSelection<'a>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    model::{ClusterStatus, NodeStatus, Pool, Role, ServerName},
+    model::{NodeStatus, Pool, Role, ServerName},
     plan::{
         PlanContext,
         scheduler::{Cluster, NodeFate},
@@ -17,15 +17,15 @@ pub(crate) const OUTAGE_WEIGHT: usize = 100;
 const MAX_SIMULATED_NODES: usize = 100;
 
 /// Returns, by node, the weighted number of pods that removing it alone would harm. Zero is safe.
-pub(crate) fn removal_risks(status: &ClusterStatus) -> BTreeMap<&str, usize> {
-    let cluster = Cluster::new(status, &[]);
+pub(crate) fn removal_risks<'a>(cluster: &Cluster<'a>) -> BTreeMap<&'a str, usize> {
+    let status = cluster.status;
     let estimate = (status.nodes.len() > MAX_SIMULATED_NODES).then(|| cluster.stranded_pods());
     let risks = status.nodes.iter().map(|(name, node)| {
         let scheduling = match &estimate {
             Some(stranded) => stranded
                 .get(name.as_str())
                 .map_or(0, |it| *it as usize * OUTAGE_WEIGHT),
-            None => scheduling_risk(&cluster, name),
+            None => scheduling_risk(cluster, name),
         };
         let named = node.evictable.as_ref().map_or(OUTAGE_WEIGHT, |pods| {
             pods.named
@@ -47,8 +47,8 @@ fn scheduling_risk(cluster: &Cluster<'_>, node: &str) -> usize {
 
 /// Returns how many pods stay Pending if `nodes` are removed together, and the nodes that have
 /// unschedulable ones.
-pub(crate) fn stranded_by<'a>(status: &ClusterStatus, nodes: &[&'a str]) -> (u32, Vec<&'a str>) {
-    let forecast = Cluster::new(status, &[]).drain(nodes, NodeFate::Deleted);
+pub(crate) fn stranded_by<'a>(cluster: &Cluster<'_>, nodes: &[&'a str]) -> (u32, Vec<&'a str>) {
+    let forecast = cluster.drain(nodes, NodeFate::Deleted);
     let is_stranded = |(id, _): &(usize, u32)| {
         forecast
             .predictions
@@ -56,7 +56,8 @@ pub(crate) fn stranded_by<'a>(status: &ClusterStatus, nodes: &[&'a str]) -> (u32
             .is_some_and(|it| it.unschedulable > 0)
     };
     let hosts = nodes.iter().filter(|name| {
-        status
+        cluster
+            .status
             .nodes
             .get(**name)
             .is_some_and(|it| it.placed.iter().any(is_stranded))
@@ -81,7 +82,8 @@ pub(crate) fn safer_removal(
     if !is_healthy(server) || status.budgets.is_none() || !status.volumes_known {
         return None;
     }
-    let (risks, size) = (removal_risks(status), pool.members.get(server)?.capacity);
+    let cluster = Cluster::new(status, &[]);
+    let (risks, size) = (removal_risks(&cluster), pool.members.get(server)?.capacity);
     let safe = pool.with_role(Role::Worker).filter(|(name, _)| {
         *name != server && is_healthy(name) && risks.get(name.as_str()) == Some(&0)
     });
@@ -91,5 +93,5 @@ pub(crate) fn safer_removal(
             it.capacity.memory.0.abs_diff(size.memory.0),
         )
     })?;
-    (scheduling_risk(&Cluster::new(status, &[]), name.as_str()) == 0).then(|| name.clone())
+    (scheduling_risk(&cluster, name.as_str()) == 0).then(|| name.clone())
 }

@@ -31,7 +31,7 @@ pub(super) const STANDARD_RESOURCES: [&str; 3] = ["CPU", "memory", "pods"];
 
 /// A cluster on which drains and placements can be simulated.
 pub struct Cluster<'a> {
-    pub(super) status: &'a ClusterStatus,
+    pub(crate) status: &'a ClusterStatus,
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) templates: Vec<Template<'a>>,
     /// Resource names. Every list of amounts has this order.

@@ -29,7 +29,7 @@ use crate::{
     ops::{Create, Plan, Request, Resize},
     plan::{
         MemberChange, control_planes::CONTROL_PLANES, endpoint::EndpointRequest,
-        pods::risk::removal_risks,
+        pods::risk::removal_risks, scheduler::Cluster,
     },
     status::{
         FleetStatus, Health, ServerRow, format,
@@ -752,7 +752,9 @@ impl Picker {
             .pool
             .as_ref()
             .and_then(|it| ctx.status.snapshot.observed.pools.get(it));
-        let risks = cluster.map(removal_risks).unwrap_or_default();
+        let risks = cluster
+            .map(|it| removal_risks(&Cluster::new(it, &[])))
+            .unwrap_or_default();
         let best = staying
             .filter_map(|name| ctx.status.server(name))
             .min_by_key(|row| {
