@@ -47,8 +47,7 @@ apply() {
     fi
     machine=${found%% *}
     [ "$machine" = "$POOLDECK_MACHINE_ID" ] || fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'check for two servers with the same name or a cloned /etc/machine-id'
-    set_labels
-    k_write 'annotate the node' annotate node "$POOLDECK_NODE" --overwrite pooldeck/joined=true
+    set_labels '"pooldeck/joined":"true"'
     # A registered node no longer needs its bootstrap token. Delete it while waiting for Ready.
     [ "$POOLDECK_ROLE" = control-plane ] || { k -n kube-system delete secrets -l "pooldeck/joins=$POOLDECK_NODE" --ignore-not-found >/dev/null & token=$!; }
     [ -z "${POOLDECK_ETCD:-}" ] || delete_join_secrets

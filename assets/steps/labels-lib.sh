@@ -38,11 +38,13 @@ has_labels() {
     changes=$(label_changes 2>&1) || inconclusive "$changes"
     [ -z "$changes" ] || unsatisfied "the labels or taints of node \`$POOLDECK_NODE\` differ: $(one_line "$changes")"
 }
-# Removes taints before it updates the annotation and adds them afterwards, so that an interruption leaves none unlisted.
+# set_labels [JSON_MEMBER]: also sets that annotation. Removes taints before it updates the annotations and adds them
+# afterwards, so that an interruption leaves none unlisted.
+# shellcheck disable=SC2120 # only await-ready.sh adds an annotation
 set_labels() {
     changes=$(label_changes) || retry_later 'cannot read from the API server'
     for mark in $(changes_of untaint); do k_write 'remove a taint' taint node "$POOLDECK_NODE" "$mark-"; done
-    annotation=$(printf '%s\n' "$changes" | sed -n 's|^annotate \(.*\)|"pooldeck/managed":"\1"|p')
+    annotation=$({ printf '%s\n' "$changes" | sed -n 's|^annotate \(.*\)|"pooldeck/managed":"\1"|p'; printf %s "${1:-}"; } | paste -sd , -)
     members=$(changes_of label | paste -sd , -)
     [ -z "$annotation$members" ] ||
         k_write 'label the node' patch node "$POOLDECK_NODE" --type=merge -p "{\"metadata\":{\"annotations\":{$annotation},\"labels\":{$members}}}"

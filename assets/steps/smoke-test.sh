@@ -68,6 +68,12 @@ find_peers() {
     selector="spec.nodeName!=$POOLDECK_NODE"
     [ -z "${POOLDECK_LOCAL_PEER:-}" ] || { others=$(k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector,spec.nodeName!=" -o name) || return; }
     [ -n "${others-unknown}" ] || selector="spec.nodeName=$POOLDECK_NODE"
+    ready_peers && return 0
+    # Each start of kubectl takes 0.1 s of CPU, so many new nodes that poll would starve the control plane's own pods.
+    k -n kube-system wait --for=condition=Ready pods -l k8s-app=kube-dns --field-selector "$selector,spec.nodeName!=" --timeout=5s >/dev/null 2>&1 || :
+    ready_peers
+}
+ready_peers() {
     k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector" \
         -o 'jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status} {.status.podIP}{"\n"}{end}' 2>/dev/null | sed -n 's/^True //p' | grep .
 }

@@ -33,9 +33,9 @@ fetch() {
         say "$files" | base64 -d | gzip -t || { say "failed to read the files that the control plane's flags name" >&2; return 75; }
         key=$(certificate_key) || { say 'failed to upload the cluster certificates' >&2; return 75; }
     fi
-    # printf is a shell builtin, so the token never appears in a process's argv.
+    # printf is a shell builtin, so the token never appears in a process's argv. Validation would download the OpenAPI schema.
     printf '{"apiVersion":"v1","kind":"Secret","type":"bootstrap.kubernetes.io/token","metadata":{"namespace":"kube-system","name":"bootstrap-token-%s","labels":{"pooldeck/joins":"%s"}},"stringData":{"token-id":"%s","token-secret":"%s","description":"pooldeck run %s","expiration":"%s","usage-bootstrap-authentication":"true","auth-extra-groups":"system:bootstrappers:kubeadm:default-node-token"}}\n' \
         "$id" "$POOLDECK_SERVER" "$id" "$secret" "$POOLDECK_RUN" "$(date -u -d "+${POOLDECK_TTL:-900} seconds" +%Y-%m-%dT%H:%M:%SZ)" |
-        k create -f - >&2 || return 75
+        k create --validate=false -f - >&2 || return 75
     printf '{"token":"%s.%s","ca":"%s","server":"%s","key":"%s","files":"%s"}\n' "$id" "$secret" "$ca" "$server" "$key" "$files"
 }
