@@ -66,6 +66,10 @@ class Faults(Scenario):
 
         return eventually(f"{server} is {value}", matches, timeout)
 
+    def probe(self, *servers: str):
+        """Probes now. Otherwise, disks, clocks, sudo and claims are read only every five minutes."""
+        self.lab.pooldeck("server", "check", *servers, code=None)
+
     def drop_connections(self, *servers: str):
         """Closes open SSH connections, as a reinstall would."""
         for server in servers:
@@ -143,6 +147,7 @@ class Faults(Scenario):
     def test_04_full_disk_and_clock_skew_make_servers_ineligible(self):
         self.lab.ctl("disk-full", "s06", "/var/lib")
         self.lab.ctl("clock", "s05", 3600)
+        self.probe("s05", "s06")
         for server, reason in (
             ("s06", "/var/lib has"),
             ("s05", "clock is 3"),
@@ -155,6 +160,7 @@ class Faults(Scenario):
         self.assertFalse({item["server"] for item in preview["incoming"]} & {"s05", "s06"})
         self.lab.ctl("disk-free", "s06", "/var/lib")
         self.lab.ctl("clock", "s05", 0)
+        self.probe("s05", "s06")
         for server in ("s05", "s06"):
             self.await_state(server, "spare")
 
@@ -200,6 +206,7 @@ class Faults(Scenario):
 
     def test_07_sudo_denial_is_reported(self):
         self.lab.ctl("no-sudo", "s05")
+        self.probe("s05")
         self.await_state("s05", "sudo denied")
         self.assertIn("password is required", self.lab.pooldeck("server", "show", "s05"))
         self.assert_rejected(
@@ -381,6 +388,7 @@ class Faults(Scenario):
             "server", "clean", "s06", "--yes", "--confirm", "s06", expected=["s06", "claimed by fleet feed"]
         )
         self.lab.sh("s06", "rm /var/lib/pooldeck/claim")
+        self.probe("s06")
         self.await_state("s06", "spare")
 
     def test_19_destroy_cleans_all_servers(self):
