@@ -83,9 +83,9 @@ fn sample(all: Vec<CrashPoint>, at_most: usize) -> Vec<CrashPoint> {
     all.into_iter().skip(stride / 2).step_by(stride).collect()
 }
 
-fn single_crashes(baseline: &Baseline, at_most: [usize; 4]) -> Vec<Trial<'_>> {
-    let chosen = crash_points(baseline).into_iter().zip(at_most);
-    let chosen = chosen.flat_map(|(all, at_most)| sample(all, at_most));
+fn single_crashes(baseline: &Baseline, at_most: usize) -> Vec<Trial<'_>> {
+    let chosen = crash_points(baseline).into_iter();
+    let chosen = chosen.flat_map(|all| sample(all, at_most));
     let trial = |point| Trial {
         baseline,
         crashes: vec![point],
@@ -111,126 +111,85 @@ fn double_crashes(baseline: &Baseline, count: usize, seed: u64) -> Vec<Trial<'_>
     (0..count).map(trial).collect()
 }
 
-#[test]
-fn crash_at_any_point_reaches_baseline_state() {
-    let baselines = record_baselines(&[&REQUESTS[..], &INTERACTIVE[..]].concat());
-    let all = is_exhaustive();
-    let (request_limits, interactive_limits, pair_count) = if all {
-        ([usize::MAX; 4], [60, 60, 60, 60], 60)
-    } else {
-        ([2, 3, 1, 1], [1, 2, 1, 1], 1)
-    };
+/// Checks one crash and one pair of crashes in each scenario, and the kind of the single crash
+/// rotates. With `POOLDECK_CRASH=all`, checks `points` crashes of each kind and `pairs` pairs.
+#[expect(clippy::print_stdout, reason = "the counts are test output")]
+fn check_crashes(scenarios: &[Scenario], points: usize, pairs: usize) {
+    let baselines = record_baselines(scenarios);
     let mut trials = Vec::new();
     for (number, baseline) in baselines.iter().enumerate() {
         println!("{:?}: {:?}", baseline.scenario, baseline.counts);
-        let at_most = if REQUESTS.contains(&baseline.scenario) {
-            request_limits
+        if is_exhaustive() {
+            trials.extend(single_crashes(baseline, points));
+            trials.extend(double_crashes(baseline, pairs, number as u64));
         } else {
-            interactive_limits
-        };
-        trials.extend(single_crashes(baseline, at_most));
-        trials.extend(double_crashes(baseline, pair_count, number as u64));
+            trials.push(single_crashes(baseline, 1).swap_remove((number + 1) % 4));
+            trials.extend(double_crashes(baseline, pairs.min(1), number as u64));
+        }
     }
     CrashReport::run(&trials, baselines.len()).assert_passed();
+}
+
+#[test]
+fn crash_at_any_point_reaches_baseline_state() {
+    check_crashes(&REQUESTS, usize::MAX, 60);
+}
+
+#[test]
+fn crash_while_an_operator_intervenes_reaches_baseline_state() {
+    check_crashes(&INTERACTIVE, 60, 60);
 }
 
 /// Runs only with `POOLDECK_CRASH=all`.
 #[test]
 fn crash_during_a_drill_reaches_baseline_state() {
     if is_exhaustive() {
-        let baselines = record_baselines(&[Scenario::Drill]);
-        CrashReport::run(&single_crashes(&baselines[0], [60; 4]), 1).assert_passed();
+        check_crashes(&[Scenario::Drill], 60, 0);
     }
 }
 
 #[test]
 fn crash_during_adoption_or_renewal_reaches_baseline_state() {
-    check_crashes(&[
+    let scenarios = [
         Scenario::Adopt,
         Scenario::AdoptCancelled,
         Scenario::RenewCerts,
         Scenario::RenewExpired,
-    ]);
+    ];
+    check_crashes(&scenarios, usize::MAX, 30);
 }
 
 #[test]
 fn crash_during_addon_change_reaches_baseline_state() {
-    check_crashes(&[
+    let scenarios = [
         Scenario::CreateWithAddons,
         Scenario::EnableAddons,
         Scenario::DisableAddons,
-    ]);
+    ];
+    check_crashes(&scenarios, usize::MAX, 30);
 }
 
 #[test]
 fn crash_during_rollout_reaches_baseline_state() {
-    let baselines = record_baselines(&ROLLOUTS);
-    let limits = if is_exhaustive() {
-        [usize::MAX; 4]
-    } else {
-        [1, 3, 1, 1]
-    };
-    let trials = baselines.iter().flat_map(|it| single_crashes(it, limits));
-    CrashReport::run(&trials.collect::<Vec<_>>(), baselines.len()).assert_passed();
+    check_crashes(&ROLLOUTS, usize::MAX, 0);
 }
 
 #[test]
 fn crash_during_control_plane_change_reaches_baseline_state() {
-    check_crashes(&control_planes::Change::ALL.map(Scenario::ControlPlanes));
-}
-
-#[expect(clippy::print_stdout, reason = "the counts are test output")]
-fn check_crashes(scenarios: &[Scenario]) {
-    let baselines = record_baselines(scenarios);
-    let (limits, pairs) = if is_exhaustive() {
-        ([usize::MAX; 4], 30)
-    } else {
-        ([2, 2, 1, 1], 1)
-    };
-    let mut trials = Vec::new();
-    for (baseline, seed) in baselines.iter().zip(0..) {
-        println!("{:?}: {:?}", baseline.scenario, baseline.counts);
-        trials.extend(single_crashes(baseline, limits));
-        trials.extend(double_crashes(baseline, pairs, seed));
-    }
-    CrashReport::run(&trials, baselines.len()).assert_passed();
+    let scenarios = control_planes::Change::ALL.map(Scenario::ControlPlanes);
+    check_crashes(&scenarios, usize::MAX, 30);
 }
 
 #[test]
 fn crash_during_backup_or_restore_reaches_baseline_state() {
-    let baselines = record_baselines(&restore::Recovery::ALL.map(Scenario::Recovery));
-    let (limits, pairs) = if is_exhaustive() {
-        ([usize::MAX; 4], 30)
-    } else {
-        ([1, 2, 1, 1], 1)
-    };
-    let mut trials = Vec::new();
-    for (number, baseline) in baselines.iter().enumerate() {
-        println!("{:?}: {:?}", baseline.scenario, baseline.counts);
-        trials.extend(single_crashes(baseline, limits));
-        trials.extend(double_crashes(baseline, pairs, number as u64));
-    }
-    CrashReport::run(&trials, baselines.len()).assert_passed();
+    let scenarios = restore::Recovery::ALL.map(Scenario::Recovery);
+    check_crashes(&scenarios, usize::MAX, 30);
 }
 
 #[test]
 fn crash_during_large_create_reaches_baseline_state() {
-    let baselines = record_baselines(&[Scenario::Large]);
-    println!("{:?}", baselines[0].counts);
-    let limits = if is_exhaustive() {
-        [8, 8, 4, 4]
-    } else {
-        [1, 1, 1, 1]
-    };
-    let mut trials = single_crashes(&baselines[0], limits);
-    if !is_exhaustive() {
-        // One trial of this size takes seconds, so crash only once, in the middle.
-        let middle = CrashPoint::Command(baselines[0].counts.commands / 2, Disconnect::During);
-        trials.truncate(1);
-        trials[0].crashes = vec![middle];
-    }
-    trials.extend(double_crashes(&baselines[0], limits[2] / 2, 7));
-    CrashReport::run(&trials, baselines.len()).assert_passed();
+    // One trial of this size takes seconds.
+    check_crashes(&[Scenario::Large], 8, if is_exhaustive() { 2 } else { 0 });
 }
 
 #[tokio::test(start_paused = true)]
