@@ -1,6 +1,7 @@
 //! The `pooldeck` binary.
 //!
-//! All code is in the library, so that generic code that both would use is compiled only once.
+//! It only calls the library. Code here would compile its own copies of generic functions, which
+//! slows the build.
 
 fn main() -> std::process::ExitCode {
     pooldeck::start::main()

@@ -1,5 +1,7 @@
-//! The entry point, and the commands that need a terminal or a transport: dashboard, wall, demo,
-//! captain and recovery.
+//! Parses the command line and runs the selected command.
+//!
+//! Also sets up the terminal UI or the SSH client for the dashboard, `wall`, `demo`, `captain` and
+//! `recover`.
 
 use std::{
     env,

@@ -111,8 +111,11 @@ fn double_crashes(baseline: &Baseline, count: usize, seed: u64) -> Vec<Trial<'_>
     (0..count).map(trial).collect()
 }
 
-/// Checks one crash and one pair of crashes in each scenario, and the kind of the single crash
-/// rotates. With `POOLDECK_CRASH=all`, checks `points` crashes of each kind and `pairs` pairs.
+/// Injects crashes into each scenario, and asserts that it ends in the same state as without them.
+///
+/// By default, a scenario gets one trial with a single crash and, unless `pairs` is 0, one with two.
+/// With `POOLDECK_CRASH=all`, it gets up to `points` trials for each kind of [`CrashPoint`], and
+/// `pairs` trials with two crashes.
 #[expect(clippy::print_stdout, reason = "the counts are test output")]
 fn check_crashes(scenarios: &[Scenario], points: usize, pairs: usize) {
     let baselines = record_baselines(scenarios);
