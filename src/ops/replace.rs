@@ -262,7 +262,7 @@ pub(crate) fn missing_capacity(
 ) -> Capacity {
     let cluster = context.observed.pools.get(&pool.name);
     let failed_at = cluster.and_then(|it| it.nodes.get(worker.as_str())?.not_ready_since);
-    let has_others = pool.workload_nodes().count() > 1;
+    let has_others = pool.workload_nodes().nth(1).is_some();
     let previous = context
         .facts(worker)
         .and_then(|it| it.devices.previous_capacity);
@@ -296,6 +296,9 @@ pub(crate) fn select(
     worker: &ServerName,
     spares: &[Candidate<'_>],
 ) -> Option<BTreeSet<ServerName>> {
+    if spares.is_empty() {
+        return None;
+    }
     let server = context.fleet.servers.get(worker)?;
     let is_allowed = |it: &Candidate<'_>| {
         placement::selector_mismatch(&pool.scheduling, Role::Worker, it).is_none()
@@ -335,18 +338,25 @@ pub(crate) fn select(
     };
     let in_zone = |it: &Candidate<'_>| has_labels(it) && it.server.zone == server.zone;
     let missing = missing_capacity(context, pool, worker);
-    let working = pool
-        .workload_nodes()
-        .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
-    let shortfall = pool
-        .desired
-        .saturating_sub(working.map(|(_, capacity)| capacity).sum())
-        .with_gpus(missing.gpus);
+    let choose_for_pool = || {
+        let working = pool
+            .workload_nodes()
+            .filter(|(name, _)| *name != worker && !context.fleet.quarantined.contains_key(*name));
+        let shortfall = pool
+            .desired
+            .saturating_sub(working.map(|(_, capacity)| capacity).sum())
+            .with_gpus(missing.gpus);
+        choose(shortfall, &|_| shortfall != Capacity::default())
+    };
     // Pods that spread over zones need the same zone, but that is not worth an extra server.
-    [choose(missing, &in_zone), choose(missing, &has_labels)]
+    let local = choose(missing, &in_zone);
+    if local.as_ref().is_some_and(|it| it.len() == 1) {
+        return local;
+    }
+    [local, choose(missing, &has_labels)]
         .into_iter()
         .flatten()
         .min_by_key(BTreeSet::len)
         .or_else(|| choose(missing, &|_| true))
-        .or_else(|| choose(shortfall, &|_| shortfall != Capacity::default()))
+        .or_else(choose_for_pool)
 }
