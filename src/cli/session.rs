@@ -77,7 +77,7 @@ pub fn upgrade_store(ctx: &mut CliContext<'_>) -> CliResult<()> {
     if let Some(store) = location(ctx)?.open_for_upgrade(OpenMode::Existing)?
         && store.format()? < FORMAT
     {
-        let backup = Upgrade::prepare(&*store)?.apply(&*store, ctx.now())?;
+        let backup = Upgrade::prepare(&*store)?.apply(&*store)?;
         let backup = backup.display();
         ctx.note(format!(
             "upgraded the store to format {FORMAT}; its backup is {backup}"

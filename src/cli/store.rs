@@ -364,7 +364,7 @@ fn upgrade(ctx: &mut CliContext<'_>) -> CliResult {
             ctx,
             &format!("upgrade {name}, which earlier releases then cannot read"),
         )?;
-        let file = backup.insert(upgrade.apply(&*store, ctx.now())?).display();
+        let file = backup.insert(upgrade.apply(&*store)?).display();
         format!("Upgraded {name} from format {from} to {FORMAT}. Its backup is {file}.")
     };
     if ctx.flags.json {

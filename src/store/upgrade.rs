@@ -5,7 +5,6 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::{
@@ -116,12 +115,19 @@ impl Upgrade {
     /// # Errors
     /// If a captain holds the lease, the store has changed since [`Self::prepare`], or the backup
     /// cannot be written. The store then keeps its old format.
-    pub fn apply(&self, store: &dyn Store, now: Timestamp) -> Result<PathBuf, Diagnostic> {
+    pub fn apply(&self, store: &dyn Store) -> Result<PathBuf, Diagnostic> {
         if let Some(lease) = store.lease()?.filter(|it| it.age <= LEASE_TTL) {
             let cause = format!("{} holds the lease", lease.holder);
             return Err(migrate::in_use(store).with_cause(cause));
         }
-        let name = format!("format-{}-{}.db", self.from, now.strftime("%Y%m%dT%H%M%SZ"));
+        // The name identifies the content, so a captain that fails here at every start makes only one copy.
+        let RestoredState {
+            fleet,
+            epoch,
+            revision,
+            ..
+        } = &self.old;
+        let name = format!("format-{}-{fleet}-{epoch}-{revision}.db", self.from);
         let backup = store.local_file(&name).ok_or(StoreError::ReadOnly)?;
         sqlite::write_copy(&backup, self.from, &self.old)?;
         // `restore` clears the cache. Observations are repeated, but usage and step output are not.

@@ -234,15 +234,12 @@ impl Store for SqliteStore {
     }
 }
 
-/// Creates a store at `path` whose records, `state`, have the given `format`.
+/// Creates a store at `path` whose records, `state`, have the given `format`. Keeps an existing file.
 pub(super) fn write_copy(
     path: &Path,
     format: u32,
     state: &RestoredState,
 ) -> Result<(), StoreError> {
-    if path.symlink_metadata().is_ok() {
-        return Err(StoreError::io("create", path, "the file exists"));
-    }
     file::create(path, &schema::DURABLE, |connection| {
         let transaction = connection.unchecked_transaction()?;
         transaction.execute("INSERT INTO store (one, fleet) VALUES (1, '')", ())?;
