@@ -68,16 +68,16 @@ pub fn invalid_inventory(errors: &[String]) -> Option<Alert> {
     Some(Alert::new(Fleet, AlertKind::Inventory, message, hint))
 }
 
-/// Reports the long-lived API tokens that expire within [`TOKEN_NOTICE`], with the earliest date.
+/// Reports the long-lived API tokens from [`TOKEN_NOTICE`] before their expiry until as long after it.
 fn expiring_tokens(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
     let expiring = snapshot.tokens.values().filter(|it| {
-        now < it.expires
-            && it.expires.duration_since(now) <= TOKEN_NOTICE
+        it.expires.duration_since(now).abs() <= TOKEN_NOTICE
             && TOKEN_NOTICE * 2 <= it.expires.duration_since(it.created)
     });
-    let date = expiring.clone().map(|it| it.expires).min()?.strftime("%F");
+    let date = expiring.clone().map(|it| it.expires).min()?;
+    let verb = if now < date { "expire" } else { "expired" };
     let names = list(expiring.map(|it| &it.name), 3);
-    let message = format!("API tokens expire from {date}: {names}");
+    let message = format!("API tokens {verb} from {}: {names}", date.strftime("%F"));
     let hint = "replace each with `pooldeck token create`, then revoke the old one";
     Some(Alert::new(Fleet, AlertKind::TokenExpiry, message, hint))
 }
