@@ -260,8 +260,10 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     session::upgrade_store(ctx)?;
     let opened = session::open_or_create(ctx)?;
     wrong_fleet::refuse_captain(ctx, &opened)?;
-    let key_file = opened.store.local_file(RECOVERY_KEY_FILE);
-    let recovery_key = key_file.as_deref().map(RecoveryKey::read_or_create);
+    let recovery_key = opened.store.local_file(RECOVERY_KEY_FILE);
+    if let Some(file) = &recovery_key {
+        RecoveryKey::create_if_missing(file)?;
+    }
     let view = PublishOptions {
         file: args.view.clone(),
         group: args.view_group.clone(),
@@ -277,7 +279,7 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     let options = ControllerOptions {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
         probe_interval: Duration::from_secs(args.probe_interval),
-        recovery_key: recovery_key.transpose()?,
+        recovery_key,
         log: Arc::new(|line| drop(writeln!(io::stderr(), "{line}"))),
         ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
     };

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     client::VERSION_HEADER,
-    model::{Diagnostic, ErrorKind, token::TokenRole},
+    model::{Diagnostic, ErrorKind, json_bytes, token::TokenRole},
 };
 
 /// Default size limit of a request body. Public requests only name a few servers or settings.
@@ -281,7 +281,7 @@ fn encode(document: &impl Serialize) -> ApiResult<Bytes> {
 /// Parses a JSON request body. An empty body counts as `{}`, and the content type is ignored, so
 /// that a plain `curl -d` works.
 fn decode<B: DeserializeOwned>(body: &[u8]) -> ApiResult<B> {
-    serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(|error| {
+    json_bytes::parse(if body.is_empty() { b"{}" } else { body }).map_err(|error| {
         let invalid = Diagnostic::invalid_input("invalid request body", "see /openapi.json");
         invalid.with_cause(error).into()
     })

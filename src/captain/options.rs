@@ -13,7 +13,6 @@ use crate::{
         proxmox::{NetworkProxmox, ProxmoxConnector},
     },
     model::{MachineId, Server, ServerName},
-    services::recovery::RecoveryKey,
 };
 
 /// Where the inventory comes from. The simulated ones keep the Proxmox settings in the store.
@@ -81,8 +80,9 @@ pub struct ControllerOptions {
     /// How long a server may be unreachable before its step fails. Allow for slow firmware boots.
     pub unreachable_timeout: Duration,
     pub retention: Retention,
-    /// Encrypts the fleet's configuration in state backups. Without it, they omit that part.
-    pub recovery_key: Option<RecoveryKey>,
+    /// Path of the key that encrypts the fleet's configuration in state backups. Without it, they omit
+    /// that part.
+    pub recovery_key: Option<PathBuf>,
     pub clock: Clock,
     pub gateway: GatewayProbe,
     pub bmcs: Arc<dyn BmcConnector>,

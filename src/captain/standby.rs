@@ -21,6 +21,7 @@ use crate::{
     inventory::{self, Environment},
     model::{Epoch, Server, ServerName, plural::count},
     plan::format::list,
+    services::recovery::RecoveryKey,
     store::{
         Commit, Store, StoreError,
         failover::{CaptainHost, CaptainProcess, FailoverRecord, StandbyCheck},
@@ -64,8 +65,14 @@ pub fn announce(
             pid: std::process::id(),
             epoch,
             check,
+            key_fingerprint: key_fingerprint(options),
         }));
     }
+}
+
+fn key_fingerprint(options: &ControllerOptions) -> Option<String> {
+    let key = RecoveryKey::read(options.recovery_key.as_deref()?);
+    Some(key.ok()?.fingerprint())
 }
 
 fn own_host(options: &ControllerOptions) -> CaptainHost {
@@ -216,6 +223,19 @@ async fn check(
         check.problems.push(format!(
             "`{file}` is missing, so no notifications would be sent"
         ));
+    }
+    if let (Some(file), Some(replicated)) = (&options.recovery_key, store.replicated()) {
+        let mut active = replicated
+            .captains()?
+            .into_iter()
+            .filter(|it| it.epoch.is_some());
+        let expected = active.find_map(|it| it.key_fingerprint);
+        if expected.is_some() && expected != key_fingerprint(options) {
+            let file = file.display();
+            check.problems.push(format!(
+                "`{file}` is not a readable copy of the active captain's recovery key"
+            ));
+        }
     }
     Ok(check)
 }

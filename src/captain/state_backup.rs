@@ -36,7 +36,7 @@ impl StateUploads {
             return;
         }
         let identity = |run, pool| state.env(run, pool, &options.holder, now);
-        let key = options.recovery_key.as_ref();
+        let key = options.recovery_key.as_deref();
         for upload in self.schedule.take_due(snapshot, key, identity, now) {
             let (key, transport) = (
                 (upload.pool.clone(), upload.server.name.clone()),

@@ -79,7 +79,7 @@ pub fn recover(
             return Err(CliError::failed(
                 ErrorKind::FailedPrecondition,
                 "the recovery key decrypts no state backup; nothing was written",
-                "pass the key of the last active captain, or omit `--key` to recover without the settings",
+                "pass the key of the last active captain, or omit `--key` to lose the settings permanently",
             ));
         }
     }
@@ -297,8 +297,8 @@ fn not_restored(evidence: &Evidence, recovery: &Recovery) -> Vec<NamedDetail> {
                 .filter(|(_, vm)| vm.phase != VmPhase::Ready);
             items.extend(details(vms, |vm| {
                 format!(
-                    "VM {} was in the phase {}; delete it in Proxmox if it exists",
-                    vm.vmid, vm.phase
+                    "VM {} was in the phase {}; delete it in Proxmox only if its notes contain {} and it is not a node",
+                    vm.vmid, vm.phase, vm.marker
                 )
             }));
         }
@@ -350,7 +350,7 @@ impl RecoverOutput {
             ));
         }
         if recovery.saved.is_none() && !recovery.pools.is_empty() {
-            warnings.push("backup schedules and other settings need the lost store's recovery key; pass it with `--key FILE`".to_owned());
+            warnings.push("backup schedules and other settings need the lost store's recovery key; pass it with `--key FILE` now, because the next captain overwrites them".to_owned());
         }
         if let Some(saved) = &recovery.saved
             && evidence

@@ -28,6 +28,7 @@ pub mod gate;
 pub mod hardware_id;
 pub mod health;
 pub mod id;
+pub mod json_bytes;
 pub mod labels;
 pub mod logs;
 pub mod name;

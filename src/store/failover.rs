@@ -42,6 +42,8 @@ pub struct CaptainProcess {
     /// The standby's latest self-check. `None` for the active captain, and until the first check
     /// has finished.
     pub check: Option<StandbyCheck>,
+    /// Identifies the recovery key on the captain's host. `None` if it is unreadable.
+    pub key_fingerprint: Option<String>,
 }
 
 /// Whether a standby could do the active captain's work.

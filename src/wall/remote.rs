@@ -16,7 +16,7 @@ use super::{
     feed::FeedMessage, model::WallMsg, redact::Redactor, runtime::ExitOnDrop, view::MAX_VIEW_BYTES,
 };
 use crate::{
-    model::{Diagnostic, ErrorKind},
+    model::{Diagnostic, ErrorKind, json_bytes},
     tui::runtime::UiEvent,
 };
 
@@ -98,7 +98,7 @@ fn read_session(via: &Via, mut on_message: impl FnMut(FeedMessage) -> bool) -> D
     let (lines, stderr) = (stdout_lines(&mut child), last_stderr_line(&mut child));
     let reason = loop {
         match lines.recv_timeout(READ_TIMEOUT) {
-            Ok(line) => match serde_json::from_slice::<FeedMessage>(&line) {
+            Ok(line) => match json_bytes::parse::<FeedMessage>(&line) {
                 Ok(feed) => {
                     if !on_message(feed) {
                         break String::new();

@@ -219,7 +219,10 @@ class Failover(Scenario):
         for text in (report, self.journal(standby)):
             self.assertIn("SSH fails for s01", text)
             self.assertIn("differs from the active captain's in 1 server: s03", text)
+            self.assertIn("copy of the active captain's recovery key", text)
         self.await_alert(f"standby on {standby}: SSH fails")
+        recovery_key = self.json(active, "store", "status")["recovery_key"]
+        self.lab.ctl("exec", standby, "sh", "-c", f"cat >{recovery_key}", stdin=self.lab.sh(active, f"cat {recovery_key}"))
         self.lab.sh(standby, f"mv {key}.good {key} && rm -r /etc/pooldeck/host_vars && systemctl restart pooldeck")
         eventually("the standby is ready", lambda: (it := check()) and not it["problems"] + it["unreachable"])
         print(self.pooldeck(active, "store", "status"), flush=True)

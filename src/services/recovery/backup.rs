@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     sync::Arc,
 };
 
@@ -18,7 +19,8 @@ use super::{
 use crate::{
     external::ssh::{OutputTail, Transport, UnitName, UnitState, upload::run_upload},
     model::{
-        PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName, script::exit, script_output,
+        Diagnostic, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName, script::exit,
+        script_output,
     },
     plan::script::RunEnv,
     steps::RunsOn,
@@ -39,6 +41,8 @@ pub struct StateBackup {
     attempts: BTreeMap<PoolName, Attempt>,
     latest: Option<StateBackupStatus>,
     checked: Option<(Revision, Timestamp)>,
+    /// Why the recovery key could not be read at the last check.
+    key_error: Option<String>,
 }
 
 /// The latest backup of one pool.
@@ -48,6 +52,7 @@ struct Attempt {
     revision: Revision,
     state: PoolState,
     configuration: Option<Arc<Configuration>>,
+    key_fingerprint: Option<String>,
     /// Servers whose upload has not ended.
     pending: BTreeSet<ServerName>,
     stored: BTreeSet<ServerName>,
@@ -66,7 +71,8 @@ pub struct Upload {
 impl StateBackup {
     /// Returns why a pool's latest backup failed, if one did.
     pub fn last_error(&self) -> Option<String> {
-        self.attempts.values().find_map(|it| it.error.clone())
+        let upload_error = || self.attempts.values().find_map(|it| it.error.clone());
+        self.key_error.clone().or_else(upload_error)
     }
 
     /// Returns this controller's latest upload, with the holders of every pool's backup.
@@ -107,12 +113,12 @@ impl StateBackup {
     }
 
     /// Returns the uploads to start now. The result of each must be passed to [`Self::finish`].
-    /// `key` encrypts the fleet's configuration, and `identity` supplies the controller's script
-    /// variables.
+    /// The key in `key_file` encrypts the fleet's configuration, and `identity` supplies the
+    /// controller's script variables. While the key is unreadable, the existing backups are kept.
     pub fn take_due(
         &mut self,
         snapshot: &Snapshot,
-        key: Option<&RecoveryKey>,
+        key_file: Option<&Path>,
         identity: impl Fn(RunId, Option<PoolName>) -> RunEnv,
         now: Timestamp,
     ) -> Vec<Upload> {
@@ -125,6 +131,13 @@ impl StateBackup {
         self.checked = Some((revision, now));
         self.attempts
             .retain(|name, it| snapshot.fleet.pools.contains_key(name) || !it.pending.is_empty());
+        // If the file is replaced, a key that was kept in memory would exist nowhere else.
+        let key = key_file.map(RecoveryKey::read).transpose();
+        self.key_error = key.as_ref().err().map(Diagnostic::summary);
+        let Ok(key) = key.as_ref().map(Option::as_ref) else {
+            return Vec::new();
+        };
+        let key_fingerprint = key.map(RecoveryKey::fingerprint);
         let configuration = key.map(|_| Arc::new(Configuration::of(snapshot)));
         let mut uploads = Vec::new();
         for state in PoolState::all(snapshot) {
@@ -140,7 +153,10 @@ impl StateBackup {
                 let is_stored = servers.iter().all(|it| last.stored.contains(&it.name));
                 last.pending.is_empty()
                     && !(last.failed && is_within(last.at, RETRY_INTERVAL))
-                    && (last.state != state || last.configuration != configuration || !is_stored)
+                    && (last.state != state
+                        || last.configuration != configuration
+                        || last.key_fingerprint != key_fingerprint
+                        || !is_stored)
             });
             if !is_due {
                 continue;
@@ -160,6 +176,7 @@ impl StateBackup {
                 revision,
                 state,
                 configuration: configuration.clone(),
+                key_fingerprint: key_fingerprint.clone(),
                 pending: BTreeSet::new(),
                 stored: BTreeSet::new(),
                 failed: text.is_err(),

@@ -23,7 +23,7 @@ use crate::{
     external::ssh::{Transport, TransportError, probe},
     model::{
         Diagnostic, Facts, FleetId, MachineId, PoolName, RunId, Script, ScriptVerb, Server,
-        ServerName, script::exit, script_output,
+        ServerName, json_bytes, script::exit, script_output,
     },
     plan::script::RunEnv,
     steps::RunsOn,
@@ -241,7 +241,7 @@ async fn download_backup<T: Transport>(
 
 fn open_backup(bytes: &[u8], fleet: &FleetId, pool: &PoolName) -> Result<BackupFile, String> {
     let file: BackupFile =
-        serde_json::from_slice(bytes).map_err(|error| format!("invalid JSON: {error}"))?;
+        json_bytes::parse(bytes).map_err(|error| format!("invalid JSON: {error}"))?;
     if file.fleet != *fleet {
         return Err(format!("belongs to fleet {}", file.fleet));
     }

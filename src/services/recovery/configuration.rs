@@ -13,6 +13,7 @@ use crate::{
     model::{
         AutomationSettings, BackupSettings, FleetSettings, Pool, PoolName, Server, ServerName,
         addon::AddonCatalog,
+        json_bytes,
         patching::PatchingSettings,
         proxmox::ProxmoxSettings,
         tenancy::Tenancy,
@@ -118,7 +119,7 @@ impl SavedConfiguration {
         let decrypted = texts.filter_map(|text| {
             keys.iter().find_map(|key| {
                 let plain = key.decrypt(&evidence.fleet, text)?;
-                Some((serde_json::from_slice::<Self>(&plain).ok()?, key))
+                Some((json_bytes::parse::<Self>(&plain).ok()?, key))
             })
         });
         decrypted.max_by_key(|(it, _)| it.revision)

@@ -1,13 +1,8 @@
 //! The recovery key, which encrypts and authenticates the fleet's configuration on the servers.
 
-use std::{
-    fs,
-    io::{self, Read, Write},
-    path::Path,
-};
+use std::{fs, io, path::Path};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use ring::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     rand::{SecureRandom, SystemRandom},
@@ -15,7 +10,7 @@ use ring::{
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::{
-    model::{Diagnostic, ErrorKind, FleetId},
+    model::{Diagnostic, ErrorKind, FleetId, checksum::sha256},
     store::{
         atomic_write::{self, WriteOptions},
         location::file_mode_in,
@@ -39,11 +34,11 @@ impl RecoveryKey {
         key.map_err(|error| file_error("read", path, &error))
     }
 
-    /// Reads a key file, after creating it with a random key if it does not exist.
+    /// Creates a file with a random key, unless it exists.
     ///
     /// # Errors
-    /// As [`Self::read`], or if the file cannot be created.
-    pub fn read_or_create(path: &Path) -> Result<Self, Diagnostic> {
+    /// If the file cannot be created.
+    pub fn create_if_missing(path: &Path) -> Result<(), Diagnostic> {
         if path.symlink_metadata().is_err() {
             let key = random::<32>().and_then(|it| Self::parse(STANDARD.encode(it) + "\n"));
             // Another captain on this host may have created it in the meantime.
@@ -53,7 +48,12 @@ impl RecoveryKey {
                 return Err(file_error("create", path, &error));
             }
         }
-        Self::read(path)
+        Ok(())
+    }
+
+    /// Returns a SHA-256 hash, which identifies the key and is not secret.
+    pub fn fingerprint(&self) -> String {
+        sha256(self.text.expose_secret().trim())
     }
 
     /// Writes the key to `path`, replacing any file there.
@@ -85,12 +85,12 @@ impl RecoveryKey {
         atomic_write::write(path, self.text.expose_secret().as_bytes(), options)
     }
 
-    /// Compresses and encrypts `plain`, so that it decrypts only with this key and the same fleet ID.
+    /// Encrypts `plain`, so that it decrypts only with this key and the same fleet ID.
     /// Returns the nonce and ciphertext in base64.
     pub(super) fn encrypt(&self, fleet: &FleetId, plain: &[u8]) -> io::Result<String> {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        encoder.write_all(plain)?;
-        let (mut bytes, nonce) = (encoder.finish()?, random::<NONCE_LEN>()?);
+        // A tenant chooses part of the text and sees the result's length, so compression would reveal
+        // the rest, as in the CRIME attack.
+        let (mut bytes, nonce) = (plain.to_vec(), random::<NONCE_LEN>()?);
         let unique = Nonce::assume_unique_for_key(nonce);
         (self.cipher)
             .seal_in_place_append_tag(unique, Aad::from(&fleet.0), &mut bytes)
@@ -104,12 +104,8 @@ impl RecoveryKey {
         let mut bytes = STANDARD.decode(text).ok()?;
         let (nonce, body) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let compressed = self.cipher.open_in_place(nonce, Aad::from(&fleet.0), body);
-        let mut plain = Vec::new();
-        GzDecoder::new(&*compressed.ok()?)
-            .read_to_end(&mut plain)
-            .ok()?;
-        Some(plain)
+        let plain = self.cipher.open_in_place(nonce, Aad::from(&fleet.0), body);
+        Some(plain.ok()?.to_vec())
     }
 }
 
@@ -125,7 +121,7 @@ fn file_error(action: &str, path: &Path, cause: &io::Error) -> Diagnostic {
     Diagnostic::new(ErrorKind::Io, message)
         .with_cause(cause)
         .with_hint(
-            "check the file and its permissions; a captain creates a new key if it is missing",
+            "check the file and its permissions; if it is missing, the next captain creates a new key",
         )
 }
 
@@ -139,7 +135,10 @@ mod tests {
     fn decrypts_only_unchanged_data_of_the_same_key_and_fleet() {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        let open = |name| RecoveryKey::read_or_create(&dir.path().join(name)).unwrap();
+        let open = |name| {
+            RecoveryKey::create_if_missing(&dir.path().join(name)).unwrap();
+            RecoveryKey::read(&dir.path().join(name)).unwrap()
+        };
         let [fleet, other_fleet] = ["a", "b"].map(|it| FleetId(it.to_owned()));
         let text = open("one").encrypt(&fleet, b"settings").unwrap();
 

@@ -14,7 +14,7 @@ use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    model::{Epoch, FleetId},
+    model::{Epoch, FleetId, json_bytes},
     store::{Revision, StoreError, upgrade::FORMAT},
 };
 
@@ -163,13 +163,13 @@ pub fn encode(value: &impl Serialize) -> Result<Vec<u8>, StoreError> {
 /// Decodes a value that [`encode`] wrote, whether or not it is compressed.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
     if !bytes.starts_with(&GZIP_MAGIC) {
-        return serde_json::from_slice(bytes).map_err(damaged);
+        return json_bytes::parse(bytes).map_err(damaged);
     }
     let mut text = Vec::new();
     GzDecoder::new(bytes)
         .read_to_end(&mut text)
         .map_err(damaged)?;
-    serde_json::from_slice(&text).map_err(damaged)
+    json_bytes::parse(&text).map_err(damaged)
 }
 
 /// Returns the error for keys in etcd that are missing or cannot be decoded.

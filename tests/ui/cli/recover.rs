@@ -184,7 +184,7 @@ fn recovery_key_restores_settings_addons_and_vms() {
     let before = read(&fleet.dir.path().join("store.db"));
     let key = fleet.dir.path().join("store.recovery.key");
     let with_key = ["--key", key.to_str().unwrap()];
-    eventually("the latest settings are backed up", || {
+    let is_backed_up = || {
         let trial = tempfile::tempdir().unwrap();
         let written = recover(
             &fleet.rack,
@@ -193,7 +193,17 @@ fn recovery_key_restores_settings_addons_and_vms() {
         );
         written.result.ok()?;
         (read(&trial.path().join("new.db")).fleet.settings == before.fleet.settings).then_some(())
+    };
+    eventually("the latest settings are backed up", is_backed_up);
+    fs::remove_file(&key).unwrap();
+    eventually("the missing key is reported", || {
+        let alerts = fleet.run("alert list").stdout;
+        alerts
+            .contains("failed to read the recovery key")
+            .then_some(())
     });
+    fs::write(&key, "E".repeat(43) + "=").unwrap();
+    eventually("the backups use the new key", is_backed_up);
     fleet.kill_captain();
     let new = tempfile::tempdir().unwrap();
     let (rack, dir) = (&fleet.rack, new.path());

@@ -85,9 +85,8 @@ impl CliFleet {
             proxmox: Arc::new(rack.clone()),
             downloader: Arc::new(rack.clone()),
             retention,
-            recovery_key: Some(
-                RecoveryKey::read_or_create(&dir.path().join("store.recovery.key")).unwrap(),
-            ),
+            recovery_key: Some(dir.path().join("store.recovery.key"))
+                .inspect(|file| RecoveryKey::create_if_missing(file).unwrap()),
             ..options
         };
         let world = Arc::new(rack.clone());
