@@ -117,6 +117,8 @@ class Certificates(Scenario):
             config = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: $(kubeadm version -o short)\ncertificateValidityPeriod: 20s"
             self.lab.sh(name, f'echo "{config}" >/run/kubeadm.yaml; kubeadm certs renew all --config /run/kubeadm.yaml')
         eventually("the certificates expire", lambda: max(self.remaining()) < 0, interval=5)
+        # The captain knows a real expiry date a year ahead, but would read these files only at its next probe.
+        self.lab.pooldeck("server", "check", *CONTROL_PLANES, code=None)
         self.lab.pooldeck("pool", "set", "web", "--renew-certs", "auto")
         eventually("the captain starts a run", lambda: self.lab.json("run", "list")["runs"], interval=3)
         self.await_success()

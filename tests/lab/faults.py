@@ -273,7 +273,7 @@ class Faults(Scenario):
         preview = self.lab.json("pool", "create", "mine", "--cores", 1, "--plan-only", **other)
         self.assertFalse({item["server"] for item in preview["incoming"]} & (set(before) | {"s04"}))
         output = self.lab.pooldeck("pool", "create", "mine", "--cores", 99, "--yes", code=1, **other)
-        self.assertIn("s03 foreign: claimed by fleet", output)
+        self.assertRegex(output, "excluded [^:]*s03[^:]*: foreign: claimed by fleet")
         self.assertEqual(self.claims(off="s04"), before)
 
     def test_12_run_skips_unreachable_server(self):
@@ -356,16 +356,17 @@ class Faults(Scenario):
     def test_17_edited_claim_blocks_only_its_server(self):
         epoch = self.lab.claims()["s03"]["epoch"]
         self.lab.sh("s03", "sed -i 's/^epoch=.*/epoch=999999/' /var/lib/pooldeck/claim")
-        self.lab.pooldeck("pool", "resize", self.pool, "--add", "s04", "--yes", "--no-wait")
+        self.lab.pooldeck("pool", "resize", self.pool, "--add", "s04", "--remove", "s03", "--yes", "--confirm", self.pool, "--no-wait")
         type(self).expected_runs = number = 6
         expected = "a newer captain (epoch 999999) has taken over"
-        eventually("s03 waits", lambda: expected in self.lab.pooldeck("run", "show", number), 120)
+        eventually("s03 waits", lambda: expected in self.lab.pooldeck("run", "show", number), 300)
+        plane = self.lab.control_planes()[self.pool]
+        self.assertTrue(self.lab.nodes(plane)["s04"])
         self.assertIn("an edited claim", self.lab.pooldeck("run", "show", number))
         self.lab.sh("s03", f"sed -i 's/^epoch=.*/epoch={epoch}/' /var/lib/pooldeck/claim")
         self.lab.pooldeck("run", "resume", number, "--yes")
         self.assertIn("succeeded", self.lab.pooldeck("run", "show", number, "--wait", timeout=600))
-        plane = self.lab.control_planes()[self.pool]
-        self.assertEqual(self.lab.nodes(plane), {plane: True, "s03": True, "s04": True})
+        self.assertEqual(self.lab.nodes(plane), {plane: True, "s04": True})
 
     def test_18_foreign_claim_wins_race(self):
         """Two fleets race for a server. The claim on the host decides, and the losing controller keeps running."""

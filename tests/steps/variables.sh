@@ -3,6 +3,7 @@
 kubeadm_init() {
     cat <<J
 {"apiVersion":"kubeadm.k8s.io/v1beta4","kind":"InitConfiguration","localAPIEndpoint":{"advertiseAddress":"${address[s01]}","bindPort":6443},
+"patches":{"directory":"/etc/kubernetes/patches"},
 "nodeRegistration":{"name":"s01","criSocket":"unix:///run/containerd/containerd.sock","imagePullPolicy":"IfNotPresent","kubeletExtraArgs":[{"name":"node-ip","value":"${address[s01]}"},
 {"name":"config-dir","value":"/etc/kubernetes/kubelet.conf.d"}]}}
 ---
@@ -36,7 +37,7 @@ variables() {
         smoke-test) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_SMOKE_IMAGE=$LAB_NET.1:5000/busybox:1" ;;
         await-ready)
             printf '%s\n' "POOLDECK_NODE=$s" POOLDECK_CNI=flannel "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_NODE_IP=${address[$s]}" \
-                "POOLDECK_VERSION=$version" POOLDECK_ZONE=row-1 POOLDECK_LABELS=rack=r1,disk=ssd "POOLDECK_ENDS=${ends:-}" "POOLDECK_UNDONE=${undone:-0}" ;;
+                "POOLDECK_VERSION=$version" "POOLDECK_LABELS=topology.kubernetes.io/zone=row-1 rack=r1 disk=ssd" "POOLDECK_ENDS=${ends:-}" "POOLDECK_UNDONE=${undone:-0}" ;;
         cordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_EXCLUSIVE=${exclusive:-0}" ;;
         remove-node) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" ;;
         uncordon) printf '%s\n' "POOLDECK_NODE=$s" "POOLDECK_MACHINE_ID=$(on "$s" cat /etc/machine-id)" "POOLDECK_CORDONED=${cordoned:-$run}" ;;

@@ -35,7 +35,8 @@ class HealthScenario(Scenario):
         alert = eventually(f"{alert_id} is raised", lambda: self.alerts().get(alert_id), REPORT_SECONDS, interval=1)
         print(f"[{alert_id} after {time.monotonic() - started:.0f} s: {alert['message']}; {alert['hint']}]", end=" ", flush=True)
         self.assertNotEqual(self.state(), "ready")
-        self.assertIn(alert["message"][:30], " ".join(self.lab.pooldeck("doctor", code=None).split()))
+        # The cause after the colon can change between two connection attempts.
+        self.assertIn(alert["message"].partition(": ")[0][:30], " ".join(self.lab.pooldeck("doctor", code=None).split()))
         return alert
 
     def await_healthy(self, timeout=REPORT_SECONDS):
