@@ -33,7 +33,10 @@ class Usage(Scenario):
             self.addCleanup(load.kill)
         # Measure exactly one point of the history, after the load has settled.
         start = (int(time.time() + 4) // STEP_SECONDS + 1) * STEP_SECONDS
-        time.sleep(start - time.time())
+        # The captain exits a minute after its last client, which could otherwise be during the measurement.
+        time.sleep(start - 3 - time.time())
+        self.report()
+        time.sleep(max(0, start - time.time()))
         output, _ = run("mpstat", "-o", "JSON", STEP_SECONDS, 1, env={"LC_ALL": "C"})
         cpu = json.loads(output)["sysstat"]["hosts"][0]["statistics"][0]["cpu-load"][0]
         expected = 100 - cpu["idle"] - cpu["iowait"]

@@ -14,7 +14,7 @@ class HealthScenario(Scenario):
     def create(self, *args):
         super().create(*args)
         # The captain exits a minute after its last client, unless a pool needs it.
-        self.lab.pooldeck("pool", "set", "web", "--auto-heal", "propose")
+        self.lab.pooldeck("pool", "set", "web", "--renew-certs", "auto")
         self.await_healthy()
 
     def k(self, *args, **options) -> str:
