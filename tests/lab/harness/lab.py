@@ -286,8 +286,9 @@ class Scenario(unittest.TestCase):
             result.addSkip(self, f"after {type(self).failed_test}")
             result.stopTest(self)
             return
-        before = len(result.failures) + len(result.errors)
+        before, started = len(result.failures) + len(result.errors), time.monotonic()
         super().run(result)
+        print(f"    {time.monotonic() - started:.0f} s", file=sys.stderr, flush=True)
         if len(result.failures) + len(result.errors) == before:
             type(self).passed += 1
         else:
