@@ -1,7 +1,7 @@
 //! Parses the command line and runs the selected command.
 //!
-//! Also sets up the terminal UI or the SSH client for the dashboard, `wall`, `demo`, `captain` and
-//! `recover`.
+//! Starts the terminal UI for the dashboard, `wall` and `demo`, and creates the SSH client for
+//! `captain` and `recover`.
 
 use std::{
     env,

@@ -80,8 +80,8 @@ pub struct ControllerOptions {
     /// How long a server may be unreachable before its step fails. Allow for slow firmware boots.
     pub unreachable_timeout: Duration,
     pub retention: Retention,
-    /// Path of the key that encrypts the fleet's configuration in state backups. Without it, they omit
-    /// that part.
+    /// Path of the recovery key file, which encrypts the fleet's settings in the state backups that
+    /// are uploaded to pool members. If `None`, the backups omit the encrypted settings.
     pub recovery_key: Option<PathBuf>,
     pub clock: Clock,
     pub gateway: GatewayProbe,

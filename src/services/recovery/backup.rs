@@ -41,7 +41,7 @@ pub struct StateBackup {
     attempts: BTreeMap<PoolName, Attempt>,
     latest: Option<StateBackupStatus>,
     checked: Option<(Revision, Timestamp)>,
-    /// Why the recovery key could not be read at the last check.
+    /// Error from the latest attempt to read the recovery key file, or `None` if it succeeded.
     key_error: Option<String>,
 }
 
@@ -113,8 +113,10 @@ impl StateBackup {
     }
 
     /// Returns the uploads to start now. The result of each must be passed to [`Self::finish`].
-    /// The key in `key_file` encrypts the fleet's configuration, and `identity` supplies the
-    /// controller's script variables. While the key is unreadable, the existing backups are kept.
+    ///
+    /// `key_file` is the path of the recovery key, which encrypts the fleet's settings in each backup.
+    /// If it is unreadable, this returns no uploads and [`Self::last_error`] reports the cause.
+    /// `identity` builds the upload script's environment variables, such as the fleet ID and epoch.
     pub fn take_due(
         &mut self,
         snapshot: &Snapshot,

@@ -111,11 +111,12 @@ fn double_crashes(baseline: &Baseline, count: usize, seed: u64) -> Vec<Trial<'_>
     (0..count).map(trial).collect()
 }
 
-/// Injects crashes into each scenario, and asserts that it ends in the same state as without them.
+/// Runs each scenario with injected crashes, and asserts that its final state matches that of a
+/// run without crashes.
 ///
-/// By default, a scenario gets one trial with a single crash and, unless `pairs` is 0, one with two.
-/// With `POOLDECK_CRASH=all`, it gets up to `points` trials for each kind of [`CrashPoint`], and
-/// `pairs` trials with two crashes.
+/// By default, each scenario runs once with one crash and, if `pairs` is not 0, once with two crashes.
+/// With `POOLDECK_CRASH=all`, it runs up to `points` times for each kind of [`CrashPoint`], and
+/// `pairs` times with two crashes.
 #[expect(clippy::print_stdout, reason = "the counts are test output")]
 fn check_crashes(scenarios: &[Scenario], points: usize, pairs: usize) {
     let baselines = record_baselines(scenarios);
