@@ -38,6 +38,7 @@ use crate::{
         RECOVERY_KEY_FILE, Store,
         actor::actor,
         location::{DefaultLocations, StoreLocation},
+        snapshot::Snapshot,
     },
     tui,
     wall::{
@@ -261,7 +262,14 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     let opened = session::open_or_create(ctx)?;
     wrong_fleet::refuse_captain(ctx, &opened)?;
     let recovery_key = opened.store.local_file(RECOVERY_KEY_FILE);
-    if let Some(file) = &recovery_key {
+    // Once a pool exists, a new key would silently invalidate the operator's copy. An alert reports
+    // the missing file instead.
+    if let Some(file) = &recovery_key
+        && Snapshot::read_durable(&*opened.store)?
+            .fleet
+            .pools
+            .is_empty()
+    {
         RecoveryKey::create_if_missing(file)?;
     }
     let view = PublishOptions {

@@ -105,8 +105,10 @@ pub fn recover(
             ),
         )?;
         // The next captain must use the key of which the operator has a copy.
-        if let (Some(key), Some(file)) = (key, &key_file) {
-            key.save(file)?;
+        match (key, &key_file) {
+            (Some(key), Some(file)) => key.save(file)?,
+            (None, Some(file)) => RecoveryKey::create_if_missing(file)?,
+            (_, None) => (),
         }
         match write(
             store,

@@ -221,6 +221,7 @@ class Failover(Scenario):
             self.assertIn("differs from the active captain's in 1 server: s03", text)
             self.assertIn("copy of the active captain's recovery key", text)
         self.await_alert(f"standby on {standby}: SSH fails")
+        self.assertIsNone(self.json(standby, "store", "status")["recovery_key"], "the standby created a key of its own")
         recovery_key = self.json(active, "store", "status")["recovery_key"]
         self.lab.ctl("exec", standby, "sh", "-c", f"cat >{recovery_key}", stdin=self.lab.sh(active, f"cat {recovery_key}"))
         self.lab.sh(standby, f"mv {key}.good {key} && rm -r /etc/pooldeck/host_vars && systemctl restart pooldeck")

@@ -120,9 +120,7 @@ fn file_error(action: &str, path: &Path, cause: &io::Error) -> Diagnostic {
     let message = format!("failed to {action} the recovery key `{}`", path.display());
     Diagnostic::new(ErrorKind::Io, message)
         .with_cause(cause)
-        .with_hint(
-            "check the file and its permissions; if it is missing, the next captain creates a new key",
-        )
+        .with_hint("check the file and its permissions, or restore it from your copy")
 }
 
 #[cfg(test)]

@@ -226,6 +226,10 @@ fn recovery_key_restores_settings_addons_and_vms() {
     ));
     assert!(wrong.contains("decrypts no state backup"), "{wrong}");
 
+    let keyless = tempfile::tempdir().unwrap();
+    assert!(recover(rack, keyless.path(), &["--yes"]).result.is_ok());
+    assert!(keyless.path().join("new.recovery.key").exists());
+
     let written = recover(rack, dir, &[with_key[0], with_key[1], "--yes"]);
     assert!(written.result.is_ok(), "{}", written.stderr);
     assert!(written.stderr.contains("API tokens"), "{}", written.stderr);
