@@ -51,7 +51,7 @@ class Endurance(Scenario):
             elif state == "quarantined":
                 self.lab.pooldeck("server", "return", server)
         is_ready = self.lab.json("pool", "show", "web")["state"] == "ready"
-        return is_ready and sorted(self.states().values()) == ["ready"] * 4 + ["spare"]
+        return is_ready and sorted(self.states().values()) == ["ok"] * 4 + ["spare"]
 
     def inject(self, choose: random.Random):
         server, (fault, remedy) = choose.choice(sorted(self.lab.members("web"))), choose.choice(FAULTS)
