@@ -489,6 +489,9 @@ pub async fn unblock_runs(simulation: &Simulation, mut prng: Prng) {
         for id in waiting {
             let times = resumed.entry(id).or_default();
             *times += 1;
+            if *times > 1 {
+                skip_timed_out_gate(simulation, id).await;
+            }
             let command = if refused > 4 || *times > MAX_INTERVENTIONS {
                 simulation.site.with_pool_name(CommandKind::Cancel(id))
             } else {
@@ -514,6 +517,28 @@ pub async fn unblock_runs(simulation: &Simulation, mut prng: Prng) {
                     .await;
             }
         }
+    }
+}
+
+/// Skips the gate at which a run has paused, if any. A gate stays closed forever if a workload's pods
+/// are on a lost worker or no longer fit.
+async fn skip_timed_out_gate(simulation: &Simulation, id: RunId) {
+    let answer = simulation.site.store.with(|it| {
+        let run = it.runs.get(&id).filter(|run| run.has_timed_out())?;
+        let gate = run.held_steps().find(|it| it.step.is_gate())?;
+        simulation.trace(|| format!("skipping a gate that is {}", gate.reason));
+        let (server, reply) = (gate.step.target.clone(), gate.force());
+        let typed = run.force_confirmation(&server, it.is_protected(run));
+        let answer = AnswerRequest {
+            run: id,
+            server,
+            reply,
+        };
+        Some(CommandKind::Decide(answer).typed(Some(typed)))
+    });
+    if let Some(answer) = answer {
+        simulation.record_request("skip gate");
+        simulation.submit(answer).await;
     }
 }
 
