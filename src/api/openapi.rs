@@ -104,7 +104,7 @@ fn operation(
     }
     if let Some(body) = doc.body {
         operation["requestBody"] = json!({
-            "required": true,
+            "required": doc.requires_body,
             "content": {"application/json": {"schema": body(requests)}},
         });
     }

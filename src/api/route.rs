@@ -52,6 +52,8 @@ pub struct RouteDoc {
     pub id: &'static str,
     pub summary: &'static str,
     pub body: Option<SchemaFn>,
+    /// Whether the body has a required field. Otherwise, a missing body is read as `{}`.
+    pub requires_body: bool,
     pub response: SchemaFn,
     /// The endpoint also serves a run's events as `text/event-stream`.
     pub streams_events: bool,
@@ -74,6 +76,7 @@ impl Route {
                 id,
                 summary,
                 body: None,
+                requires_body: false,
                 response: SchemaGenerator::subschema_for::<R>,
                 streams_events: false,
             }),
@@ -92,6 +95,7 @@ impl Route {
                 id,
                 summary,
                 body: Some(SchemaGenerator::subschema_for::<B>),
+                requires_body: decode::<B>(b"").is_err(),
                 response: SchemaGenerator::subschema_for::<R>,
                 streams_events: false,
             }),
