@@ -136,6 +136,7 @@ fn recover_previews_confirms_and_writes_once() {
     let document: Value = serde_json::from_str(&written.stdout).unwrap();
     assert_matches_schema(&document, "RecoverOutput");
     assert_eq!(document["written"], true);
+    assert!(dir.join("new.recovery.key").exists());
     assert_eq!(document["excluded"][0]["name"], "s05");
     let members = document["pools"][0]["members"].as_array().unwrap().len() as u64;
     assert_eq!(Some(members - 1), before["workers"]["total"].as_u64());
@@ -225,10 +226,6 @@ fn recovery_key_restores_settings_addons_and_vms() {
         &["--yes", "--key", other.to_str().unwrap()],
     ));
     assert!(wrong.contains("decrypts no state backup"), "{wrong}");
-
-    let keyless = tempfile::tempdir().unwrap();
-    assert!(recover(rack, keyless.path(), &["--yes"]).result.is_ok());
-    assert!(keyless.path().join("new.recovery.key").exists());
 
     let written = recover(rack, dir, &[with_key[0], with_key[1], "--yes"]);
     assert!(written.result.is_ok(), "{}", written.stderr);
