@@ -8,6 +8,7 @@ import contextlib
 import gzip
 import json
 import pathlib
+import re
 import shlex
 import sqlite3
 import unittest
@@ -34,8 +35,9 @@ class Packages(Scenario):
     def upload(self, package: pathlib.Path):
         run(LAB_SOURCE / "lab", "inside", "scp", "-F", self.lab.dir / "ssh_config", package, "s01:/root", env=self.lab.env)
 
-    def install(self):
-        self.host(f"dpkg -i /root/{self.deb.name}")
+    def install(self, warning: str | None = None):
+        output = self.host(f"dpkg -i /root/{self.deb.name} 2>&1")
+        self.assertEqual(re.findall(r"^warning: pooldeck.service ([^,\n]*)", output, re.M), [warning] if warning else [])
 
     def place_store(self, name: str, version: int):
         """Copies the oldest recorded store to the service's directory, with `version` as its format."""
@@ -119,7 +121,7 @@ class Packages(Scenario):
         self.host("cp -p /etc/default/pooldeck /root/settings && echo POOLDECK_STORE=sqlite:/var/lib/pooldeck/other.db >>/etc/default/pooldeck")
         self.place_store("other.db", 99)
         before = self.unit("MainPID")
-        self.assertIn("was not restarted", self.host(f"dpkg -i /root/{self.deb.name} 2>&1"))
+        self.install("was not restarted")
         self.assertEqual(self.unit("MainPID"), before)
         self.assertIn("written by a newer pooldeck", self.host("journalctl -u pooldeck-check-store"))
 
@@ -127,6 +129,9 @@ class Packages(Scenario):
         self.install()
         eventually("the captain upgrades the store", lambda: "upgraded the store" in self.host("journalctl -u pooldeck"))
         self.host("ls /var/lib/pooldeck/other.format-12-*.db")
+
+        self.host("echo POOLDECK_VIEW_GROUP=no-such-group >>/etc/default/pooldeck")
+        self.install("exited after its restart")
         self.host("mv /root/settings /etc/default/pooldeck && systemctl restart pooldeck")
         self.assert_captain_works()
 
