@@ -25,6 +25,8 @@ NET = os.environ.get("LAB_NET", "10.77.0")
 INGRESS = f"{NET}.210"
 PLANE, WORKERS, LATER, SPARES = "s41", ["s42", "s43"], "s44", ["s45", "s46", "s47"]
 ADDONS = ["metallb", "traefik", "metrics-server", "prometheus", "network-policy"]
+# The add-ons whose images cannot be built here, with their required settings.
+UNVERIFIED = {"haproxy-ingress": [], "nfs": ["--set=server=nas.test", "--set=path=/data"], "calico": []}
 DENY_ALL = {
     "apiVersion": "networking.k8s.io/v1",
     "kind": "NetworkPolicy",
@@ -52,7 +54,7 @@ class Addons(BackupScenario):
         directory = os.environ.get("POOLDECK_LAB_MANIFESTS")
         files = [it.read_bytes() for it in pathlib.Path(directory).rglob("*.yaml")] if directory else []
         known = {hashlib.sha256(it).hexdigest(): it for it in files}
-        for source in lab.json("addon", "sources")["sources"]:
+        for source in lab.json("addon", "sources", *ADDONS, *UNVERIFIED)["sources"]:
             if source["kind"] == "manifest":
                 path = cls.mirror / source["mirror_path"]
                 path.parent.mkdir(parents=True, exist_ok=True)
@@ -236,7 +238,7 @@ class Addons(BackupScenario):
 
     def test_11_api_server_accepts_the_unverified_addons(self):
         """Their images cannot be built here. Copies without node requirements are applied, fail to start and are removed."""
-        for name, settings in [("haproxy-ingress", []), ("nfs", ["--set=server=nas.test", "--set=path=/data"]), ("calico", [])]:
+        for name, settings in UNVERIFIED.items():
             definition = yaml.safe_load(self.lab.pooldeck("addon", "show", name, "--definition"))
             definition |= {"name": f"{name}-copy", "provides": [], "nodes": {}, "nfs_export": None, "timeout_seconds": 1}
             file = self.lab.work / "copy.yaml"
