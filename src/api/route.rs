@@ -52,7 +52,8 @@ pub struct RouteDoc {
     pub id: &'static str,
     pub summary: &'static str,
     pub body: Option<SchemaFn>,
-    /// Whether the body has a required field. Otherwise, a missing body is read as `{}`.
+    /// Whether clients must send a request body, as in OpenAPI's `requestBody.required`.
+    /// False if every field is optional, because the server treats an empty body as `{}`.
     pub requires_body: bool,
     pub response: SchemaFn,
     /// The endpoint also serves a run's events as `text/event-stream`.
