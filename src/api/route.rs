@@ -52,7 +52,7 @@ pub struct RouteDoc {
     pub id: &'static str,
     pub summary: &'static str,
     pub body: Option<SchemaFn>,
-    /// Whether clients must send a request body, as in OpenAPI's `requestBody.required`.
+    /// Whether clients must send a request body. The API document publishes it as `requestBody.required`.
     /// False if every field is optional, because the server treats an empty body as `{}`.
     pub requires_body: bool,
     pub response: SchemaFn,
