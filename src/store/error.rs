@@ -62,7 +62,7 @@ impl From<StoreError> for Diagnostic {
             StoreError::InvalidLocation(diagnostic) | StoreError::Api(diagnostic) => diagnostic,
             StoreError::Busy => Self::new(ErrorKind::Store, "the store is locked by another process").with_hint("retry; if pooldeck was suspended with Ctrl-Z, resume it with `fg`"),
             StoreError::Corrupt(cause) => Self::new(ErrorKind::Store, "the store is corrupt").with_cause(cause).with_hint(RECOVER_HINT),
-            StoreError::ReadOnly => Self::new(ErrorKind::PermissionDenied, "failed to write to the store: permission denied").with_hint("use `--read-only`, or join the group that owns the store's files"),
+            StoreError::ReadOnly => Self::new(ErrorKind::PermissionDenied, "failed to write to the store: permission denied").with_hint("use `--read-only`, or join the group that owns the store's files and check that it can write to them"),
             StoreError::Unavailable(cause) => Self::new(ErrorKind::Unavailable, "the store is unavailable").with_cause(cause).with_hint("check the health of the store's servers and the network"),
             StoreError::Backend(cause) => Self::new(ErrorKind::Store, "store operation failed").with_cause(cause).with_hint("check the disk and the permissions of the store's files"),
         }

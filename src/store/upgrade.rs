@@ -3,12 +3,15 @@
 //! Any change to a stored record needs a new format version and a migration. See "Change the store's
 //! format" in `docs/contributing.md`.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use serde_json::{Map, Value};
 
 use super::{
-    LEASE_TTL, RestoredState, Store, StoreError,
+    LEASE_TTL, RestoredState, Store, StoreError, disk,
     error::RECOVER_HINT,
     json,
     memory::MemoryStore,
@@ -80,7 +83,8 @@ impl Upgrade {
     /// Converts the records in memory, and checks that this build can decode all of them.
     ///
     /// # Errors
-    /// If the format is not supported, the store was migrated, or a record is invalid.
+    /// If the format is not supported, the store was migrated, a record is invalid, or there is
+    /// no space for a conversion.
     pub fn prepare(store: &dyn Store) -> Result<Self, StoreError> {
         migrate::require_not_migrated(store)?;
         let from = store.format()?;
@@ -101,6 +105,9 @@ impl Upgrade {
         let trial = MemoryStore::new()?;
         trial.restore(0, &new)?;
         Snapshot::read(&trial)?;
+        if !pending.is_empty() {
+            disk::require_free_space(Path::new(&store.location()), store.free_bytes())?;
+        }
         Ok(Self { from, old, new })
     }
 

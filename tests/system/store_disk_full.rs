@@ -77,6 +77,16 @@ fn run_on_small_disk(dir: &Path) {
         refused => assert_full(refused, dir),
     }
 
+    // Wherever the space runs out, no incomplete store is left under its final name.
+    for free in (0..200_000).step_by(4096) {
+        let new_dir = tempfile::tempdir_in(dir).unwrap();
+        let new_file = new_dir.path().join("pooldeck.db");
+        fill_disk(dir, free);
+        drop(SqliteStore::open(&new_file));
+        fill_disk(dir, 1_000_000);
+        SqliteStore::open(&new_file).unwrap();
+    }
+
     fs::remove_file(ballast).unwrap();
     put(&store, "run/2", "after".to_owned()).unwrap();
     store.write_cache(&large).unwrap();

@@ -105,6 +105,13 @@ impl Database {
                 {
                     thread::sleep(Duration::from_millis(2));
                 }
+                // A corrupt cache needs no recovery.
+                Err(error)
+                    if error.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt)
+                        && self.schema.is_durable() =>
+                {
+                    return Err(StoreError::Corrupt(error.to_string()));
+                }
                 result => return Ok(result?),
             }
         }
@@ -299,10 +306,12 @@ pub(super) fn create(
         // Closed before SQLite opens it: closing any descriptor of a file drops all of a process's locks on it.
         .into_temp_path();
     let mut connection = connect_writer(&temp, SyncMode::Full)?;
-    // Checkpoint on close, so that the single file that is renamed has all the data.
+    // Remove `-wal` and `-shm` on close, because only the database is renamed.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)?;
     schema.initialize(&mut connection)?;
     fill(&connection)?;
+    // Closing also checkpoints, but ignores errors such as a full disk.
+    connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", (), |_| Ok(()))?;
     connection.close().map_err(|(_, error)| error)?;
     let mode = file_mode_in(dir).map_err(failed)?;
     let file = fs::OpenOptions::new()

@@ -23,7 +23,7 @@ use self::file::{Database, SyncMode};
 pub(super) use self::standalone::CacheFile;
 use super::{
     Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned, disk, host, host::Clock,
-    lease::LeaseRecord, upgrade::FORMAT,
+    lease::LeaseRecord, migrate, upgrade::FORMAT,
 };
 use crate::model::{Epoch, FleetId};
 
@@ -234,12 +234,30 @@ impl Store for SqliteStore {
     }
 }
 
-/// Creates a store at `path` whose records, `state`, have the given `format`. Keeps an existing file.
+/// Creates a store at `path` whose records, `state`, have the given `format`.
+///
+/// # Errors
+/// If the disk is almost full, or a file with other contents exists at `path`.
 pub(super) fn write_copy(
     path: &Path,
     format: u32,
     state: &RestoredState,
 ) -> Result<(), StoreError> {
+    if path.exists() {
+        let existing = SqliteStore::open_read_only(path).and_then(|it| migrate::records(&it));
+        if existing.is_ok_and(|records| records == state.records) {
+            return Ok(());
+        }
+        return Err(StoreError::location(
+            format!(
+                "`{}` exists, but is not a valid backup of this store",
+                path.display()
+            ),
+            "move it aside and retry",
+        ));
+    }
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    disk::require_free_space(dir, disk::free_bytes(dir))?;
     file::create(path, &schema::DURABLE, |connection| {
         let transaction = connection.unchecked_transaction()?;
         transaction.execute("INSERT INTO store (one, fleet) VALUES (1, '')", ())?;

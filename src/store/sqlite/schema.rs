@@ -44,6 +44,11 @@ pub(super) const CACHE: Schema = Schema {
 };
 
 impl Schema {
+    /// Returns whether this is [`DURABLE`].
+    pub const fn is_durable(&self) -> bool {
+        self.application_id == DURABLE.application_id
+    }
+
     /// Compares the application ID in a raw file header (<https://sqlite.org/fileformat.html>).
     pub fn matches_header(&self, header: &[u8]) -> bool {
         header.get(68..72) == Some(&self.application_id.to_be_bytes())

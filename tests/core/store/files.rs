@@ -441,10 +441,12 @@ fn rejects_corrupt_store() {
     let page = &mut bytes[(root - 1) * 4096..root * 4096];
     page.fill(0);
     (page[0], page[5]) = (10, 16);
-    fs::write(&file, bytes).unwrap();
-    for opened in [SqliteStore::open_read_only(&file), SqliteStore::open(&file)] {
-        let error = opened.err().unwrap().to_string();
-        assert!(error.contains("recover --from-servers"), "{error}");
+    for damaged in [&bytes[..], &bytes[..3 * 4096]] {
+        fs::write(&file, damaged).unwrap();
+        for opened in [SqliteStore::open_read_only(&file), SqliteStore::open(&file)] {
+            let error = opened.err().unwrap().to_string();
+            assert!(error.contains("recover --from-servers"), "{error}");
+        }
     }
 }
 

@@ -120,6 +120,12 @@ fn upgrade_needs_confirmation_and_a_free_lease_and_keeps_a_backup() {
     store.assert_refuses("store upgrade --yes", "an older captain holds the lease");
     assert_eq!(old.format().unwrap(), OLDEST_FORMAT);
     old.resign(epoch).unwrap();
+    let (fleet, revision) = (old.fleet(), old.revision().unwrap());
+    let name = format!("format-{OLDEST_FORMAT}-{fleet}-{epoch}-{revision}.db");
+    let truncated = old.local_file(&name).unwrap();
+    fs::write(&truncated, "").unwrap();
+    store.assert_refuses("store upgrade --yes", "is not a valid backup");
+    fs::remove_file(truncated).unwrap();
 
     let upgraded = store.json("store upgrade --yes");
     assert_matches_schema(&upgraded, "StoreUpgradeJson");
