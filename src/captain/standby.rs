@@ -71,7 +71,7 @@ pub fn announce(
 }
 
 fn key_fingerprint(options: &ControllerOptions) -> Option<String> {
-    let key = RecoveryKey::read(options.recovery_key.as_deref()?);
+    let key = RecoveryKey::read_pinned(options.recovery_key.as_deref()?);
     Some(key.ok()?.fingerprint())
 }
 

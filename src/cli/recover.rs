@@ -71,6 +71,7 @@ pub fn recover(
         }
     };
     let mut recovery = rebuild(&evidence);
+    recovery.add_stop(before.stop.as_ref());
     let (saved, key) = saved.unzip();
     match saved {
         Some(saved) => recovery.configure(saved),

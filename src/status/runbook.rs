@@ -173,7 +173,9 @@ pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
             &format!("repair it, then run `pooldeck server return {name}`")
         }
         ServerState::InUse(_) => "stop and remove its workloads manually; pooldeck never does",
-        ServerState::Foreign(_) => "ask its owner to release it; pooldeck never cleans it",
+        ServerState::Foreign(_) => {
+            "ask its owner to release it, or run `pooldeck recover` if its fleet is yours and the store was lost"
+        }
         ServerState::NeedsCleanup(_) => &format!("run `pooldeck server clean {name}`"),
         ServerState::Ineligible(_) => {
             &format!("fix the errors, then run `pooldeck server check {name}`")

@@ -125,9 +125,8 @@ impl InstalledAddon {
 /// Prepares records that were read from a cluster or a backup for use in the store.
 ///
 /// Node requirements install packages and open ports on every server that joins, so they are taken
-/// from the built-in definitions. A custom add-on is marked incomplete until it is enabled again.
-pub fn from_untrusted(addons: &Addons) -> Addons {
-    let catalog = AddonCatalog::default();
+/// from `catalog`. An add-on that is not in it is marked incomplete until it is enabled again.
+pub fn from_untrusted(addons: &Addons, catalog: &AddonCatalog) -> Addons {
     let sanitize = |name: &AddonName, addon: &InstalledAddon| match catalog.get(name) {
         Some(definition) => InstalledAddon {
             nodes: definition.nodes.clone(),

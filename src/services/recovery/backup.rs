@@ -19,8 +19,7 @@ use super::{
 use crate::{
     external::ssh::{OutputTail, Transport, UnitName, UnitState, upload::run_upload},
     model::{
-        Diagnostic, PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName, script::exit,
-        script_output,
+        PoolName, Role, RunId, Script, ScriptVerb, Server, ServerName, script::exit, script_output,
     },
     plan::script::RunEnv,
     steps::RunsOn,
@@ -115,7 +114,7 @@ impl StateBackup {
     /// Returns the uploads to start now. The result of each must be passed to [`Self::finish`].
     ///
     /// `key_file` is the path of the recovery key, which encrypts the fleet's settings in each backup.
-    /// If it is unreadable, this returns no uploads and [`Self::last_error`] reports the cause.
+    /// If it is unreadable or was replaced, this returns no uploads and [`Self::last_error`] reports the cause.
     /// `identity` builds the upload script's environment variables, such as the fleet ID and epoch.
     pub fn take_due(
         &mut self,
@@ -134,8 +133,11 @@ impl StateBackup {
         self.attempts
             .retain(|name, it| snapshot.fleet.pools.contains_key(name) || !it.pending.is_empty());
         // If the file is replaced, a key that was kept in memory would exist nowhere else.
-        let key = key_file.map(RecoveryKey::read).transpose();
-        self.key_error = key.as_ref().err().map(Diagnostic::summary);
+        let key = key_file.map(RecoveryKey::read_pinned).transpose();
+        self.key_error = key.as_ref().err().map(|error| {
+            let hint = error.hint.as_deref().unwrap_or_default();
+            format!("{}; {hint}", error.summary())
+        });
         let Ok(key) = key.as_ref().map(Option::as_ref) else {
             return Vec::new();
         };
@@ -198,6 +200,11 @@ impl StateBackup {
                 }
             }
             self.attempts.insert(attempt.state.name.clone(), attempt);
+        }
+        if let Some((key, file)) = key.zip(key_file).filter(|_| !uploads.is_empty())
+            && let Err(error) = key.pin(file)
+        {
+            tracing::warn!(%error, "failed to record the recovery key's fingerprint");
         }
         uploads
     }

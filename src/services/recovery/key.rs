@@ -1,6 +1,9 @@
 //! The recovery key, which encrypts and authenticates the fleet's configuration on the servers.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ring::{
@@ -32,6 +35,33 @@ impl RecoveryKey {
     pub fn read(path: &Path) -> Result<Self, Diagnostic> {
         let key = fs::read_to_string(path).and_then(Self::parse);
         key.map_err(|error| file_error("read", path, &error))
+    }
+
+    /// Like [`Self::read`], but fails if [`Self::pin`] has recorded another key for this path.
+    pub fn read_pinned(path: &Path) -> Result<Self, Diagnostic> {
+        let (key, pin) = (Self::read(path)?, pin_path(path));
+        let cause = match fs::read_to_string(&pin) {
+            Ok(pinned) if pinned.trim() == key.fingerprint() => return Ok(key),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(key),
+            Ok(_) => "it differs from the key that encrypted the state backups".to_owned(),
+            Err(error) => format!("`{}`: {error}", pin.display()),
+        };
+        let hint = format!(
+            "restore the right key, or remove `{}` and keep a copy of this one",
+            pin.display()
+        );
+        Err(file_error("use", path, &io::Error::other(cause)).with_hint(hint))
+    }
+
+    /// Records the fingerprint next to the key's file, unless one is recorded already.
+    ///
+    /// Otherwise, a wrong file would silently replace the backups that the operator's copy decrypts.
+    pub(super) fn pin(&self, path: &Path) -> io::Result<()> {
+        let pin = pin_path(path);
+        if pin.exists() {
+            return Ok(());
+        }
+        write_file(&pin, &(self.fingerprint() + "\n"), true)
     }
 
     /// Creates a file with a random key, unless it exists.
@@ -75,14 +105,11 @@ impl RecoveryKey {
     }
 
     fn write(&self, path: &Path, overwrite: bool) -> io::Result<()> {
-        let options = WriteOptions {
-            // Everyone who can write to the store can also start a captain, which needs the key.
-            mode: file_mode_in(path.parent().unwrap_or(Path::new("/")))?,
-            group: None,
-            overwrite,
-            sync: true,
-        };
-        atomic_write::write(path, self.text.expose_secret().as_bytes(), options)
+        write_file(path, self.text.expose_secret(), overwrite)?;
+        match fs::remove_file(pin_path(path)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Encrypts `plain`, so that it decrypts only with this key and the same fleet ID.
@@ -107,6 +134,21 @@ impl RecoveryKey {
         let plain = self.cipher.open_in_place(nonce, Aad::from(&fleet.0), body);
         Some(plain.ok()?.to_vec())
     }
+}
+
+fn pin_path(key: &Path) -> PathBuf {
+    key.with_added_extension("fingerprint")
+}
+
+fn write_file(path: &Path, text: &str, overwrite: bool) -> io::Result<()> {
+    let options = WriteOptions {
+        // Everyone who can write to the store can also start a captain, which needs the key.
+        mode: file_mode_in(path.parent().unwrap_or(Path::new("/")))?,
+        group: None,
+        overwrite,
+        sync: true,
+    };
+    atomic_write::write(path, text.as_bytes(), options)
 }
 
 fn random<const N: usize>() -> io::Result<[u8; N]> {

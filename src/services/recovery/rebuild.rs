@@ -21,6 +21,7 @@ use crate::{
     model::{
         AutomationSettings, Capacity, Claim, Cni, Endpoint, Epoch, Facts, Maintenance, Member,
         PendingCleanup, Pool, PoolName, Quarantine, Role, RunId, ServerName,
+        addon::{self, AddonCatalog, Addons},
     },
     ops::Create,
     plan::control_planes::CONTROL_PLANES,
@@ -74,6 +75,8 @@ pub struct RecoveredPool {
     /// No backup has the desired size, so it was set to the current capacity.
     pub size_inferred: bool,
     pub member_sources: BTreeMap<ServerName, Vec<EvidenceSource>>,
+    /// The add-ons as the cluster or the backup reports them.
+    untrusted_addons: Addons,
 }
 
 /// Where a recovered value came from.
@@ -156,8 +159,17 @@ impl Recovery {
             if let Some(settings) = saved.configuration.pools.get(name) {
                 settings.clone().apply_to(&mut recovered.pool);
             }
+            recovered.pool.addons =
+                addon::from_untrusted(&recovered.untrusted_addons, &saved.configuration.addons);
         }
         self.saved = Some(saved);
+    }
+
+    /// Takes over an emergency stop, unless a stricter one is already set.
+    pub fn add_stop(&mut self, stop: Option<&EmergencyStop>) {
+        if self.stop.as_ref().map(|it| it.all) <= stop.map(|it| it.all) {
+            self.stop = stop.cloned();
+        }
     }
 
     pub fn pool_of(&self, server: &ServerName) -> Option<&Pool> {
@@ -197,9 +209,7 @@ impl Recovery {
                 }
             }
             // Of several, keep the one that halts the most.
-            if self.stop.as_ref().map(|it| it.all) <= state.stop.as_ref().map(|it| it.all) {
-                self.stop.clone_from(&state.stop);
-            }
+            self.add_stop(state.stop.as_ref());
         }
     }
 
@@ -352,7 +362,7 @@ impl<'a> PoolEvidence<'a> {
             // pooldeck never manages the CNI of an adopted cluster, whatever its labels say.
             cni: if adopted { Cni::None } else { settings.cni },
             flannel: settings.flannel,
-            addons: crate::model::addon::from_untrusted(&settings.addons),
+            addons: addon::from_untrusted(&settings.addons, &AddonCatalog::default()),
             // Whoever chooses the repositories gets root on every server that joins later.
             repos: control_plane.server.repos.clone(),
             env: self.backup.and_then(|backup| backup.env.clone()),
@@ -380,6 +390,7 @@ impl<'a> PoolEvidence<'a> {
             source,
             size_inferred: self.backup.is_none(),
             member_sources,
+            untrusted_addons: settings.addons.clone(),
         };
         recovery.pools.insert(self.name.clone(), recovered);
         Ok(())

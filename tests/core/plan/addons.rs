@@ -443,7 +443,7 @@ fn records_from_a_backup_cannot_add_packages() {
     for name in ["metrics-server", "custom"] {
         forged.insert(name.parse::<AddonName>().unwrap(), record.clone());
     }
-    let trusted = addon::from_untrusted(&forged);
+    let trusted = addon::from_untrusted(&forged, &fleet.fleet.addons);
     assert!(trusted.values().all(|it| it.nodes.deb_packages.is_empty()));
     assert!(trusted["metrics-server"].nodes.serving_certificates && !trusted["custom"].complete);
 }

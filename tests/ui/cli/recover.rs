@@ -176,6 +176,7 @@ fn recovery_key_restores_settings_addons_and_vms() {
         &format!("pool set web --backup-to s3://backups/web --backup-recipient {recipient}"),
         "pool set web --autoscale propose --max-cores 64",
         "addon add own.yaml",
+        "addon enable web own --yes --wait",
         "fleet set --reserve-spares 2",
     ] {
         // A new VM becomes a spare only after its first probe.
@@ -204,6 +205,12 @@ fn recovery_key_restores_settings_addons_and_vms() {
             .then_some(())
     });
     fs::write(&key, "E".repeat(43) + "=").unwrap();
+    eventually("the wrong key is reported", || {
+        let alerts = fleet.run("alert list").stdout;
+        alerts.contains("it differs from the key").then_some(())
+    });
+    assert_eq!(is_backed_up(), None);
+    fs::remove_file(key.with_added_extension("fingerprint")).unwrap();
     eventually("the backups use the new key", is_backed_up);
     fleet.kill_captain();
     let new = tempfile::tempdir().unwrap();
@@ -227,10 +234,13 @@ fn recovery_key_restores_settings_addons_and_vms() {
     ));
     assert!(wrong.contains("decrypts no state backup"), "{wrong}");
 
+    let store = format!("sqlite:{}", dir.join("new.db").display());
+    assert_eq!(run("stop", &[("--store", &store)], dir).code, 0);
     let written = recover(rack, dir, &[with_key[0], with_key[1], "--yes"]);
     assert!(written.result.is_ok(), "{}", written.stderr);
     assert!(written.stderr.contains("API tokens"), "{}", written.stderr);
     let after = read(&dir.join("new.db"));
+    assert!(after.stop.is_some());
     let mut web = after.fleet.pools["web"].clone();
     web.generation = before.fleet.pools["web"].generation;
     assert_eq!(web, before.fleet.pools["web"]);
