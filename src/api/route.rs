@@ -53,7 +53,7 @@ pub struct RouteDoc {
     pub summary: &'static str,
     pub body: Option<SchemaFn>,
     /// Whether clients must send a request body. The API document publishes it as `requestBody.required`.
-    /// False if every field is optional, because the server treats an empty body as `{}`.
+    /// The body may be omitted if all its fields are optional: the server reads an empty body as `{}`.
     pub requires_body: bool,
     pub response: SchemaFn,
     /// The endpoint also serves a run's events as `text/event-stream`.

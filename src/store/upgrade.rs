@@ -83,8 +83,8 @@ impl Upgrade {
     /// Converts the records in memory, and checks that this build can decode all of them.
     ///
     /// # Errors
-    /// If the format is not supported, the store was migrated, a record is invalid, or there is
-    /// no space for a conversion.
+    /// Fails if the format version is unsupported, `store migrate` has retired this store, a record
+    /// cannot be decoded, or a conversion is needed and the disk is almost full.
     pub fn prepare(store: &dyn Store) -> Result<Self, StoreError> {
         migrate::require_not_migrated(store)?;
         let from = store.format()?;

@@ -53,7 +53,8 @@ impl RecoveryKey {
         Err(file_error("use", path, &io::Error::other(cause)).with_hint(hint))
     }
 
-    /// Records the fingerprint next to the key's file, unless one is recorded already.
+    /// Writes this key's SHA-256 hash to a file next to the key file at `path`, so that
+    /// [`Self::read_pinned`] can detect a replaced key. Does nothing if that file exists.
     ///
     /// Otherwise, a wrong file would silently replace the backups that the operator's copy decrypts.
     pub(super) fn pin(&self, path: &Path) -> io::Result<()> {

@@ -75,7 +75,8 @@ pub struct RecoveredPool {
     /// No backup has the desired size, so it was set to the current capacity.
     pub size_inferred: bool,
     pub member_sources: BTreeMap<ServerName, Vec<EvidenceSource>>,
-    /// The add-ons as the cluster or the backup reports them.
+    /// Add-on records read from the cluster or its state backup. Root on a node can forge them, so
+    /// they must pass through [`addon::from_untrusted`] before they are stored.
     untrusted_addons: Addons,
 }
 
@@ -165,7 +166,8 @@ impl Recovery {
         self.saved = Some(saved);
     }
 
-    /// Takes over an emergency stop, unless a stricter one is already set.
+    /// Sets the emergency stop of the recovered store to `stop`. An existing stop is kept if `stop`
+    /// is `None`, or if only the existing one has `all` set.
     pub fn add_stop(&mut self, stop: Option<&EmergencyStop>) {
         if self.stop.as_ref().map(|it| it.all) <= stop.map(|it| it.all) {
             self.stop = stop.cloned();

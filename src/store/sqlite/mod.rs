@@ -234,7 +234,8 @@ impl Store for SqliteStore {
     }
 }
 
-/// Creates a store at `path` whose records, `state`, have the given `format`.
+/// Writes `state` to a new SQLite store at `path`, and sets its format version to `format`.
+/// Does nothing if a store with the same records is already there.
 ///
 /// # Errors
 /// If the disk is almost full, or a file with other contents exists at `path`.
