@@ -296,7 +296,9 @@ impl InvariantChecker {
     /// Checks the lossy evictions since the last call.
     fn check_evictions(&self, view: &CheckContext<'_>) {
         for (run, workload) in view.sim.take_data_losses() {
-            let run = view.snapshot.runs.get(&RunId(run.parse().unwrap()));
+            let id = RunId(run.parse().unwrap());
+            let run = view.snapshot.runs.get(&id);
+            let run = run.or_else(|| view.lost?.runs.get(&id));
             let confirmed = run.is_some_and(|run| {
                 let mut confirmed = run.plan().summary.pods.losing();
                 let is_destroy = matches!(run.plan().request, Request::Destroy(_));
@@ -717,6 +719,8 @@ pub struct CheckContext<'a> {
     /// Claimed servers that recovery left for the operator. They have no store record.
     pub unresolved: &'a Mutex<BTreeSet<ServerName>>,
     pub snapshot: &'a Snapshot,
+    /// The contents of the previous store, if it was lost.
+    pub lost: Option<&'a Snapshot>,
     pub violations: &'a Mutex<Vec<String>>,
 }
 

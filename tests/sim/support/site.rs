@@ -99,7 +99,9 @@ impl TestSite {
     pub fn lose_store(&mut self) {
         let inner = empty_store("0f0f0f0f0f0f0f0f", self.sim.clock);
         let off_limits = self.store.off_limits.clone();
-        self.store = Arc::new(CheckedStore::new(inner, self.sim.clone(), off_limits));
+        let mut store = CheckedStore::new(inner, self.sim.clone(), off_limits);
+        store.lost = Some(self.store.with(Clone::clone));
+        self.store = Arc::new(store);
     }
 
     /// Returns a site that manages the same servers through another store.

@@ -38,6 +38,8 @@ pub struct CheckedStore {
     pub backups_panic: AtomicBool,
     /// Claimed servers that recovery left for the operator. They have no store record.
     pub unresolved: Mutex<BTreeSet<ServerName>>,
+    /// The contents of the store that this one replaces. Its steps can still be running on servers.
+    pub lost: Option<Snapshot>,
     /// Index of the commit that crashes the controller, and whether that commit is persisted.
     pub crash_at: Mutex<Option<(u64, bool)>>,
     /// Set after the crash. Later commits from a controller fail.
@@ -67,6 +69,7 @@ impl CheckedStore {
             backups: AtomicBool::new(false),
             backups_panic: AtomicBool::new(false),
             unresolved: Mutex::default(),
+            lost: None,
             crash_at: Mutex::new(None),
             crashed: AtomicBool::new(false),
             free: Mutex::new(None),
@@ -168,6 +171,7 @@ impl CheckedStore {
             off_limits: &self.off_limits,
             unresolved: &self.unresolved,
             snapshot,
+            lost: self.lost.as_ref(),
             violations: &self.violations,
         }
     }
