@@ -34,7 +34,9 @@ cordon_time() {
 
 # Prints `NAMESPACE NAME UID STATE KIND OWNER` for each pod to evict. STATE is evict, volume (node-local
 # PersistentVolume), bare (no controller), local (emptyDir or writable hostPath), recreated (started by its controller
-# after the cordon) or `terminating,GRACE_SECONDS,DEADLINE,FINALIZER...`.
+# after the cordon, which it ignores) or `terminating,GRACE_SECONDS,DEADLINE,FINALIZER...`.
+# Other new pods are evicted: after an API server restart, kube-scheduler can see the cordon late. Only a pod that was
+# created with a nodeName has it in managedFields; a binding does not record it.
 # Kubernetes does not validate owner references, so they are URL-escaped to prevent line injection.
 pods() {
     list=$(all_pods) || { say "$list"; return 1; }
@@ -65,7 +67,10 @@ all_pods() {
 {{$name := .name}}{{with .hostPath}}{{if and (or (not .type) (eq .type "Directory" "DirectoryOrCreate")) (not (eq .path "/dev" "/etc/localtime" "/proc" "/run/containerd/containerd.sock" "/run/docker.sock" "/sys" "/var/run/docker.sock"))}}{{range $containers}}{{range .volumeMounts}}{{if and (eq .name $name) (not .readOnly)}}{{$local = true}}{{end}}{{end}}{{end}}{{end}}{{end}}{{end -}}
 {{$namespace := .metadata.namespace}}{{$pod := .metadata.name}}{{$volume := false}}{{range .spec.volumes}}{{$claim := ""}}{{if .persistentVolumeClaim}}{{$claim = .persistentVolumeClaim.claimName}}{{else if .ephemeral}}{{$claim = print $pod "-" .name}}{{end -}}
 {{if eq (print $namespace "/" $claim) ""'"${volumes:-}"'}}{{$volume = true}}{{end}}{{end -}}
-{{$recreated := and $owner (gt .metadata.creationTimestamp "'"$cordoned"'") -}}
+{{$ignoresCordon := ne (print .spec.schedulerName) "default-scheduler" -}}
+{{range .spec.tolerations}}{{if and (eq (or .key "") "" "node.kubernetes.io/unschedulable") (eq (or .effect "") "" "NoSchedule")}}{{$ignoresCordon = true}}{{end}}{{end -}}
+{{range .metadata.managedFields}}{{range .fieldsV1}}{{range $field, $_ := .}}{{if eq $field "f:nodeName"}}{{$ignoresCordon = true}}{{end}}{{end}}{{end}}{{end -}}
+{{$recreated := and $owner $ignoresCordon (gt .metadata.creationTimestamp "'"$cordoned"'") -}}
 {{$hash := ""}}{{range $key, $value := .metadata.labels}}{{if eq $key "pod-template-hash"}}{{$hash = $value}}{{end}}{{end -}}
 {{$finished := or (eq .status.phase "Succeeded") (eq .status.phase "Failed") -}}
 {{if and (ne $owner "DaemonSet") (not $mirror)}}{{.metadata.namespace}} {{.metadata.name}} {{.metadata.uid}} {{if .metadata.deletionTimestamp}}terminating,{{or .metadata.deletionGracePeriodSeconds 0}},{{.metadata.deletionTimestamp}}{{range .metadata.finalizers}},{{.}}{{end}}{{else if $finished}}evict{{else if $recreated}}recreated{{else if $volume}}volume{{else if eq $owner ""}}bare{{else if $local}}local{{else}}evict{{end}} {{if $owner}}{{urlquery $owner}} {{urlquery $ownerName}} {{$hash}}{{else}}Pod {{.metadata.name}}{{end}}

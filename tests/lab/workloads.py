@@ -97,6 +97,14 @@ class Workloads(Scenario):
         created = self.kubectl("get events --field-selector=reason=SuccessfulCreate")
         self.assertEqual(created.count("Created pod: pinned-"), 2, created)
 
+    def test_2_pod_from_a_stale_scheduler_is_evicted(self):
+        """Binds a pod to the cordoned node, as kube-scheduler does until its watch has delivered the cordon."""
+        pods = lambda: self.kubectl("get pods -l app=picky -o jsonpath={.items[*].metadata.name}").split()
+        (pod,) = pods()
+        binding = {"apiVersion": "v1", "kind": "Binding", "metadata": {"name": pod}, "target": {"name": "s03"}}
+        self.lab.kubectl("s01", "create", f"--raw=/api/v1/namespaces/default/pods/{pod}/binding", "-f", "-", stdin=json.dumps(binding))
+        eventually("the pod is evicted", lambda: pod not in pods(), 120)
+
     def test_3_wait_cancel_and_skip(self):
         self.assertIn("overlapping PDBs default/one and default/two", self.lab.pooldeck("alert", "list", code=None))
         self.resolve("wait", "--yes")
