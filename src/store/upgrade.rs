@@ -83,8 +83,11 @@ impl Upgrade {
     /// Converts the records in memory, and checks that this build can decode all of them.
     ///
     /// # Errors
-    /// Fails if the format version is unsupported, `store migrate` has retired this store, a record
-    /// cannot be decoded, or a conversion is needed and the disk is almost full.
+    /// Fails if:
+    /// - this build does not support the store's format version;
+    /// - `pooldeck store migrate` has moved the data to another store;
+    /// - a record cannot be decoded; or
+    /// - the store needs converting and its disk is almost full.
     pub fn prepare(store: &dyn Store) -> Result<Self, StoreError> {
         migrate::require_not_migrated(store)?;
         let from = store.format()?;

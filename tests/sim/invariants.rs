@@ -719,7 +719,8 @@ pub struct CheckContext<'a> {
     /// Claimed servers that recovery left for the operator. They have no store record.
     pub unresolved: &'a Mutex<BTreeSet<ServerName>>,
     pub snapshot: &'a Snapshot,
-    /// The contents of the previous store, if it was lost.
+    /// The last snapshot before a simulated loss of the store, or `None` if there was no loss.
+    /// A drain that was still running is checked against its preview in this snapshot.
     pub lost: Option<&'a Snapshot>,
     pub violations: &'a Mutex<Vec<String>>,
 }

@@ -53,10 +53,11 @@ impl RecoveryKey {
         Err(file_error("use", path, &io::Error::other(cause)).with_hint(hint))
     }
 
-    /// Writes this key's SHA-256 hash to a file next to the key file at `path`, so that
-    /// [`Self::read_pinned`] can detect a replaced key. Does nothing if that file exists.
+    /// Saves this key's SHA-256 fingerprint next to the key file at `path`, unless a fingerprint
+    /// is already saved.
     ///
-    /// Otherwise, a wrong file would silently replace the backups that the operator's copy decrypts.
+    /// [`Self::read_pinned`] rejects a key that does not match it. Without that check, a replaced
+    /// key file would produce backups that the operator's copy of the key cannot decrypt.
     pub(super) fn pin(&self, path: &Path) -> io::Result<()> {
         let pin = pin_path(path);
         if pin.exists() {

@@ -75,8 +75,8 @@ pub struct RecoveredPool {
     /// No backup has the desired size, so it was set to the current capacity.
     pub size_inferred: bool,
     pub member_sources: BTreeMap<ServerName, Vec<EvidenceSource>>,
-    /// Add-on records read from the cluster or its state backup. Root on a node can forge them, so
-    /// they must pass through [`addon::from_untrusted`] before they are stored.
+    /// Add-on records read from the cluster or its state backup. Anyone with root on a node can
+    /// forge them, so validate them with [`addon::from_untrusted`] before storing them.
     untrusted_addons: Addons,
 }
 
@@ -166,8 +166,10 @@ impl Recovery {
         self.saved = Some(saved);
     }
 
-    /// Sets the emergency stop of the recovered store to `stop`. An existing stop is kept if `stop`
-    /// is `None`, or if only the existing one has `all` set.
+    /// Adds an emergency stop to the recovered state, without weakening an existing one.
+    ///
+    /// The stricter stop applies: one with `all` set is stricter than one without, and any stop is
+    /// stricter than `None`. If they are equally strict, `stop` replaces the existing one.
     pub fn add_stop(&mut self, stop: Option<&EmergencyStop>) {
         if self.stop.as_ref().map(|it| it.all) <= stop.map(|it| it.all) {
             self.stop = stop.cloned();

@@ -38,7 +38,8 @@ pub struct CheckedStore {
     pub backups_panic: AtomicBool,
     /// Claimed servers that recovery left for the operator. They have no store record.
     pub unresolved: Mutex<BTreeSet<ServerName>>,
-    /// The contents of the store that this one replaces. Its steps can still be running on servers.
+    /// The last snapshot before a simulated loss of the store, or `None` if there was no loss.
+    /// Steps that started before the loss can still be running on servers.
     pub lost: Option<Snapshot>,
     /// Index of the commit that crashes the controller, and whether that commit is persisted.
     pub crash_at: Mutex<Option<(u64, bool)>>,
