@@ -191,6 +191,8 @@ pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
     let output = command
         .current_dir(cwd)
         .env("HOME", cwd)
+        // The output is ASCII in other locales, such as that of a minimal server.
+        .env("LC_ALL", "C.UTF-8")
         .env(
             "PATH",
             format!("{}/bin:{}", cwd.display(), std::env::var("PATH").unwrap()),
