@@ -1,8 +1,10 @@
 # shellcheck shell=sh
 # Brings a restored cluster in line with the pool as it is now. Runs on a restored control plane.
-# Deletes the Nodes that are not in POOLDECK_NODES or are no longer in POOLDECK_CONTROL_PLANES, with their pods. Leaves only
-# the cordons in POOLDECK_CORDONS (`NODE=RUN` words) of those that pooldeck had set. Updates kubeadm's configuration and,
-# with POOLDECK_UPGRADED, what `kubeadm upgrade` changed after the backup. POOLDECK_ADDED has the new control planes.
+# Deletes the Nodes that are not in POOLDECK_NODES or are no longer in POOLDECK_CONTROL_PLANES, with their pods. Leaves
+# only the cordons in POOLDECK_CORDONS (`NODE=RUN` words) of those that pooldeck had set.
+# Updates kubeadm's configuration and, with POOLDECK_UPGRADED, what `kubeadm upgrade` changed after the backup.
+# POOLDECK_ADDED has the new control planes.
+# include: reconcile-cluster-nodes.gotmpl
 check() {
     has_marker "restore-reconciled-$POOLDECK_RUN" || { unsatisfied 'the cluster is not reconciled'; return; }
     nodes=$(list_nodes 2>&1) || inconclusive "$nodes"
@@ -13,12 +15,13 @@ check() {
 
 # Prints `NAME control-plane|worker CORDON_RUN`.
 list_nodes() {
-    k_local get nodes -o go-template='{{range .items}}{{.metadata.name}} {{$role := "worker"}}{{range $key, $value := .metadata.labels}}{{if eq $key "node-role.kubernetes.io/control-plane"}}{{$role = "control-plane"}}{{end}}{{end}}{{$role}} {{with .metadata.annotations}}{{or (index . "pooldeck/cordoned") ""}}{{end}}{{"\n"}}{{end}}'
+    k_local get nodes -o go-template="$RECONCILE_CLUSTER_NODES_GOTMPL"
 }
 # obsolete_nodes MEMBERS: filters the output of list_nodes.
 obsolete_nodes() {
-    awk -v members=" $1 " -v control_planes=" $POOLDECK_CONTROL_PLANES " \
-        'NF && (!index(members, " " $1 " ") || $2 == "control-plane" && !index(control_planes, " " $1 " ")) { print $1 }'
+    awk -v members=" $1 " -v control_planes=" $POOLDECK_CONTROL_PLANES " '
+        NF && (!index(members, " " $1 " ") ||
+            $2 == "control-plane" && !index(control_planes, " " $1 " ")) { print $1 }'
 }
 
 apply() {
@@ -26,18 +29,21 @@ apply() {
     for node in $(say "$nodes" | obsolete_nodes "$POOLDECK_NODES"); do
         k_local delete node "$node" --ignore-not-found || retry_later 'failed to delete a Node'
         # The pod garbage collector would take a minute.
-        k_local delete pods -A --field-selector "spec.nodeName=$node" --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
+        k_local delete pods -A --field-selector "spec.nodeName=$node" \
+            --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
     done
     # A new control plane can have the name of a Node in the backup. The kubelet then trusts the restored pod status and
     # skips init containers, such as the one that installs the CNI configuration.
     for node in ${POOLDECK_ADDED:-}; do
-        k_local delete pods -A --field-selector "spec.nodeName=$node" --wait=false >/dev/null || retry_later "failed to delete the old pods of $node"
+        k_local delete pods -A --field-selector "spec.nodeName=$node" --wait=false >/dev/null ||
+            retry_later "failed to delete the old pods of $node"
     done
     reconcile_cordons
     store_cluster_configuration <"$RESTORE/cluster.yaml" || retry_later 'failed to update kubeadm-config'
     [ -z "${POOLDECK_UPGRADED:-}" ] || repeat_upgrade
     # A join may have been in progress during the backup.
-    k_local -n kube-system delete secrets -l pooldeck/joins >/dev/null || retry_later 'failed to delete old bootstrap tokens'
+    k_local -n kube-system delete secrets -l pooldeck/joins >/dev/null ||
+        retry_later 'failed to delete old bootstrap tokens'
     set_marker "restore-reconciled-$POOLDECK_RUN"
 }
 
@@ -47,8 +53,14 @@ reconcile_cordons() {
         current=$(for cordon in ${POOLDECK_CORDONS:-}; do [ "${cordon%=*}" != "$node" ] || say "${cordon#*=}"; done)
         case $current in
             "$restored") continue ;;
-            '') patch='{"spec":{"unschedulable":null},"metadata":{"annotations":{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}' ;;
-            *) patch="{\"spec\":{\"unschedulable\":true},\"metadata\":{\"annotations\":{\"pooldeck/cordoned\":\"$current\"}}}" ;;
+            '')
+                patch='{"spec":{"unschedulable":null},"metadata":{"annotations":'
+                patch=$patch'{"pooldeck/cordoned":null,"pooldeck/cordoned-by":null,"pooldeck/drain-started":null}}}'
+                ;;
+            *)
+                patch='{"spec":{"unschedulable":true},"metadata":{"annotations":'
+                patch="$patch{\"pooldeck/cordoned\":\"$current\"}}}"
+                ;;
         esac
         k_local patch node "$node" --type=merge -p "$patch" || retry_later 'failed to update a cordon'
     done
@@ -58,10 +70,14 @@ reconcile_cordons() {
 repeat_upgrade() {
     mkdir -p /run/pooldeck/init
     # This phase updates kubeadm's RBAC rules. The token that it also creates is deleted unused.
-    kubeadm_run /run/pooldeck/init init phase bootstrap-token --skip-token-print --config "$RESTORE/init.yaml" || kubeadm_failed 'init phase bootstrap-token' retry_later
+    kubeadm_run /run/pooldeck/init init phase bootstrap-token --skip-token-print --config "$RESTORE/init.yaml" ||
+        kubeadm_failed 'init phase bootstrap-token' retry_later
     rm -rf /run/pooldeck/init
     k_local -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null &&
         proxy=$(k_local -n kube-system get daemonset kube-proxy --ignore-not-found -o name) &&
-        { [ -z "$proxy" ] || k_local -n kube-system set image "$proxy" "kube-proxy=$POOLDECK_IMAGES/kube-proxy:$POOLDECK_VERSION"; } ||
+        {
+            [ -z "$proxy" ] ||
+                k_local -n kube-system set image "$proxy" "kube-proxy=$POOLDECK_IMAGES/kube-proxy:$POOLDECK_VERSION"
+        } ||
         retry_later 'failed to update kube-proxy'
 }

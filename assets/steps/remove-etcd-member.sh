@@ -1,5 +1,6 @@
 # shellcheck shell=sh
-# Removes the etcd member at POOLDECK_NODE_IP, if all members in POOLDECK_ETCD are healthy. Runs on another control plane.
+# Removes the etcd member at POOLDECK_NODE_IP, if all members in POOLDECK_ETCD are healthy.
+# Runs on another control plane.
 # POOLDECK_LOST=1: the member was down at the preview and its node is not drained, so it is kept if it has recovered.
 # Facts: a removed member stops, and its peers reject it from then on, so it cannot cause split brain.
 member_id() { say "$members" | awk -v address="$1" '$1 == address { print $3 }'; }
@@ -18,16 +19,19 @@ require_other_endpoint() {
     hint="cancel the run, then run \`pooldeck pool set-endpoint $POOLDECK_POOL --vip ADDRESS\`"
     [ "$(getent ahostsv4 "$host" | cut -d ' ' -f 1 | sort -u)" != "$POOLDECK_NODE_IP" ] ||
         fail "the API endpoint $host leads only to $POOLDECK_NODE" "$hint"
-    holders=$(k_local -n kube-system get pods -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName}{"\n"}{end}') ||
+    holders=$(k_local -n kube-system get pods \
+        -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName}{"\n"}{end}') ||
         retry_later 'cannot read from the API server'
     [ "$(say "$holders" | awk '$1 ~ /^kube-vip/ { print $2 }' | sort -u)" != "$POOLDECK_NODE" ] ||
-        fail "kube-vip runs only on $POOLDECK_NODE" 'copy its manifest to a control plane that stays, then resume the run'
+        fail "kube-vip runs only on $POOLDECK_NODE" \
+            'copy its manifest to a control plane that stays, then resume the run'
 }
 
 apply() {
     ! is_own_address "$POOLDECK_NODE_IP" || keep_waiting 'no other control plane is available to remove this member'
     if [ -n "${POOLDECK_LOST:-}" ]; then
-        ready=$(k_local get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') ||
+        ready=$(k_local get node "$POOLDECK_NODE" --ignore-not-found \
+            -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') ||
             retry_later 'cannot read from the API server'
         [ "$ready" != True ] || fail "node \`$POOLDECK_NODE\` is Ready again" 'nothing needs to be replaced'
     elif [ -z "${POOLDECK_CLEANUP:-}" ]; then
@@ -39,7 +43,8 @@ apply() {
     [ -n "$id" ] || return 0
     # Avoids an election. The call fails unless the member is the leader.
     [ -n "${POOLDECK_LOST:-}" ] ||
-        etcd "$POOLDECK_NODE_IP" /v3/maintenance/transfer-leadership "{\"targetID\":\"$(member_id "${POOLDECK_ETCD%% *}")\"}" >/dev/null 2>&1 || :
+        etcd "$POOLDECK_NODE_IP" /v3/maintenance/transfer-leadership \
+            "{\"targetID\":\"$(member_id "${POOLDECK_ETCD%% *}")\"}" >/dev/null 2>&1 || :
     etcd_remove "$id"
     say "removed etcd member $POOLDECK_NODE_IP"
 }

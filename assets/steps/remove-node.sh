@@ -12,14 +12,19 @@ check() {
 apply() {
     require_same_node
     [ -z "${POOLDECK_MAY_BE_RUNNING:-}" ] ||
-        fail "the BMC no longer confirms that $POOLDECK_NODE is powered off" "power it off, then run \`pooldeck server replace $POOLDECK_NODE\`"
+        fail "the BMC no longer confirms that $POOLDECK_NODE is powered off" \
+            "power it off, then run \`pooldeck server replace $POOLDECK_NODE\`"
     # A node that has recovered must be drained instead of force-removed.
     if [ -n "${POOLDECK_LOST:-}" ]; then
-        ready=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || retry_later 'cannot read from the API server'
-        [ "$ready" != True ] || fail "node \`$POOLDECK_NODE\` is Ready again" 'repeat the request; the node can now be drained'
+        ready=$(k get node "$POOLDECK_NODE" --ignore-not-found \
+            -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') ||
+            retry_later 'cannot read from the API server'
+        [ "$ready" != True ] ||
+            fail "node \`$POOLDECK_NODE\` is Ready again" 'repeat the request; the node can now be drained'
     fi
     k_write 'delete the node' delete node "$POOLDECK_NODE" --ignore-not-found
     # shellcheck disable=SC2086 # two words or none
-    k delete pods -A --field-selector "spec.nodeName=$POOLDECK_NODE" ${POOLDECK_LOST:+--force --grace-period=0} --wait=false 2>/dev/null ||
+    k delete pods -A --field-selector "spec.nodeName=$POOLDECK_NODE" \
+        ${POOLDECK_LOST:+--force --grace-period=0} --wait=false 2>/dev/null ||
         say 'failed to delete its pods; the garbage collector removes them within a minute'
 }

@@ -9,8 +9,10 @@ check() {
 
 apply() {
     require_our_cluster
-    ! etcd "$POOLDECK_MEMBER_HOST" /v3/maintenance/status '{}' 2>/dev/null | grep -q "\"member_id\": *\"$POOLDECK_MEMBER\"" ||
-        fail "the etcd member at $POOLDECK_MEMBER_HOST is running again" 'find out which server that is before you remove it'
+    ! etcd "$POOLDECK_MEMBER_HOST" /v3/maintenance/status '{}' 2>/dev/null |
+        grep -q "\"member_id\": *\"$POOLDECK_MEMBER\"" ||
+        fail "the etcd member at $POOLDECK_MEMBER_HOST is running again" \
+            'find out which server that is before you remove it'
     # etcd refuses for five seconds after an election or a new member. `etcd_remove` recognizes only peers on port 2380.
     wait_until 15 remove || response=$(remove 2>&1) || retry_later "failed to remove the etcd member
 $response" 'check the logs of the etcd pods'

@@ -1,8 +1,8 @@
 # shellcheck shell=sh
-# Starts a control plane from what load-backup.sh prepared, and waits until its API server is ready. That needs a quorum,
-# so all control planes run this at the same time. Never replaces etcd data that it did not put there.
-# Only the CAs and the service account key are reused. kubeadm issues all other certificates, because those in the backup
-# name another server and may have expired.
+# Starts a control plane from what load-backup.sh prepared, and waits until its API server is ready. That needs a
+# quorum, so all control planes run this at the same time. Never replaces etcd data that it did not put there.
+# Only the CAs and the service account key are reused. kubeadm issues all other certificates, because those in the
+# backup name another server and may have expired.
 work=/run/pooldeck/init
 
 check() {
@@ -12,7 +12,8 @@ check() {
 
 apply() {
     require_our_cluster
-    [ "$(head -n 1 "$RESTORE/loaded" 2>/dev/null)" = "$POOLDECK_RUN" ] || fail "the backup is missing from $RESTORE" 'cancel the run and restore again'
+    [ "$(head -n 1 "$RESTORE/loaded" 2>/dev/null)" = "$POOLDECK_RUN" ] ||
+        fail "the backup is missing from $RESTORE" 'cancel the run and restore again'
     mkdir -p "$work"
     if ! has_marker "restore-installed-$POOLDECK_RUN"; then
         systemctl stop kubelet
@@ -24,10 +25,14 @@ apply() {
     systemctl -q enable kubelet
     if [ -e /var/lib/kubelet/config.yaml ]; then systemctl start kubelet; else phase kubelet-start; fi
     say 'waiting for etcd quorum and the API server'
-    wait_until 120 k_local get --raw=/readyz || keep_waiting 'the API server is not ready yet' 'check that the control planes reach each other on port 2380, and the logs in /var/log/pods'
-    wait_until 120 k_local get node "$POOLDECK_SERVER" || retry_later 'the node has not registered' 'check `journalctl -u kubelet`'
+    wait_until 120 k_local get --raw=/readyz ||
+        keep_waiting 'the API server is not ready yet' \
+            'check that the control planes reach each other on port 2380, and the logs in /var/log/pods'
+    wait_until 120 k_local get node "$POOLDECK_SERVER" ||
+        retry_later 'the node has not registered' 'check `journalctl -u kubelet`'
     mark_node
-    wait_until 120 test -e /var/lib/kubelet/pki/kubelet-client-current.pem || retry_later 'the kubelet has no client certificate yet' 'check `kubectl get csr`'
+    wait_until 120 test -e /var/lib/kubelet/pki/kubelet-client-current.pem ||
+        retry_later 'the kubelet has no client certificate yet' 'check `kubectl get csr`'
     phase kubelet-finalize all
     rm -rf "$work"
     set_marker joined
@@ -39,7 +44,8 @@ phase() { kubeadm_run "$work" init phase "$@" --config "$RESTORE/init.yaml" || k
 install_data() {
     data=$(etcd_data_dir)
     if [ -e "$data/member" ]; then
-        has_marker "restore-data-$POOLDECK_RUN" || fail "$data/member already exists" 'move it away if it is no longer needed, then resume the run'
+        has_marker "restore-data-$POOLDECK_RUN" ||
+            fail "$data/member already exists" 'move it away if it is no longer needed, then resume the run'
         return 0
     fi
     for marker in kubernetes etcd "restore-data-$POOLDECK_RUN"; do set_marker "$marker"; done
@@ -47,21 +53,26 @@ install_data() {
     mkdir -p "$data"
     chmod 700 "$data"
     rm -rf "$data/member.new"
-    cp -a --reflink=auto "$RESTORE/etcd/member" "$data/member.new" && sync -f "$data" && mv "$data/member.new" "$data/member" ||
+    cp -a --reflink=auto "$RESTORE/etcd/member" "$data/member.new" && sync -f "$data" &&
+        mv "$data/member.new" "$data/member" ||
         fail "cannot write $data" 'free space on this server'
     ! has restorecon || restorecon -R "$data" || :
 }
 
 install_control_plane() {
     rm -rf /etc/kubernetes/pki /var/lib/kubelet/pki/kubelet-client-*
-    for name in admin super-admin kubelet bootstrap-kubelet controller-manager scheduler; do rm -f "/etc/kubernetes/$name.conf"; done
+    for name in admin super-admin kubelet bootstrap-kubelet controller-manager scheduler; do
+        rm -f "/etc/kubernetes/$name.conf"
+    done
     mkdir -p /etc/kubernetes/patches
     cp -r --preserve=mode,timestamps "$RESTORE/pki" /etc/kubernetes/pki
-    for name in apiserver apiserver-kubelet-client apiserver-etcd-client front-proxy-client etcd/server etcd/peer etcd/healthcheck-client; do
+    for name in apiserver apiserver-kubelet-client apiserver-etcd-client front-proxy-client \
+        etcd/server etcd/peer etcd/healthcheck-client; do
         rm -f "/etc/kubernetes/pki/$name.crt" "/etc/kubernetes/pki/$name.key"
     done
     install_control_plane_files "$RESTORE/files"
-    [ -e /var/lib/kubelet/config.yaml ] || write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
+    [ -e /var/lib/kubelet/config.yaml ] ||
+        write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
     phase certs all
     phase kubeconfig all
     phase etcd local
@@ -77,7 +88,8 @@ mark_node() {
             k_local label node "$POOLDECK_SERVER" --overwrite "$role="
         elif [ -z "$marked" ]; then
             k_local taint node "$POOLDECK_SERVER" --overwrite "$role:NoSchedule" &&
-                k_local label node "$POOLDECK_SERVER" --overwrite "$role=" node.kubernetes.io/exclude-from-external-load-balancers=
+                k_local label node "$POOLDECK_SERVER" --overwrite "$role=" \
+                    node.kubernetes.io/exclude-from-external-load-balancers=
         fi
     } || retry_later 'failed to mark the node as a control plane'
 }

@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Stops this server's etcd, API server, controller manager and scheduler before a restore. Other pods keep running.
-# etcd's data and a copy of /etc/kubernetes are kept in etcd's directory, under before-restore-RUN. With POOLDECK_LEAVING,
-# the server also gives up the virtual IP.
+# etcd's data and a copy of /etc/kubernetes are kept in etcd's directory, under before-restore-RUN. With
+# POOLDECK_LEAVING, the server also gives up the virtual IP.
 # Facts: etcd and the API server survive SIGKILL. The kubelet would take minutes to stop an API server without etcd.
 components='etcd kube-apiserver kube-controller-manager kube-scheduler'
 kept_copy() { say "$(etcd_data_dir)/before-restore-$POOLDECK_RUN"; }
@@ -11,14 +11,18 @@ check() {
         [ ! -e "/etc/kubernetes/manifests/$name.yaml" ] || { unsatisfied "the manifest of $name still exists"; return; }
     done
     [ ! -e "$(etcd_data_dir)/member" ] || { unsatisfied "etcd's data is still in place"; return; }
-    [ -z "${POOLDECK_LEAVING:-}" ] || ! has_marker load-balancer || { unsatisfied 'keepalived is still configured'; return; }
+    [ -z "${POOLDECK_LEAVING:-}" ] || ! has_marker load-balancer || {
+        unsatisfied 'keepalived is still configured'
+        return
+    }
     is_stopped || unsatisfied 'the control plane is still running'
 }
 # Prints the IDs of the running containers.
 running_containers() {
     tasks=$(ctr -n k8s.io tasks ls | awk '$3 == "RUNNING" { print $1 }')
     for name in $components; do
-        ctr -n k8s.io containers ls -q "labels.\"io.kubernetes.container.name\"==$name,labels.\"io.kubernetes.pod.namespace\"==kube-system"
+        ctr -n k8s.io containers ls -q \
+            "labels.\"io.kubernetes.container.name\"==$name,labels.\"io.kubernetes.pod.namespace\"==kube-system"
     done | grep -xF "${tasks:-none}" || :
 }
 # The ports also reveal a process that has outlived containerd.
@@ -36,11 +40,14 @@ apply() {
     chmod 700 "$data" "$copy"
     if [ ! -e "$copy/kubernetes" ] && [ -d /etc/kubernetes ]; then
         rm -rf "$copy/kubernetes.new"
-        cp -a /etc/kubernetes "$copy/kubernetes.new" && sync -f "$copy" && mv "$copy/kubernetes.new" "$copy/kubernetes" ||
+        cp -a /etc/kubernetes "$copy/kubernetes.new" && sync -f "$copy" &&
+            mv "$copy/kubernetes.new" "$copy/kubernetes" ||
             fail "cannot write $copy" 'free space on this server'
     fi
     for container in $(running_containers); do ctr -n k8s.io tasks kill -s SIGKILL "$container" || :; done
-    wait_until 30 is_stopped || retry_later 'the control plane is still running' 'check `ctr -n k8s.io tasks ls` and `systemctl status containerd`'
+    wait_until 30 is_stopped ||
+        retry_later 'the control plane is still running' \
+            'check `ctr -n k8s.io tasks ls` and `systemctl status containerd`'
     # Without its manifest, etcd cannot start on the empty directory after a reboot.
     for name in $components; do rm -f "/etc/kubernetes/manifests/$name.yaml"; done
     sync -f /etc

@@ -10,6 +10,7 @@ check() {
 apply() {
     require_our_cluster
     # systemctl fails if the package is not installed; the check then passes.
-    systemctl -q disable --now kubelet || check || retry_later 'failed to stop kubelet' 'check `systemctl status kubelet`'
+    systemctl -q disable --now kubelet || check ||
+        retry_later 'failed to stop kubelet' 'check `systemctl status kubelet`'
     say 'kubelet is stopped and disabled'
 }

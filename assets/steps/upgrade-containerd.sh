@@ -1,13 +1,14 @@
 # shellcheck shell=sh disable=SC2154 # the libraries set `reason` and `selected_spec`
-# Upgrades containerd on a drained node to the containerd.io package that select_containerd_package chooses, which includes
-# runc. Keeps the configuration. Irreversible.
+# Upgrades containerd on a drained node to the containerd.io package that select_containerd_package chooses, which
+# includes runc. Keeps the configuration. Irreversible.
 # Facts: containers outlive the service, so static pods and DaemonSet pods keep running.
 needs_proxy() { true; }
 work=/run/pooldeck/upgrade-containerd
 saved=$STATE/kept/containerd-before-upgrade.toml
 
 runs_installed_version() {
-    runtime=$(k_node get node "$POOLDECK_NODE" -o 'jsonpath={.status.nodeInfo.containerRuntimeVersion}' 2>/dev/null) || :
+    runtime=$(k_node get node "$POOLDECK_NODE" \
+        -o 'jsonpath={.status.nodeInfo.containerRuntimeVersion}' 2>/dev/null) || :
     runtime=${runtime#containerd://}
     case ${runtime#v} in
         "$(containerd_version)" | "$(containerd_version)"[!0-9]*) ;;
@@ -23,7 +24,8 @@ check() {
 apply() {
     require_our_cluster
     has_marker "containerd-upgraded-$POOLDECK_RUN" || upgrade
-    await 300 check || fail "the upgraded node is unhealthy: $reason" "check \`journalctl -u containerd -u kubelet\` on $POOLDECK_NODE"
+    await 300 check ||
+        fail "the upgraded node is unhealthy: $reason" "check \`journalctl -u containerd -u kubelet\` on $POOLDECK_NODE"
     verify_again
 }
 
@@ -34,7 +36,11 @@ upgrade() {
     select_containerd_upgrade
     # Replacing the distribution's package can replace the configuration too.
     config=$(containerd_file)
-    has_marker containerd-upgrade || { [ ! -e "$config" ] || cp -a "$config" "$saved"; set_marker containerd-upgrade; sync -f "$STATE"; }
+    has_marker containerd-upgrade || {
+        [ ! -e "$config" ] || cp -a "$config" "$saved"
+        set_marker containerd-upgrade
+        sync -f "$STATE"
+    }
     packages install "$selected_spec"
     packages hold
     packages_end
@@ -46,7 +52,9 @@ upgrade() {
     systemctl daemon-reload
     set_marker containerd-restart
     containerd_start "$work"
-    restart_kubelet || fail "the kubelet did not start with containerd $(containerd_version): $reason" "check \`journalctl -u containerd -u kubelet\` on $POOLDECK_NODE, then resume the run"
+    restart_kubelet ||
+        fail "the kubelet did not start with containerd $(containerd_version): $reason" \
+            "check \`journalctl -u containerd -u kubelet\` on $POOLDECK_NODE, then resume the run"
     say "running containerd $(containerd_version) with $(runc --version | head -n 1)"
     clear_marker 'containerd-upgraded-.*'
     set_marker "containerd-upgraded-$POOLDECK_RUN"

@@ -15,13 +15,15 @@ is_upgraded() {
 check() {
     is_upgraded || { unsatisfied "the control plane is not upgraded to $POOLDECK_VERSION"; return; }
     local_control_plane_ready || return
-    k_at "$POOLDECK_NODE_IP" get --raw=/version | grep -qF "\"$POOLDECK_VERSION\"" || unsatisfied 'the API server still runs the old version'
+    k_at "$POOLDECK_NODE_IP" get --raw=/version | grep -qF "\"$POOLDECK_VERSION\"" ||
+        unsatisfied 'the API server still runs the old version'
 }
 
 apply() {
     require_our_cluster
     is_upgraded || run_kubeadm
-    await 300 check || fail "the upgraded control plane is unhealthy: $reason" 'check the logs in /var/log/pods on the server'
+    await 300 check ||
+        fail "the upgraded control plane is unhealthy: $reason" 'check the logs in /var/log/pods on the server'
     verify_again
 }
 

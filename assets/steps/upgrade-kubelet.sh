@@ -6,7 +6,10 @@ needs_proxy() { true; }
 work=/run/pooldeck/upgrade
 
 is_installed() { [ -z "$(outdated_packages kubelet kubectl)" ] && ! has_marker kubelet-upgrade; }
-reports_new_version() { [ "$(k_node get node "$POOLDECK_NODE" -o 'jsonpath={.status.nodeInfo.kubeletVersion}' 2>/dev/null)" = "$POOLDECK_VERSION" ]; }
+reports_new_version() {
+    [ "$(k_node get node "$POOLDECK_NODE" -o 'jsonpath={.status.nodeInfo.kubeletVersion}' 2>/dev/null)" = \
+        "$POOLDECK_VERSION" ]
+}
 
 check() {
     is_installed || { unsatisfied "the kubelet is not upgraded to $POOLDECK_VERSION"; return; }
@@ -17,7 +20,8 @@ check() {
 apply() {
     require_our_cluster
     { is_installed && reports_new_version; } || upgrade
-    await 300 check || fail "the upgraded node is unhealthy: $reason" "check \`journalctl -u kubelet\` on $POOLDECK_NODE"
+    await 300 check ||
+        fail "the upgraded node is unhealthy: $reason" "check \`journalctl -u kubelet\` on $POOLDECK_NODE"
     verify_again
 }
 
@@ -25,12 +29,15 @@ upgrade() {
     require_other_control_planes
     set_marker kubelet-upgrade
     if [ "$POOLDECK_ROLE" = worker ] && [ "${POOLDECK_ADOPTED:-0}" != 1 ]; then
-        kubeadm_upgrade "$work" node --ignore-preflight-errors="$(ignored_checks)" || retry_later "kubeadm upgrade node failed
+        kubeadm_upgrade "$work" node --ignore-preflight-errors="$(ignored_checks)" ||
+            retry_later "kubeadm upgrade node failed
 ${kubeadm_errors:?}" 'see `pooldeck run logs`, fix the cause and resume the run'
     fi
     open_kubernetes_repository
     upgrade_packages kubelet kubectl
-    restart_kubelet || fail "kubelet $POOLDECK_VERSION did not start: $reason" "check \`journalctl -u kubelet\` and the kubelet's flags on $POOLDECK_NODE, then resume the run"
+    restart_kubelet ||
+        fail "kubelet $POOLDECK_VERSION did not start: $reason" \
+            "check \`journalctl -u kubelet\` and the kubelet's flags on $POOLDECK_NODE, then resume the run"
     clear_marker kubelet-upgrade
     rm -rf "$work"
 }

@@ -1,22 +1,30 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
-# Upgrades those of the distribution's packages in POOLDECK_UPGRADE that are installed, and moves the virtual IP's services
-# to their new programs. Irreversible.
-# Facts: on SIGUSR2, HAProxy's master executes the new program and lets open connections finish. keepalived hands the address
-# to another server when it stops. The link /proc/PID/exe of a replaced program ends in ` (deleted)`.
+# Upgrades those of the distribution's packages in POOLDECK_UPGRADE that are installed, and moves the virtual IP's
+# services to their new programs. Irreversible.
+# Facts: on SIGUSR2, HAProxy's master executes the new program and lets open connections finish. keepalived hands the
+# address to another server when it stops. The link /proc/PID/exe of a replaced program ends in ` (deleted)`.
 needs_proxy() { true; }
 marker=packages-upgraded-$POOLDECK_RUN-$POOLDECK_STEP
 
 installed() { for name in $POOLDECK_UPGRADE; do [ -z "$(packages_version "$name")" ] || say "$name"; done; }
-services() { for name in $POOLDECK_UPGRADE; do [ ! -e "/etc/systemd/system/kube-api-$name.service" ] || say "kube-api-$name"; done; }
+services() {
+    for name in $POOLDECK_UPGRADE; do
+        [ ! -e "/etc/systemd/system/kube-api-$name.service" ] || say "kube-api-$name"
+    done
+}
 # is_current SERVICE: whether it runs the installed program.
 is_current() {
-    program=$(readlink "/proc/$(systemctl show -p MainPID --value "$1")/exe") && [ -e "$program" ] || unsatisfied "$1 does not run the installed version"
+    program=$(readlink "/proc/$(systemctl show -p MainPID --value "$1")/exe") && [ -e "$program" ] ||
+        unsatisfied "$1 does not run the installed version"
 }
 
 check() {
     has_marker "$marker" || { unsatisfied "this run has not upgraded $POOLDECK_UPGRADE"; return; }
     for service in $(services); do is_current "$service" || return; done
-    [ -z "$(services)" ] || k get --raw=/readyz >/dev/null 2>&1 || { unsatisfied 'the virtual IP does not lead to a ready API server'; return; }
+    [ -z "$(services)" ] || k get --raw=/readyz >/dev/null 2>&1 || {
+        unsatisfied 'the virtual IP does not lead to a ready API server'
+        return
+    }
     local_node_ready
 }
 
@@ -36,8 +44,14 @@ apply() {
     set_marker "$marker"
     for service in $(services); do
         ! is_current "$service" >/dev/null || continue
-        if [ "$service" = kube-api-haproxy ]; then systemctl reload-or-restart "$service"; else systemctl restart "$service"; fi || :
+        if [ "$service" = kube-api-haproxy ]; then
+            systemctl reload-or-restart "$service"
+        else
+            systemctl restart "$service"
+        fi || :
     done
-    await 60 check || fail "not healthy after the upgrade: $reason" "check \`journalctl -u kube-api-haproxy -u kube-api-keepalived -u kubelet\` on $POOLDECK_NODE"
+    await 60 check ||
+        fail "not healthy after the upgrade: $reason" \
+            "check \`journalctl -u kube-api-haproxy -u kube-api-keepalived -u kubelet\` on $POOLDECK_NODE"
     verify_again
 }
