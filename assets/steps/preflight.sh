@@ -16,7 +16,9 @@ list_findings() {
     [ "$(id -u)" = 0 ] || return 0
     check_programs || return 0
     check_sources &
-    [ -z "${POOLDECK_CHECK_KEYS:-}" ] || for repository in packages containerd_packages; do check_signing_key $repository & done
+    [ -z "${POOLDECK_CHECK_KEYS:-}" ] || for repository in packages containerd_packages; do
+        check_signing_key $repository &
+    done
     [ -d /run/systemd/system ] || blocker systemd 'systemd is not running' 'boot the server with systemd'
     check_mounts
     check_swap
@@ -32,19 +34,23 @@ list_findings() {
         check_kubernetes_files
         check_other_installers
         check_interfaces
-        ! has_local_volumes || blocker kubernetes-files "$LOCAL_VOLUMES has the volumes of an earlier pool" 'move or delete them'
+        ! has_local_volumes ||
+            blocker kubernetes-files "$LOCAL_VOLUMES has the volumes of an earlier pool" 'move or delete them'
         check_ports
     }
     wait
 }
 
-# Checks the programs that steps call before they can install a package. The others are in missing_distribution_packages.
+# Checks the programs that steps call before they can install a package.
+# The others are in missing_distribution_packages.
 check_programs() {
     absent=
     for program in awk bash find findmnt flock getent ip modprobe mount ss swapoff swapon umount xargs; do
         has $program || absent="$absent $program"
     done
-    [ -z "$absent" ] || blocker missing-program "required programs are missing:$absent" 'install them; ip and ss are in iproute2 or iproute, and modprobe is in kmod'
+    [ -z "$absent" ] ||
+        blocker missing-program "required programs are missing:$absent" \
+            'install them; ip and ss are in iproute2 or iproute, and modprobe is in kmod'
     [ -z "$absent" ]
 }
 
@@ -74,7 +80,8 @@ check_directory() {
     esac
 }
 check_writable() {
-    [ ! -e "$1" ] || [ -w "$1" ] || blocker read-only "$1 is read-only or immutable" "remount it read-write, or run \`chattr -i $1\`"
+    [ ! -e "$1" ] || [ -w "$1" ] ||
+        blocker read-only "$1 is read-only or immutable" "remount it read-write, or run \`chattr -i $1\`"
 }
 # Nothing is executed from /tmp or /run.
 check_mounts() {
@@ -87,16 +94,22 @@ check_mounts() {
     check_writable "$parent"
     ! grep -Es '^ *snapshotter *= *.[a-z]' /etc/containerd/config.toml | grep -qv '[^-]overlayfs' || return 0
     case $fstype in
-        overlay | nfs* | cifs | ecryptfs) blocker snapshotter "$data_root is on $fstype, which containerd's overlayfs snapshotter cannot use" \
-            "mount an ext4 or XFS file system on $data_root" ;;
-        zfs) warning snapshotter "$data_root is on ZFS, which supports overlayfs only from OpenZFS 2.2" 'check `zfs version`' ;;
+        overlay | nfs* | cifs | ecryptfs)
+            blocker snapshotter "$data_root is on $fstype, which containerd's overlayfs snapshotter cannot use" \
+                "mount an ext4 or XFS file system on $data_root"
+            ;;
+        zfs)
+            warning snapshotter "$data_root is on ZFS, which supports overlayfs only from OpenZFS 2.2" \
+                'check `zfs version`'
+            ;;
     esac
 }
 check_swap() {
     used=$(awk 'NR > 1 {kb += $4} END {print kb}' /proc/swaps)
     [ -n "$used" ] || return 0
     [ "$used" -le "$(awk '/^MemAvailable/ {print $2}' /proc/meminfo)" ] ||
-        blocker swap 'swap cannot be disabled because its content does not fit into memory' 'stop the processes that use it'
+        blocker swap 'swap cannot be disabled because its content does not fit into memory' \
+            'stop the processes that use it'
     ! systemd-detect-virt -qc || blocker swap 'swap cannot be disabled inside a container' 'disable it on the host'
 }
 check_cgroup() {
@@ -107,7 +120,8 @@ check_cgroup() {
     fi
     for controller in cpu cpuset memory pids; do
         grep -qw "$controller" /sys/fs/cgroup/cgroup.controllers ||
-            blocker cgroup-controller "the $controller cgroup controller is disabled" 'enable it on the kernel command line and reboot'
+            blocker cgroup-controller "the $controller cgroup controller is disabled" \
+                'enable it on the kernel command line and reboot'
     done
 }
 check_modules() {
@@ -124,7 +138,8 @@ check_modules() {
             warning kernel-module "kernel module $module is missing, so $(missing_modules_package) will be installed" \
                 'if the repositories no longer have that version, update the kernel and reboot first'
         else
-            blocker kernel-module "kernel module $module cannot be loaded: $commands" 'install the modules of the running kernel'
+            blocker kernel-module "kernel module $module cannot be loaded: $commands" \
+                'install the modules of the running kernel'
         fi
     done
 }
@@ -169,16 +184,22 @@ check_signing_key() {
     load_repository "$1"
     [ -n "${key_url:-}" ] && directory=$(mktemp -d) || return 0
     export DOWNLOAD_TIMEOUT=4 PACKAGE_LOG="$directory/log"
-    (fetch_key "$directory/key" >/dev/null && key_expires_soon && warning signing-key "$(describe_key_expiry)" "$(key_remedy)")
+    (
+        fetch_key "$directory/key" >/dev/null && key_expires_soon &&
+            warning signing-key "$(describe_key_expiry)" "$(key_remedy)"
+    )
     rm -rf "$directory"
 }
-has_kubeadm_images() { present_images | grep -q . && load_image_list && [ -z "$(kubeadm_images | without_present_images)" ]; }
+has_kubeadm_images() {
+    present_images | grep -q . && load_image_list && [ -z "$(kubeadm_images | without_present_images)" ]
+}
 # Prints the URL of the registry, or of its first mirror, for the missing images that are not in kubeadm's registry.
 extra_registries() {
     for image in $(extra_images | without_present_images); do
         host=${image%%/*}
         [ "$host" != "${POOLDECK_IMAGES%%/*}" ] || continue
-        say "${POOLDECK_REGISTRY_MIRRORS:-}" | awk -v host="$host" '$1 == host {print $2}' | grep . || say "https://$host"
+        say "${POOLDECK_REGISTRY_MIRRORS:-}" | awk -v host="$host" '$1 == host {print $2}' | grep . ||
+            say "https://$host"
     done | sed 's|//docker.io$|//registry-1.docker.io|' | sort -u
 }
 # check_source URL [blocker|warning]
@@ -193,15 +214,18 @@ check_source() {
     if [ -n "$proxy" ]; then
         # no_proxy may exempt the URL.
         connect "$proxy" || (connect "$url") ||
-            "${2:-blocker}" source-unreachable "proxy $address is unreachable: $cause" 'check `proxy` in `pooldeck_kubernetes`, and /etc/environment'
+            "${2:-blocker}" source-unreachable "proxy $address is unreachable: $cause" \
+                'check `proxy` in `pooldeck_kubernetes`, and /etc/environment'
         return 0
     fi
     # The package manager and containerd may have proxy settings of their own.
-    ! grep -rqsiE '^[^#/]*proxy[ ="]+(http|socks)' /etc/apt/apt.conf /etc/apt/apt.conf.d /etc/dnf/dnf.conf /etc/systemd/system/containerd.service.d || return 0
+    ! grep -rqsiE '^[^#/]*proxy[ ="]+(http|socks)' \
+        /etc/apt/apt.conf /etc/apt/apt.conf.d /etc/dnf/dnf.conf /etc/systemd/system/containerd.service.d || return 0
     ! connect "$url" || return 0
     # An insecure registry may still serve only HTTPS.
     case $url in http://*/v2/) ! (connect "https://${url#http://}") || return 0 ;; esac
-    "${2:-blocker}" source-unreachable "$address is unreachable: $cause" 'check DNS and the firewall, or set a mirror or `proxy` in `pooldeck_kubernetes`'
+    "${2:-blocker}" source-unreachable "$address is unreachable: $cause" \
+        'check DNS and the firewall, or set a mirror or `proxy` in `pooldeck_kubernetes`'
 }
 
 # CoreDNS forwards to the node's resolvers. With systemd-resolved, kubeadm selects its list of upstream servers.
@@ -214,75 +238,100 @@ check_resolver() {
     elif ! grep -qs '^[[:space:]]*nameserver' "$file"; then
         blocker resolv-conf "$file is missing or has no nameserver, so CoreDNS cannot start" 'configure a nameserver'
     elif loopback=$(grep -m 1 -oE '^nameserver[[:space:]]+(127\.[0-9.]+|::1$)' "$file"); then
-        blocker resolver-loop "$file has nameserver ${loopback##*[[:space:]]}, which causes a CoreDNS forwarding loop" 'use a nameserver that pods can reach'
+        blocker resolver-loop "$file has nameserver ${loopback##*[[:space:]]}, which causes a CoreDNS forwarding loop" \
+            'use a nameserver that pods can reach'
     fi
     timeout 2 getent ahosts localhost | grep -qE '^(127\.|::1 )' ||
         blocker localhost 'localhost does not resolve to a loopback address' 'add `127.0.0.1 localhost` to /etc/hosts'
 }
 check_routing() {
     [ -n "$(ip -4 route show table all default)" ] ||
-        warning default-route 'there is no default route, so host-network pods cannot reach Services' 'add a default route, or a route for the service CIDR'
+        warning default-route 'there is no default route, so host-network pods cannot reach Services' \
+            'add a default route, or a route for the service CIDR'
     # The last file in name order wins (sysctl.d(5)), and `sysctl --system` reads sysctl.conf after all of them.
-    grep -lsE '^ *net\.(ipv4\.(ip_forward|conf\.all\.forwarding)|bridge\.bridge-nf-call-iptables) *= *0' /etc/sysctl.d/*.conf /etc/sysctl.conf |
+    grep -lsE '^ *net\.(ipv4\.(ip_forward|conf\.all\.forwarding)|bridge\.bridge-nf-call-iptables) *= *0' \
+        /etc/sysctl.d/*.conf /etc/sysctl.conf |
         awk -F / '$NF > "90-pooldeck.conf"' | xargs -r realpath | while read -r file; do
-        warning sysctl-override "$file disables IP forwarding or bridge filtering, which breaks the pod network when sysctls are reloaded" \
+        consequence='breaks the pod network when sysctls are reloaded'
+        warning sysctl-override "$file disables IP forwarding or bridge filtering, which $consequence" \
             'remove the ip_forward, forwarding and bridge-nf-call-iptables settings from it'
     done
 }
 # The prepare step opens ufw and firewalld. Other rules are not interpreted; the smoke test shows their effect.
 check_firewall() {
     [ -z "$(firewall_manager)" ] || return 0
+    nftables_drop='hook (input|forward) .*policy drop|^[[:space:]]*(counter packets [0-9]+ bytes [0-9]+ )?(drop|reject)'
+    iptables_drop='^:INPUT DROP|^-A INPUT -j (DROP|REJECT)'
     # Without this test, iptables-legacy-save would load kernel modules.
     { nft list ruleset; ! grep -q filter /proc/net/ip_tables_names || iptables-legacy-save; } 2>/dev/null |
-        grep -qE 'hook (input|forward) .*policy drop|^[[:space:]]*(counter packets [0-9]+ bytes [0-9]+ )?(drop|reject)|^:INPUT DROP|^-A INPUT -j (DROP|REJECT)' || return 0
-    warning firewall 'a custom firewall drops traffic by default' 'allow 6443, 2379-2380 and 10250/tcp and 8472/udp between nodes, and all pod traffic'
+        grep -qE "$nftables_drop|$iptables_drop" || return 0
+    warning firewall 'a custom firewall drops traffic by default' \
+        'allow 6443, 2379-2380 and 10250/tcp and 8472/udp between nodes, and all pod traffic'
 }
 
 # Common flags that the kubelet no longer has (Kubernetes changelogs 1.15 to 1.35). The join reports any other.
-removed_flags='allow-privileged|cni-(bin|cache|conf)-dir|container-runtime|docker-endpoint|dynamic-config-dir|image-pull-progress-deadline'
+removed_flags='allow-privileged|cni-(bin|cache|conf)-dir|container-runtime|docker-endpoint'
+removed_flags="$removed_flags|dynamic-config-dir|image-pull-progress-deadline"
 removed_flags="$removed_flags|log-(dir|file)|logtostderr|network-plugin|pod-infra-container-image"
 check_kubelet_flags() {
     for file in $(existing /etc/default/kubelet /etc/sysconfig/kubelet /etc/systemd/system/kubelet.service.d/*.conf); do
         ! grep -q "$MARK" "$file" || continue
         # Only names are reported, because values may be secret. kubeadm's own drop-in sets the last three.
-        flags=$(grep -v '^ *[#;]' "$file" | grep -oE -e '--[a-z][a-z0-9-]*' | grep -vxE -e '--(config|kubeconfig|bootstrap-kubeconfig)') || continue
+        flags=$(grep -v '^ *[#;]' "$file" | grep -oE -e '--[a-z][a-z0-9-]*' |
+            grep -vxE -e '--(config|kubeconfig|bootstrap-kubeconfig)') || continue
         if removed=$(say "$flags" | grep -xE -e "--($removed_flags)"); then
-            blocker kubelet-flags "$file would stop the kubelet with \"unknown flag: $removed\"" "remove $removed from $file"
+            blocker kubelet-flags "$file would stop the kubelet with \"unknown flag: $removed\"" \
+                "remove $removed from $file"
         else
-            warning kubelet-flags "$file overrides the kubelet's configuration with $flags" 'remove any flags left from an earlier installation'
+            warning kubelet-flags "$file overrides the kubelet's configuration with $flags" \
+                'remove any flags left from an earlier installation'
         fi
     done
 }
 check_kubernetes_files() {
     # Cleanup empties these directories, so they must not contain unrelated files either.
     files=$(
-        find /etc/kubernetes ! -type d ! -path '*/manifests/.*' \( ! -path '*/tmp/*' -o -path '*/kubeadm-backup-etcd-*' \) 2>/dev/null | head -n 5
+        find /etc/kubernetes ! -type d ! -path '*/manifests/.*' \
+            \( ! -path '*/tmp/*' -o -path '*/kubeadm-backup-etcd-*' \) 2>/dev/null | head -n 5
         existing /var/lib/kubelet/config.yaml /var/lib/kubelet/pki/kubelet-client-current.pem
     )
-    [ -z "$files" ] || blocker kubernetes-files "found files of another Kubernetes installation: $files" 'if it is no longer needed, run `kubeadm reset` and remove them'
+    [ -z "$files" ] ||
+        blocker kubernetes-files "found files of another Kubernetes installation: $files" \
+            'if it is no longer needed, run `kubeadm reset` and remove them'
     files=$(find /var/lib/kubelet/ -type f ! -name .kubelet-keep 2>/dev/null | head -n 5)
-    [ -z "$files" ] || blocker kubelet-directory "/var/lib/kubelet is not empty: $files" 'move the content elsewhere; it would be deleted when the server leaves a pool'
+    [ -z "$files" ] ||
+        blocker kubelet-directory "/var/lib/kubelet is not empty: $files" \
+            'move the content elsewhere; it would be deleted when the server leaves a pool'
     ! files=$(existing /etc/cni/net.d/*) ||
-        blocker cni-configuration "containerd would use this network configuration for pods: $files" 'move it out of /etc/cni/net.d; Podman and nerdctl also keep theirs there'
+        blocker cni-configuration "containerd would use this network configuration for pods: $files" \
+            'move it out of /etc/cni/net.d; Podman and nerdctl also keep theirs there'
     # kubeadm requires an empty directory, even on a dedicated disk.
-    ! files=$(existing /var/lib/etcd/*) || blocker etcd-directory "/var/lib/etcd is not empty: $files" 'move the content elsewhere, including lost+found'
+    ! files=$(existing /var/lib/etcd/*) ||
+        blocker etcd-directory "/var/lib/etcd is not empty: $files" 'move the content elsewhere, including lost+found'
     running=$(cat /proc/[0-9]*/comm 2>/dev/null | grep -E '^(kubelet$|containerd-shim|conmon|lxc-start)' | sort -u)
-    [ -z "$running" ] || blocker containers "unmanaged containers or a kubelet are running: $running" 'stop them, or choose another server'
+    [ -z "$running" ] ||
+        blocker containers "unmanaged containers or a kubelet are running: $running" \
+            'stop them, or choose another server'
 }
 check_other_installers() {
     wants=/etc/systemd/system/multi-user.target.wants
-    ! files=$(existing "$wants"/k3s*.service "$wants"/rke2-*.service "$wants"/k0s*.service "$wants"/snap.microk8s.*kubelite.service) ||
-        blocker other-distribution "another Kubernetes distribution starts at boot: $files" 'run its uninstaller, such as k3s-uninstall.sh'
+    ! files=$(existing "$wants"/k3s*.service "$wants"/rke2-*.service "$wants"/k0s*.service \
+        "$wants"/snap.microk8s.*kubelite.service) ||
+        blocker other-distribution "another Kubernetes distribution starts at boot: $files" \
+            'run its uninstaller, such as k3s-uninstall.sh'
     # k3s links kubectl and ctr to its own binary.
     files=$(
         existing /usr/local/bin/kubeadm /usr/local/bin/kubelet /etc/systemd/system/kubelet.service
         find /usr/local/bin/kubectl /usr/local/bin/ctr -lname '*k3s' -xtype f 2>/dev/null
     )
-    [ -z "$files" ] || blocker shadowed-files "files would take precedence over the Kubernetes packages: $files" 'remove them'
+    [ -z "$files" ] ||
+        blocker shadowed-files "files would take precedence over the Kubernetes packages: $files" 'remove them'
 }
 check_interfaces() {
     for link in cni0 flannel.1 cilium_host cilium_vxlan vxlan.calico weave kube-bridge kube-ipvs0; do
-        [ ! -e "/sys/class/net/$link" ] || blocker cni-interface "interface $link is left from another pod network" "run \`ip link delete $link\`, or reboot"
+        [ ! -e "/sys/class/net/$link" ] ||
+            blocker cni-interface "interface $link is left from another pod network" \
+                "run \`ip link delete $link\`, or reboot"
     done
 }
 # Any server may be selected as a control plane, so all ports must be free.
@@ -291,7 +340,9 @@ check_ports() {
         port=${socket##*:}/$protocol process=${users#*\"} && process=${process%%\"*}
         case $port in
             6443/tcp | 2379/tcp | 238[01]/tcp | 1024[89]/tcp | 1025[0679]/tcp | 8472/udp)
-                blocker port-in-use "port $port is in use by ${process:-the kernel}" 'Kubernetes needs this port; stop or move what uses it' ;;
+                blocker port-in-use "port $port is in use by ${process:-the kernel}" \
+                    'Kubernetes needs this port; stop or move what uses it'
+                ;;
         esac
     done
 }

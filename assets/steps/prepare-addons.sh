@@ -1,7 +1,8 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
 # Gives a node what the pool's add-ons need. Runs before a server joins, and on members when add-ons change.
 # POOLDECK_ADDON_PORTS, POOLDECK_ADDON_PACKAGES[_RPM]: these stay until the server leaves the pool, and packages beyond.
-# POOLDECK_SERVING_CERTIFICATE=1: the kubelet requests its serving certificate from the cluster, and the captain approves it.
+# POOLDECK_SERVING_CERTIFICATE=1: the kubelet requests its serving certificate from the cluster, and the captain
+# approves it.
 # POOLDECK_NFS_EXPORTS: `SERVER:/PATH` words that this node must be able to write to.
 # POOLDECK_REMOVE_POLICY_RULES=1: removes the rules that kube-router leaves behind, which would keep blocking traffic.
 needs_proxy() { true; }
@@ -35,18 +36,20 @@ install_packages() {
     [ -z "$missing" ] || install_distribution_packages $missing
 }
 
-# Mounts the export as the CSI driver does, and creates a directory as it does for each volume. `soft` ends the attempt if
-# the server stops responding.
+# Mounts the export as the CSI driver does, and creates a directory as it does for each volume. `soft` ends the attempt
+# if the server stops responding.
 check_nfs_export() {
     modprobe -q nfsv4 2>/dev/null || :
-    grep -qw nfs4 /proc/filesystems || fail 'the kernel of this server has no NFS 4 client' 'install the modules package for the running kernel'
+    grep -qw nfs4 /proc/filesystems ||
+        fail 'the kernel of this server has no NFS 4 client' 'install the modules package for the running kernel'
     mount_point=/run/pooldeck/nfs-check
     mkdir -p "$mount_point"
     umount -l "$mount_point" 2>/dev/null || :
     problem=$(timeout 40 mount -t nfs -o nfsvers=4.1,soft,timeo=50,retrans=1,retry=0 "$1" "$mount_point" 2>&1) ||
         fail "cannot mount $1
 ${problem:-timed out}" 'check that the server exports this path to every node with NFS 4.1, and allows TCP port 2049'
-    problem=$({ directory=$(mktemp -d "$mount_point/.pooldeck-check.XXXXXX") && rmdir "$directory"; } 2>&1) || problem=${problem:-failed}
+    problem=$({ directory=$(mktemp -d "$mount_point/.pooldeck-check.XXXXXX") && rmdir "$directory"; } 2>&1) ||
+        problem=${problem:-failed}
     umount -l "$mount_point"
     rmdir "$mount_point"
     [ -z "$problem" ] || fail "cannot write to $1

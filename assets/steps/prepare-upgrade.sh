@@ -1,13 +1,16 @@
 # shellcheck shell=sh
 # Installs kubeadm POOLDECK_VERSION on a node and pulls that version's images. Restarts nothing.
-# The images are those of the cluster's own ClusterConfiguration, which may differ from the pool's sources if it was adopted.
-# POOLDECK_KEEPS_KUBERNETES=1 skips that. With POOLDECK_CONTAINERD, it checks that the repository has that version. It also
-# pulls POOLDECK_FLANNEL_IMAGES.
+# The images are those of the cluster's own ClusterConfiguration, which may differ from the pool's sources if it was
+# adopted. POOLDECK_KEEPS_KUBERNETES=1 skips that.
+# With POOLDECK_CONTAINERD, it checks that the repository has that version. It also pulls POOLDECK_FLANNEL_IMAGES.
 needs_proxy() { true; }
 work=/run/pooldeck/prepare-upgrade
 
 check() {
-    [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || [ -z "$(outdated_packages kubeadm)" ] || { unsatisfied "kubeadm $POOLDECK_VERSION is not installed"; return; }
+    [ -n "${POOLDECK_KEEPS_KUBERNETES:-}" ] || [ -z "$(outdated_packages kubeadm)" ] || {
+        unsatisfied "kubeadm $POOLDECK_VERSION is not installed"
+        return
+    }
     has_marker "pulled-$POOLDECK_RUN" || unsatisfied 'this run has not pulled the images'
 }
 
@@ -31,11 +34,14 @@ apply() {
 
 install_kubeadm() {
     for program in kubeadm kubelet kubectl; do
-        packages owns "$(command -v "$program")" || fail "$program was not installed by a package" 'install the kubeadm, kubelet and kubectl packages of the current version'
+        packages owns "$(command -v "$program")" ||
+            fail "$program was not installed by a package" \
+                'install the kubeadm, kubelet and kubectl packages of the current version'
     done
     # shellcheck disable=SC2119 # the installed version
     [ -n "${POOLDECK_CONTAINERD:-}" ] || ! has containerd || containerd_is_compatible ||
-        fail "Kubernetes $POOLDECK_VERSION needs containerd $POOLDECK_CONTAINERD_MIN, not $(containerd_version)" 'cancel the run and create a new plan'
+        fail "Kubernetes $POOLDECK_VERSION needs containerd $POOLDECK_CONTAINERD_MIN, not $(containerd_version)" \
+            'cancel the run and create a new plan'
     open_kubernetes_repository
     for package in kubelet kubectl; do packages_select "$package" "${POOLDECK_VERSION#v}-"; done
     upgrade_packages kubeadm
@@ -54,7 +60,8 @@ pull_images() {
     config=$(kubeadm_config) || retry_later 'cannot read from the API server'
     say "$config" | sed "s/^kubernetesVersion: .*/kubernetesVersion: $POOLDECK_VERSION/" >"$work/kubeadm.yaml"
     listed=$(timeout 20 kubeadm config images list --config "$work/kubeadm.yaml" 2>"$work/log") ||
-        fail "$(with_cause "kubeadm $POOLDECK_VERSION rejects the cluster's configuration" "$work/log" '^error')" 'check the ConfigMap kube-system/kubeadm-config'
+        fail "$(with_cause "kubeadm $POOLDECK_VERSION rejects the cluster's configuration" "$work/log" '^error')" \
+            'check the ConfigMap kube-system/kubeadm-config'
     export listed
     containerd_load
     # Only the runtime knows the proxy and credentials of an adopted node.

@@ -22,21 +22,24 @@ kubelet_dropin=/etc/systemd/system/kubelet.service.d/20-pooldeck.conf
 # Swap can return under a new unit name, which the masks do not cover.
 configure_kubelet_unit() {
     save_hosts
+    restore_hosts="grep -qs \"^# pooldeck-begin endpoint\" /etc/hosts || { echo; cat $STATE/kept/hosts; } >>/etc/hosts"
     replace_file "$kubelet_dropin" 644 "# $MARK
 [Unit]
 After=cloud-init.service cloud-init-network.service
 [Service]
 EnvironmentFile=-${proxy_env:?}
-ExecStartPre=-/bin/sh -c 'grep -qs \"^# pooldeck-begin endpoint\" /etc/hosts || { echo; cat $STATE/kept/hosts; } >>/etc/hosts'
+ExecStartPre=-/bin/sh -c '$restore_hosts'
 ExecStartPre=-/lib/systemd/systemd-sysctl /etc/sysctl.d/90-pooldeck.conf
 ExecStartPre=-/sbin/swapoff -a"
 }
 # A device section, unlike `unmanaged-devices`, does not replace the site's own list (NetworkManager.conf(5)).
 configure_network_manager() {
     [ -d /etc/NetworkManager ] || return 0
+    pod_devices='interface-name:cni0;interface-name:flannel*'
+    pod_devices="$pod_devices;interface-name:cali*;interface-name:vxlan.calico;interface-name:cilium*"
     replace_file /etc/NetworkManager/conf.d/pooldeck.conf 644 "# $MARK
 [device-pooldeck]
-match-device=interface-name:cni0;interface-name:flannel*;interface-name:cali*;interface-name:vxlan.calico;interface-name:cilium*
+match-device=$pod_devices
 managed=0"
     reload_network_manager
 }
@@ -52,7 +55,8 @@ install_kernel_modules() {
     package=$(missing_modules_package)
     [ -n "$package" ] || return 0
     trust_ca
-    install_hint='the repositories may have modules only for a newer kernel; run `dnf upgrade kernel && dnf install kernel-modules-extra`, and reboot' \
+    kernel_upgrade='dnf upgrade kernel && dnf install kernel-modules-extra'
+    install_hint="the repositories may have modules only for a newer kernel; run \`$kernel_upgrade\`, and reboot" \
         install_distribution_packages "$package"
 }
 load_modules() {
@@ -86,7 +90,8 @@ kubernetes_sysctls='net.ipv4.conf.all.route_localnet vm.overcommit_memory kernel
 save_sysctls() {
     for key in $kubernetes_sysctls; do
         file=/proc/sys/$(printf %s "$key" | tr . /)
-        [ ! -r "$file" ] || grep -qs "^$file " "$STATE/kept/sysctl" || printf '%s %s\n' "$file" "$(cat "$file")" >>"$STATE/kept/sysctl"
+        [ ! -r "$file" ] || grep -qs "^$file " "$STATE/kept/sysctl" ||
+            printf '%s %s\n' "$file" "$(cat "$file")" >>"$STATE/kept/sysctl"
     done
 }
 wrong_sysctls() {
@@ -99,10 +104,15 @@ wrong_sysctls() {
 # Each fstab entry gets a `noauto` replacement, because without any swap entry systemd-gpt-auto-generator(8) activates
 # the swap partitions of the root disk.
 fstab_without_swap() {
-    awk '$1 !~ /^#/ && $3 == "swap" && $4 !~ /x-pooldeck-swap/ { print "# pooldeck-swap " $0; $0 = $1 " none swap noauto,x-pooldeck-swap 0 0" } 1' /etc/fstab
+    awk '
+        $1 !~ /^#/ && $3 == "swap" && $4 !~ /x-pooldeck-swap/ {
+            print "# pooldeck-swap " $0; $0 = $1 " none swap noauto,x-pooldeck-swap 0 0"
+        } 1' /etc/fstab
 }
 fstab_has_swap() { [ -f /etc/fstab ] && ! file_equals /etc/fstab "$(fstab_without_swap)"; }
-swap_units() { systemctl list-units --type=swap --all --plain --no-legend 2>/dev/null | awk '$2 != "masked" {print $1}'; }
+swap_units() {
+    systemctl list-units --type=swap --all --plain --no-legend 2>/dev/null | awk '$2 != "masked" {print $1}'
+}
 swap_active() { tail -n +2 /proc/swaps | grep -q .; }
 disable_swap() {
     if fstab_has_swap; then
@@ -137,14 +147,20 @@ disable_swap() {
 
 check() {
     # A check receives no credentials, so it cannot tell whether those of an earlier run are current.
-    file_equals "$STATE/kept/prepared" "$POOLDECK_RUN" || { unsatisfied 'this run has not prepared the server'; return; }
+    file_equals "$STATE/kept/prepared" "$POOLDECK_RUN" || {
+        unsatisfied 'this run has not prepared the server'
+        return
+    }
     [ ! -L /run/systemd/system/kubelet.service ] || { unsatisfied 'kubelet is still masked'; return; }
     hosts_has endpoint "$(endpoint_hosts)" || { unsatisfied 'the API endpoint is missing from /etc/hosts'; return; }
     ! swap_active || { unsatisfied 'swap is enabled'; return; }
     ! fstab_has_swap || { unsatisfied 'swap is enabled in /etc/fstab'; return; }
     reason=$(wrong_sysctls)
     [ -z "$reason" ] || { unsatisfied "$reason"; return; }
-    [ -e /etc/sysctl.d/90-pooldeck.conf ] && [ -e /etc/modules-load.d/pooldeck.conf ] || { unsatisfied 'kernel settings would not survive a reboot'; return; }
+    [ -e /etc/sysctl.d/90-pooldeck.conf ] && [ -e /etc/modules-load.d/pooldeck.conf ] || {
+        unsatisfied 'kernel settings would not survive a reboot'
+        return
+    }
     missing=$(missing_packages)
     [ -z "$missing" ] || { unsatisfied "packages are missing: $(printf '%s' "$missing" | tr '\n' ' ')"; return; }
     packages is_held || { unsatisfied 'the Kubernetes and containerd packages are not held'; return; }
@@ -155,7 +171,10 @@ check() {
     containerd_load
     missing=$(containerd_unmet "$(containerd_required "$(sandbox_image)")")
     [ -z "$missing" ] || { unsatisfied "containerd settings differ: $missing"; return; }
-    systemctl -q is-active containerd && containerd_serves_cri || { unsatisfied 'containerd is not serving CRI'; return; }
+    systemctl -q is-active containerd && containerd_serves_cri || {
+        unsatisfied 'containerd is not serving CRI'
+        return
+    }
     ! has_marker containerd-restart || { unsatisfied 'containerd needs a restart'; return; }
     is_node || { ! systemctl -q is-active kubelet && ! systemctl -q is-enabled kubelet 2>/dev/null; } ||
         { unsatisfied 'kubelet is enabled without a configuration'; return; }

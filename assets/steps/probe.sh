@@ -4,6 +4,7 @@
 # missing tool, file or privilege only omits a value.
 # Facts: sudo removes SSH_CONNECTION, so it is read from the parent processes. Only root can see which
 # process owns a socket.
+# include: probe-smart.awk
 set -u
 export LC_ALL=C PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
@@ -54,7 +55,11 @@ host_facts() {
     if [ -e /sys/fs/cgroup/cgroup.controllers ]; then emit cgroup v2; else emit cgroup v1; fi
     emit systemd "$(with_timeout 2 systemctl --version | sed -n '1s/^systemd \([0-9]*\).*/\1/p')"
     emit virt "$(with_timeout 2 systemd-detect-virt)"
-    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ] || has_new_kernel; then emit reboot_required 1; else emit reboot_required 0; fi
+    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ] || has_new_kernel; then
+        emit reboot_required 1
+    else
+        emit reboot_required 0
+    fi
     if [ "$(id -u)" = 0 ] || with_timeout 2 sudo -n true; then emit sudo ok; else emit sudo no; fi
 }
 # Whether a kernel was installed since the boot. Only Ubuntu and unattended-upgrades create /run/reboot-required.
@@ -94,7 +99,9 @@ gpus() {
             *) continue ;;
         esac
         device=$(first_line "$dir/device")
-        [ -n "$model" ] || model=$(sed -n "/^${id#0x} /,/^[0-9a-f]/s/^\t${device#0x}  *//p" /usr/share/misc/pci.ids /usr/share/hwdata/pci.ids 2>/dev/null | head -n 1)
+        [ -n "$model" ] ||
+            model=$(sed -n "/^${id#0x} /,/^[0-9a-f]/s/^\t${device#0x}  *//p" \
+                /usr/share/misc/pci.ids /usr/share/hwdata/pci.ids 2>/dev/null | head -n 1)
         emit gpu "$vendor ${driver:--} ${bytes:--} ${model:-${id#0x}:${device#0x}}"
     done
     ! has nvidia-ctk || emit nvidia_toolkit 1
@@ -121,14 +128,17 @@ devices() {
 }
 hardware_health() {
     for dir in /sys/block/md*/md; do
-        [ ! -e "$dir/degraded" ] || emit raid "$(basename "${dir%/md}") $(first_line "$dir/degraded") $(first_line "$dir/sync_action")"
+        [ ! -e "$dir/degraded" ] ||
+            emit raid "$(basename "${dir%/md}") $(first_line "$dir/degraded") $(first_line "$dir/sync_action")"
     done
     for dir in /sys/devices/system/edac/mc/mc*; do
         [ ! -e "$dir/ue_count" ] || emit ecc "$(first_line "$dir/ue_count") $(first_line "$dir/ce_count")"
     done
     for dir in /etc /var/lib /var/lib/containerd /var/lib/kubelet /var/lib/etcd; do
         with_timeout 2 findmnt -n -o OPTIONS,TARGET -T "$dir" | tail -n 1
-    done | sed -n 's/^\(.*,\)\?\(emergency_\)\?ro\(,[^ ]*\)\?  *//p' | sort -u | while read -r dir; do emit read_only "$dir"; done
+    done | sed -n 's/^\(.*,\)\?\(emergency_\)\?ro\(,[^ ]*\)\?  *//p' | sort -u | while read -r dir; do
+        emit read_only "$dir"
+    done
     # In parallel, because a failing disk can take seconds. `-n standby` leaves sleeping disks alone.
     with_timeout 2 smartctl --scan | head -n 128 | {
         while read -r device _ type _; do
@@ -142,21 +152,7 @@ hardware_health() {
 }
 # smart_summary NAME: condenses the `json.PATH = VALUE;` lines of `smartctl --json=g` to one line of NAME=VALUE words.
 smart_summary() {
-    awk -F ' = ' -v name="$1" '
-        { sub(/;$/, "", $2); gsub(/[" ]/, "", $2); count = split($1, path, "."); last = path[count] }
-        $1 == "json.smart_status.passed" { out = out " passed=" $2 }
-        $1 ~ /^json.nvme_smart_health_information_log.(critical_warning|media_errors|percentage_used)$/ { out = out " " last "=" $2 }
-        $1 == "json.scsi_grown_defect_list" { out = out " grown_defects=" $2 }
-        path[2] == "scsi_error_counter_log" && last == "total_uncorrected_errors" { out = out " uncorrected=" $2 }
-        path[2] == "ata_smart_attributes" && count == 4 && last == "id" { id[path[3]] = $2 }
-        path[2] == "ata_smart_attributes" && count == 4 && last == "name" { label[path[3]] = $2 }
-        path[2] == "ata_smart_attributes" && path[4] == "raw" && last == "value" { raw[path[3]] = $2 }
-        END {
-            # Some SSDs use 197 and 198 for harmless counters, which smartctl names differently.
-            for (row in id) if (id[row] label[row] ~ /^((5|187)([^0-9]|$)|197Current_Pending_Sector|198Offline_Uncorrectable)/) out = out " ata_" id[row] "=" raw[row]
-            if (NR == 0) out = " timeout=1"
-            if (out != "") print "smart=" name out
-        }'
+    awk -F ' = ' -v name="$1" "$PROBE_SMART_AWK"
 }
 
 network() {
@@ -164,12 +160,20 @@ network() {
     with_timeout 2 ip -o addr show scope global | while read -r _ _ _ address _; do emit address "$address"; done
     with_timeout 2 ip -o route show | while read -r to via gateway rest; do
         case $to:$via in
-            default:via) rest=${rest#*dev }; [ -n "${default:-}" ] || emit route_default "$gateway ${rest%% *}"; default=seen ;;
+            default:via)
+                rest=${rest#*dev }
+                [ -n "${default:-}" ] || emit route_default "$gateway ${rest%% *}"
+                default=seen
+                ;;
             default:*) ;;
             *) emit route "$to" ;;
         esac
     done
-    if with_timeout 2 getent hosts "$(first_line /proc/sys/kernel/hostname)" >/dev/null; then emit dns_self ok; else emit dns_self no; fi
+    if with_timeout 2 getent hosts "$(first_line /proc/sys/kernel/hostname)" >/dev/null; then
+        emit dns_self ok
+    else
+        emit dns_self no
+    fi
 }
 ssh_address() {
     found=${SSH_CONNECTION:-}
@@ -186,17 +190,22 @@ ssh_address() {
 }
 
 software() {
-    packages=$(with_timeout 3 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' containerd containerd.io kubelet kubeadm kubectl)
-    [ -n "$packages" ] || packages=$(with_timeout 3 rpm -q --qf '%{NAME} ii %{VERSION}-%{RELEASE}\n' containerd containerd.io kubelet kubeadm kubectl)
+    packages=$(with_timeout 3 dpkg-query -W -f '${Package} ${db:Status-Abbrev} ${Version}\n' \
+        containerd containerd.io kubelet kubeadm kubectl)
+    [ -n "$packages" ] ||
+        packages=$(with_timeout 3 rpm -q --qf '%{NAME} ii %{VERSION}-%{RELEASE}\n' \
+            containerd containerd.io kubelet kubeadm kubectl)
     emit containerd "$(version containerd "$packages")"
     emit containerd_revision "$(printf '%s\n' "$packages" | sed -n 's/^containerd.io .i *[^-]*-\([0-9]*\).*/\1/p')"
     found=$(version kubelet "$packages")
     emit kubelet "${found:+v$found}"
     [ -z "$found" ] || [ -e /var/lib/pooldeck/claim ] || [ -e /etc/kubernetes/kubelet.conf ] || spare_images "$found"
 }
-# spare_images VERSION: reports the images of a spare that has a node's other packages too. They show whether it is warm.
+# spare_images VERSION: reports the images of a spare that has a node's other packages too.
+# They show whether it is warm.
 spare_images() {
-    [ "$(version kubeadm "$packages") $(version kubectl "$packages")" = "$1 $1" ] && [ -e /opt/cni/bin/portmap ] || return 0
+    [ "$(version kubeadm "$packages") $(version kubectl "$packages")" = "$1 $1" ] && [ -e /opt/cni/bin/portmap ] ||
+        return 0
     for program in iptables tar gzip cmp pkill; do has $program || return 0; done
     with_timeout 3 ctr -n k8s.io images ls -q | grep -v '^sha256:' | while read -r image; do emit image "$image"; done
 }
@@ -222,17 +231,21 @@ listeners() {
                 # On loopback, ignore only system services: a database or a tunnelled application is still a
                 # workload. The process name is empty without root.
                 case $process in
-                    '' | exim4 | master | sendmail* | cupsd | sshd* | containerd | systemd* | chronyd | ntpd* | dnsmasq | unbound | named | nscd) continue ;;
+                    '' | exim4 | master | sendmail* | cupsd | sshd* | containerd | systemd*) continue ;;
+                    chronyd | ntpd* | dnsmasq | unbound | named | nscd) continue ;;
                 esac
                 ;;
         esac
         case ${socket##*:}/$process in
-            */sshd | */systemd-resolve* | */chronyd | */ntpd* | */systemd-timesyn* | */systemd-network* | */dhclient | */dhcpcd | 22/systemd | 22/) continue ;;
-            */NetworkManager | */avahi-daemon | */cups-browsed | */lldpd | */rsyslogd | */syslog-ng | */tailscaled | */cockpit-* | 9090/systemd) continue ;;
+            */sshd | */systemd-resolve* | */chronyd | */ntpd* | */systemd-timesyn*) continue ;;
+            */systemd-network* | */dhclient | */dhcpcd | 22/systemd | 22/) continue ;;
+            */NetworkManager | */avahi-daemon | */cups-browsed | */lldpd | */rsyslogd | */syslog-ng) continue ;;
+            */tailscaled | */cockpit-* | 9090/systemd) continue ;;
             # The default mail transfer agents (`master` is Postfix) and the NFS client.
             25/master | 25/exim* | 25/sendmail* | */rpc.statd | 111/systemd) continue ;;
             # Monitoring agents.
-            */telegraf | */*_exporter | */prometheus-node* | */zabbix_agent* | */collectd | */fluent-bit | */vector | */promtail | */filebeat | */alloy | */nrpe | */snmpd | */rpcbind) continue ;;
+            */telegraf | */*_exporter | */prometheus-node* | */zabbix_agent* | */collectd | */fluent-bit) continue ;;
+            */vector | */promtail | */filebeat | */alloy | */nrpe | */snmpd | */rpcbind) continue ;;
         esac
         # For root, a socket without a process belongs to the kernel. Tunnels (VXLAN, WireGuard) use UDP, and the NFS
         # client's lock and callback services use dynamic ports. An NFS or iSCSI server is still a workload.
@@ -248,7 +261,9 @@ virtual_machines() {
     for dir in /proc/[0-9]*; do
         read -r name 2>/dev/null <"$dir/comm" || continue
         case $name in
-            qemu-* | kvm | VBoxHeadless | vmware-vmx | firecracker | cloud-hyperviso*) emit listener "virtual machine $name" ;;
+            qemu-* | kvm | VBoxHeadless | vmware-vmx | firecracker | cloud-hyperviso*)
+                emit listener "virtual machine $name"
+                ;;
         esac
     done | sort -u
 }
@@ -259,7 +274,9 @@ containers() {
         read -r name 2>/dev/null <"$dir/comm" || continue
         case $name in
             containerd-shim*)
-                [ ! -e /var/lib/pooldeck/claim ] || ! tr '\0' ' ' 2>/dev/null <"$dir/cmdline" | grep -q -e '-namespace k8s.io ' || continue
+                [ ! -e /var/lib/pooldeck/claim ] ||
+                    ! tr '\0' ' ' 2>/dev/null <"$dir/cmdline" | grep -q -e '-namespace k8s.io ' ||
+                    continue
                 count=$((count + 1))
                 ;;
             conmon* | lxc-start | incus-agent) count=$((count + 1)) ;;
@@ -278,7 +295,8 @@ installed_state() {
         [ ! -e "$file" ] || { emit kubernetes cni-conf; break; }
     done
     [ ! -e /sys/class/net/cni0 ] || emit kubernetes cni-link
-    cluster=$(sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1)
+    cluster=$(sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null |
+        head -n 1)
     [ -z "$cluster" ] || emit cluster "$cluster"
     ca=$(sha256sum /etc/kubernetes/pki/ca.crt 2>/dev/null) && emit cluster_ca "${ca%% *}"
     ! grep -qs '^# pooldeck-begin' /etc/hosts || emit mark hosts
@@ -292,9 +310,12 @@ installed_state() {
         backup=$(first_line /var/lib/pooldeck/backed-up)
         emit backup "${backup:-never $(date -u -r /etc/kubernetes/pki/ca.key +%Y-%m-%dT%H:%M:%SZ 2>/dev/null)}"
     fi
-    emit manual_procedure "$(first_line /var/lib/pooldeck/manual.sh | sed -n 's/.*(\(run [0-9]*, event [0-9]*\)).*/\1/p')"
+    emit manual_procedure \
+        "$(first_line /var/lib/pooldeck/manual.sh | sed -n 's/.*(\(run [0-9]*, event [0-9]*\)).*/\1/p')"
     [ ! -r /var/lib/pooldeck/claim ] || while IFS= read -r line; do emit claim "$line"; done </var/lib/pooldeck/claim
-    with_timeout 3 systemctl list-units --all --plain --no-legend 'pooldeck-*' | while read -r unit _ active sub _; do emit unit "$unit $active/$sub"; done
+    with_timeout 3 systemctl list-units --all --plain --no-legend 'pooldeck-*' | while read -r unit _ active sub _; do
+        emit unit "$unit $active/$sub"
+    done
 }
 
 certificates() {
@@ -310,7 +331,8 @@ kubelet_credentials() {
     emit restart_failed "$(first_line /run/pooldeck/restart-failed)"
     [ -s /etc/kubernetes/kubelet.conf ] || { emit kubelet_certificate no-kubeconfig; return; }
     file=/var/lib/kubelet/pki/kubelet-client-current.pem
-    ! grep -q "$file" /etc/kubernetes/kubelet.conf || expiries kubelet_certificate "$file" | grep . || emit kubelet_certificate missing
+    ! grep -q "$file" /etc/kubernetes/kubelet.conf || expiries kubelet_certificate "$file" | grep . ||
+        emit kubelet_certificate missing
 }
 node_services() {
     [ -e /var/lib/pooldeck/claim ] || return 0
@@ -322,9 +344,9 @@ node_services() {
         [ $? != 3 ] || emit stopped_service $name
     done
 }
-# expiries KEY FILE...: reports when the first certificate of each file expires; private keys are skipped. openssl may be
-# missing and is slow to start, so this searches the DER encoding for the validity: two adjacent times, with two-digit years
-# until 2049 (RFC 5280, 4.1.2.5).
+# expiries KEY FILE...: reports when the first certificate of each file expires; private keys are skipped. openssl may
+# be missing and is slow to start, so this searches the DER encoding for the validity: two adjacent times, with
+# two-digit years until 2049 (RFC 5280, 4.1.2.5).
 expiries() {
     key=$1
     shift
