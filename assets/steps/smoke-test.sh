@@ -3,6 +3,7 @@
 # The pod on another node is a CoreDNS replica, so the test starts nothing on existing nodes.
 # The result is an annotation on the Node. It is written last, so an interrupted test is repeated and its pod removed.
 # Failed traffic is a permanent failure. A pod that does not start is a timeout, because waiting may still help.
+# include: smoke-test-traffic.sh
 pod=pooldeck-smoke-$POOLDECK_NODE
 test_pod=--field-selector=metadata.namespace=kube-system,metadata.name=$pod
 taint=pooldeck/startup
@@ -10,7 +11,8 @@ taint=pooldeck/startup
 test_id=$POOLDECK_RUN${POOLDECK_TEST:+-$POOLDECK_TEST}
 
 check() {
-    passed=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/smoke-tested}' 2>&1) || inconclusive "$passed"
+    passed=$(k get node "$POOLDECK_NODE" --ignore-not-found \
+        -o 'jsonpath={.metadata.annotations.pooldeck/smoke-tested}' 2>&1) || inconclusive "$passed"
     [ "$passed" = "$test_id" ] || unsatisfied "node \`$POOLDECK_NODE\` has not passed the smoke test"
 }
 
@@ -21,17 +23,34 @@ apply() {
     await_progress "$limit" create_pod false || pod_was_rejected
     await_progress "$limit" pod_is_running pod_progress || pod_did_not_start
     say 'waiting for CoreDNS on another node'
-    await_progress "$limit" find_peers dns_progress || { abandon_test; dns_timed_out 'no CoreDNS pod is Ready on another node'; }
+    await_progress "$limit" find_peers dns_progress || {
+        abandon_test
+        dns_timed_out 'no CoreDNS pod is Ready on another node'
+    }
     peers=$output
     say 'testing pod, Service and DNS traffic'
     await_progress "$limit" test_traffic proxy_progress || case $status in
-        11) test_failed 'the test pod cannot reach a pod on another node' "allow the CNI's traffic between the nodes (Flannel: UDP port 8472) and forwarding from the pod CIDR; for a new subnet, check \`node_networks\` and run \`pooldeck pool set-sources $POOLDECK_POOL\`" ;;
+        11)
+            hint="allow the CNI's traffic between the nodes (Flannel: UDP port 8472) and forwarding from the pod CIDR;"
+            hint="$hint for a new subnet, check \`node_networks\` and run \`pooldeck pool set-sources $POOLDECK_POOL\`"
+            test_failed 'the test pod cannot reach a pod on another node' "$hint"
+            ;;
         12) service_failed ;;
-        13) test_failed 'the test pod cannot resolve cluster DNS' "check the CoreDNS logs and the kubelet's clusterDNS setting" ;;
-        14) test_failed 'full-size packets between pods are lost' 'give the nodes, and the network between them, the same MTU' ;;
-        *) test_failed 'cannot run commands in the test pod' 'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`' ;;
+        13)
+            test_failed 'the test pod cannot resolve cluster DNS' \
+                "check the CoreDNS logs and the kubelet's clusterDNS setting"
+            ;;
+        14)
+            test_failed 'full-size packets between pods are lost' \
+                'give the nodes, and the network between them, the same MTU'
+            ;;
+        *)
+            test_failed 'cannot run commands in the test pod' \
+                'allow TCP port 10250 from the control planes, and use a BusyBox image as `smoke_image`'
+            ;;
     esac
-    response=$({ delete_pod && remove_taint; } 2>&1) || write_failed 'remove the test pod and the startup taint' "$response"
+    response=$({ delete_pod && remove_taint; } 2>&1) ||
+        write_failed 'remove the test pod and the startup taint' "$response"
     k_write 'annotate the node' annotate node "$POOLDECK_NODE" --overwrite "pooldeck/smoke-tested=$test_id"
     say "node $POOLDECK_NODE passed the smoke test"
 }
@@ -49,11 +68,13 @@ create_pod() {
  "spec": {"nodeName": "$POOLDECK_NODE", "tolerations": [{"operator": "Exists"}],
   "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 0,
   "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
-  "containers": [{"name": "smoke", "image": "$POOLDECK_SMOKE_IMAGE", "imagePullPolicy": "IfNotPresent", "command": ["sleep", "3600"],
+  "containers": [{"name": "smoke", "image": "$POOLDECK_SMOKE_IMAGE", "imagePullPolicy": "IfNotPresent", \
+"command": ["sleep", "3600"],
    "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}}]}}
 EOT
     # The pod of this run's previous attempt may still be starting. Any other is a leftover.
-    case $(k -n kube-system get pod "$pod" --ignore-not-found -o 'jsonpath={.metadata.labels.pooldeck/run}{.metadata.deletionTimestamp} {.status.phase}') in
+    case $(k -n kube-system get pod "$pod" --ignore-not-found \
+        -o 'jsonpath={.metadata.labels.pooldeck/run}{.metadata.deletionTimestamp} {.status.phase}') in
         "$POOLDECK_RUN Pending" | "$POOLDECK_RUN Running") return 0 ;;
     esac
     delete_pod
@@ -62,20 +83,25 @@ EOT
 delete_pod() { k -n kube-system delete pod "$pod" --ignore-not-found --wait=false >/dev/null; }
 pod_is_running() { k -n kube-system wait --for=condition=Ready "pod/$pod" --timeout=5s >/dev/null 2>&1; }
 
-# Prints the addresses of the Ready CoreDNS pods on other nodes. With POOLDECK_LOCAL_PEER=1, those on this node serve if no
-# other node has one.
+# Prints the addresses of the Ready CoreDNS pods on other nodes. With POOLDECK_LOCAL_PEER=1, those on this node serve if
+# no other node has one.
 find_peers() {
     selector="spec.nodeName!=$POOLDECK_NODE"
-    [ -z "${POOLDECK_LOCAL_PEER:-}" ] || { others=$(k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector,spec.nodeName!=" -o name) || return; }
+    [ -z "${POOLDECK_LOCAL_PEER:-}" ] || {
+        others=$(k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector,spec.nodeName!=" -o name) ||
+            return
+    }
     [ -n "${others-unknown}" ] || selector="spec.nodeName=$POOLDECK_NODE"
     ready_peers && return 0
     # Each start of kubectl takes 0.1 s of CPU, so many new nodes that poll would starve the control plane's own pods.
-    k -n kube-system wait --for=condition=Ready pods -l k8s-app=kube-dns --field-selector "$selector,spec.nodeName!=" --timeout=5s >/dev/null 2>&1 || :
+    k -n kube-system wait --for=condition=Ready pods -l k8s-app=kube-dns \
+        --field-selector "$selector,spec.nodeName!=" --timeout=5s >/dev/null 2>&1 || :
     ready_peers
 }
 ready_peers() {
     k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector" \
-        -o 'jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status} {.status.podIP}{"\n"}{end}' 2>/dev/null | sed -n 's/^True //p' | grep .
+        -o 'jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status} {.status.podIP}{"\n"}{end}' \
+        2>/dev/null | sed -n 's/^True //p' | grep .
 }
 
 # The exit code identifies the check that failed. One peer is enough, because another may be on a broken node.
@@ -83,20 +109,8 @@ test_traffic() {
     # CoreDNS may have moved since an earlier attempt.
     [ "${status:-}" != 11 ] || peers=$(find_peers || say "$peers")
     # shellcheck disable=SC2086 # one word per address
-    timeout 20 kubectl --kubeconfig /etc/kubernetes/admin.conf -n kube-system exec "$pod" -- sh -c '
-        for tool in nc nslookup timeout; do command -v $tool >/dev/null || { echo "the image lacks $tool"; exit 1; }; done
-        connects() { timeout 4 nc -w 2 "$1" "$2" </dev/null >/dev/null 2>&1 || { echo "no connection to $1:$2"; false; }; }
-        for peer; do connects "$peer" 53 && reached=yes && break; done
-        [ -n "$reached" ] || exit 11
-        # Both the padded request and the CoreDNS metrics exceed one packet. A NetworkPolicy may close this port.
-        if connects "$peer" 9153 >/dev/null; then
-            timeout 4 wget -Y off -qO /dev/null --header "Padding: $(printf %010000d 0)" "http://$peer:9153/metrics" 2>/dev/null
-            case $? in 124 | 143) echo "a large request to $peer:9153 timed out"; exit 14 ;; esac
-        fi
-        connects "$KUBERNETES_SERVICE_HOST" "$KUBERNETES_SERVICE_PORT" || exit 12
-        name=kubernetes.default.$(sed -n "s/^search kube-system\.\([^ ]*\).*/\1/p" /etc/resolv.conf)
-        timeout 3 nslookup -type=a "$name" | grep -qwF "$KUBERNETES_SERVICE_HOST" || { echo "no address for $name"; exit 13; }
-    ' - $peers </dev/null
+    timeout 20 kubectl --kubeconfig /etc/kubernetes/admin.conf -n kube-system exec "$pod" -- \
+        sh -c "$SMOKE_TEST_TRAFFIC_SH" - $peers </dev/null
 }
 
 # `kubectl taint` fails if the taint is already gone.
@@ -120,7 +134,10 @@ pod_did_not_start() {
     case $(unready_pods "$test_pod") in
         *' image') hint='check the `smoke_image` setting, and that the node can reach its registry' ;;
         *' crash') hint='use a BusyBox image as `smoke_image`' ;;
-        *) hint=$(pod_hint "$(daemon_selector '')") || hint='check the CNI plugins and `journalctl -u containerd -u kubelet` on the server' ;;
+        *)
+            hint=$(pod_hint "$(daemon_selector '')") ||
+                hint='check the CNI plugins and `journalctl -u containerd -u kubelet` on the server'
+            ;;
     esac
     abandon_test
     time_out 'the test pod did not start' "$cause" "$hint"
@@ -131,11 +148,19 @@ service_failed() {
         abandon_test
         time_out "$message" "$rejections" "$(api_hint "$rejections")"
     fi
-    test_failed "$message" "$(pod_hint "$(daemon_selector kube-system)" || say 'check kube-proxy on that node, and that its firewall forwards traffic from the pod CIDR')"
+    test_failed "$message" "$(
+        pod_hint "$(daemon_selector kube-system)" ||
+            say 'check kube-proxy on that node, and that its firewall forwards traffic from the pod CIDR'
+    )"
 }
 # test_failed MESSAGE HINT: fails permanently, unless an outage of the API or the node explains it.
 test_failed() {
-    cause=$({ say "$output" | grep -v '^command terminated' | tail -n 3; pod_warnings --field-selector "spec.nodeName=$POOLDECK_NODE"; } | grep . || :)
+    cause=$(
+        {
+            say "$output" | grep -v '^command terminated' | tail -n 3
+            pod_warnings --field-selector "spec.nodeName=$POOLDECK_NODE"
+        } | grep . || :
+    )
     abandon_test
     fail "$1${cause:+
 $cause}" "$2"

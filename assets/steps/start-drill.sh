@@ -1,17 +1,22 @@
 # shellcheck shell=sh
-# Deploys a drill's sample service and load generator, and waits for five seconds without errors. Runs on a control plane.
+# Deploys a drill's sample service and load generator, and waits for five seconds without errors.
+# Runs on a control plane.
 #
 # POOLDECK_DRILL_NODE is rebooted later, and has one of the two replicas. POOLDECK_NODE has the other replica and the
 # generator, and takes the evicted replica. The generator stops by itself after POOLDECK_LOAD_SECONDS.
-# POOLDECK_URL replaces the sample service. The planner allows no character in it that is special in YAML or a pod's command.
+# POOLDECK_URL replaces the sample service.
+# The planner allows no character in it that is special in YAML or a pod's command.
 #
-# Facts: the official httpd image has `httpd` and `ab` in PATH and its files in /usr/local/apache2. With
-# `nodeTaintsPolicy: Honor`, a cordoned node does not count as a topology domain. `matchFields` accepts one value per term.
+# Facts: the official httpd image has `httpd` and `ab` in PATH and its files in /usr/local/apache2.
+# With `nodeTaintsPolicy: Honor`, a cordoned node does not count as a topology domain.
+# `matchFields` accepts one value per term.
+# include: drill-load.sh
 check() {
     if [ "${POOLDECK_UNDONE:-0}" = 1 ]; then
         found=$(find_drill_namespace 2>&1) || inconclusive "$found"
     else
-        found=$(k get namespace "$(drill_namespace)" --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/drill-started}' 2>&1) || inconclusive "$found"
+        found=$(k get namespace "$(drill_namespace)" --ignore-not-found \
+            -o 'jsonpath={.metadata.annotations.pooldeck/drill-started}' 2>&1) || inconclusive "$found"
     fi
     [ -n "$found" ] || unsatisfied 'the service is not under load'
 }
@@ -21,20 +26,23 @@ apply() {
     if [ -z "${POOLDECK_URL:-}" ]; then
         say "deploying the sample service on $POOLDECK_DRILL_NODE and $POOLDECK_NODE"
         create service_objects
-        expect replicas_are_ready 'the sample service did not start' 'check that both nodes have room for it and can pull `drill_image`'
+        expect replicas_are_ready 'the sample service did not start' \
+            'check that both nodes have room for it and can pull `drill_image`'
     fi
     say "starting the load generator on $POOLDECK_NODE"
     create generator_pod
     expect load_succeeds "${POOLDECK_URL:-the sample service} does not answer reliably" \
         'check the service, cluster DNS, kube-proxy and NetworkPolicies; no server was interrupted'
-    k_write 'record the start of the drill' annotate namespace "$(drill_namespace)" --overwrite pooldeck/drill-started=true
+    k_write 'record the start of the drill' \
+        annotate namespace "$(drill_namespace)" --overwrite pooldeck/drill-started=true
 }
 
 undo() { delete_drill; }
 
 # create FUNCTION: applies the objects that it prints.
 create() {
-    output=$("$1" | k apply --server-side --validate=false -f - 2>&1) || retry_later "failed to create the drill's objects
+    output=$("$1" | k apply --server-side --validate=false -f - 2>&1) ||
+        retry_later "failed to create the drill's objects
 $(say "$output" | grep -v 'serverside-applied$')" "check the cluster's admission policies and quotas"
 }
 
@@ -43,16 +51,21 @@ expect() {
     deadline=$(($(uptime_seconds) + 90))
     until "$1"; do
         if [ "$(uptime_seconds)" -ge "$deadline" ]; then
-            ! starting=$(starting_pod --field-selector "metadata.namespace=$(drill_namespace)") || keep_waiting "$starting"
+            ! starting=$(starting_pod --field-selector "metadata.namespace=$(drill_namespace)") ||
+                keep_waiting "$starting"
             find_drill_namespace >/dev/null || retry_later 'cannot read from the API server'
             fail "$2
-$(pod_warnings --field-selector "metadata.namespace=$(drill_namespace)"; k_drill logs load --tail=3 2>/dev/null || :)" "$3"
+$(
+                pod_warnings --field-selector "metadata.namespace=$(drill_namespace)"
+                k_drill logs load --tail=3 2>/dev/null || :
+            )" "$3"
         fi
         sleep 1
     done
 }
 replicas_are_ready() {
-    nodes=$(k_drill get pods -l app=sample -o 'jsonpath={range .items[*]}{.spec.nodeName} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}') &&
+    columns='{.spec.nodeName} {.status.conditions[?(@.type=="Ready")].status}'
+    nodes=$(k_drill get pods -l app=sample -o "jsonpath={range .items[*]}$columns{\"\\n\"}{end}") &&
         say "$nodes" | grep -qxF "$POOLDECK_DRILL_NODE True" && say "$nodes" | grep -qxF "$POOLDECK_NODE True"
 }
 load_succeeds() { [ "$(k_drill logs load --tail=5 2>/dev/null | grep -cE '^window [0-9]+ [1-9][0-9]* 0( |$)')" = 5 ]; }
@@ -74,67 +87,11 @@ DocumentRoot /usr/local/apache2/htdocs
 EOT
 }
 
-# Prints the generator, which takes a URL, a number of seconds, a rate and a concurrency. It logs one line per second for
-# measure-drill.sh: `window SECOND SUCCEEDED FAILED MILLISECONDS:COUNT...`. Any 2xx or 3xx status is a success.
-#
-# Windows run in the background, so a slow one does not delay the next. A window stops sending after three seconds.
-# ab exits at the first connection error without its statistics, so responses are counted from its log, and it is
-# restarted for the remaining requests. It exits with 119 (APR_TIMEUP) when all open connections have timed out.
-# Until its first response, it has only one.
-generator_script() {
-    cat <<'EOT'
-url=$1 seconds=$2 rate=$3 concurrency=$4
-# Hundredths of a second since boot. The leading 1 keeps 08 from being read as octal.
-now() { read -r up _ </proc/uptime && echo $((${up%.*} * 100 + 1${up#*.} - 100)); }
-# send COUNT CONCURRENCY FILE: prints the numbers of successful and failed requests.
-send() {
-    { timeout 6 ab -v 3 -s 2 -t 3 -n "$1" -c "$2" -g "$3" "$url" 2>/dev/null; printf '\nexit %s\n' "$?"; } | awk -v count="$1" -v open="$2" '
-        /^LOG: Response code = 2|^WARNING: Response code not 2xx \(3/ { good++; next }
-        /^WARNING: Response code not 2xx/ { bad++ }
-        /^Complete requests:/ { complete = $3 }
-        { code = $2 }
-        END {
-            failed = code == 0 ? complete - good : bad + (code == 119 && good + bad ? open : 1)
-            if (failed > count - good) failed = count - good
-            print good + 0, (failed > 0 ? failed : 0)
-        }'
-}
-window() {
-    left=$rate succeeded=0 failed=0 latencies= times=${TMPDIR:-/tmp}/window.$1 limit=$(($(now) + 300))
-    # ab writes the file only if it did not abort.
-    while [ "$left" -gt 0 ] && [ "$(now)" -lt "$limit" ] && [ ! -e "$times" ]; do
-        counts=$(send "$left" $((left < concurrency ? left : concurrency)) "$times")
-        succeeded=$((succeeded + ${counts% *})) failed=$((failed + ${counts#* }))
-        left=$((rate - succeeded - failed))
-    done
-    [ ! -e "$times" ] || latencies=$(awk -F '\t' 'NR > 1 { n[$5]++ } END { for (ms in n) printf " %d:%d", ms, n[ms] }' "$times")
-    # Timeouts use up the window, and must not make an outage look like a slow generator.
-    [ -e "$times" ] || [ "$failed" = 0 ] || failed=$((rate - succeeded))
-    rm -f "$times"
-    echo "window $1 $succeeded $failed$latencies"
-}
-# kube-proxy needs a moment for a new Service. That must not count against the drill.
-started=$(now)
-until log=$(timeout 5 ab -s 2 -n 1 "$url" 2>&1); do
-    echo "$log" | tail -n 1
-    [ $(($(now) - started)) -lt 9000 ] || exit 1
-    sleep 1
-done
-started=$(now) second=0
-while [ "$second" -lt "$seconds" ]; do
-    window "$second" &
-    second=$((second + 1))
-    delay=$((started + second * 100 - $(now)))
-    [ "$delay" -le 0 ] || sleep "$((delay / 100)).$((delay / 10 % 10))$((delay % 10))"
-done
-wait
-EOT
-}
-
 # Both kinds of pod meet the `restricted` Pod Security Standard. Keep the requests in sync with src/ops/drill.rs.
 pod_defaults='automountServiceAccountToken: false, volumes: [{name: config, configMap: {name: config}}],
   securityContext: {runAsNonRoot: true, runAsUser: 65534, runAsGroup: 65534, seccompProfile: {type: RuntimeDefault}}'
-container_defaults="image: \"${POOLDECK_DRILL_IMAGE:-}\", imagePullPolicy: IfNotPresent, volumeMounts: [{name: config, mountPath: /drill}],
+container_defaults="image: \"${POOLDECK_DRILL_IMAGE:-}\", imagePullPolicy: IfNotPresent, \
+volumeMounts: [{name: config, mountPath: /drill}],
   resources: {requests: {cpu: 50m, memory: 32Mi}, limits: {cpu: 500m, memory: 128Mi}},
   securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}"
 on_node() { say "{matchFields: [{key: metadata.name, operator: In, values: [\"$1\"]}]}"; }
@@ -154,11 +111,12 @@ data:
   httpd.conf: |
 $(httpd_conf | sed 's/^/    /')
   load.sh: |
-$(generator_script | sed 's/^/    /')
+$(printf %s "$DRILL_LOAD_SH" | sed 's/^/    /')
 EOT
 }
 
-# The preStop delay lets kube-proxy remove an evicted replica first, so errors point to the cluster and not to the sample.
+# The preStop delay lets kube-proxy remove an evicted replica first, so errors point to the cluster and not to the
+# sample.
 service_objects() {
     cat <<EOT
 apiVersion: v1

@@ -6,4 +6,7 @@ check() {
     [ -z "$traces" ] || unsatisfied "$traces"
 }
 
-apply() { check || fail 'this server is not clean' 'see `pooldeck run logs` for what remains, then run `pooldeck server clean`'; }
+apply() {
+    check ||
+        fail 'this server is not clean' 'see `pooldeck run logs` for what remains, then run `pooldeck server clean`'
+}

@@ -1,35 +1,22 @@
 # shellcheck shell=sh
-# Verifies that the cluster has exactly the nodes in POOLDECK_NODES, that those in POOLDECK_ADDED are Ready at the pool's
-# version, and that CoreDNS is available. With POOLDECK_AWAITS_CNI=1, nothing has to be Ready. Apply only waits.
+# Verifies that the cluster has exactly the nodes in POOLDECK_NODES, that those in POOLDECK_ADDED are Ready at the
+# pool's version, and that CoreDNS is available. With POOLDECK_AWAITS_CNI=1, nothing has to be Ready. Apply only waits.
 # Nodes in POOLDECK_NODES_LOST are ignored: a force-removed server may register again before it is cleaned.
+# include: verify-pool-summary.gotmpl verify-pool-problems.awk
 check() { verify 1; }
 # verify MIN_DNS_REPLICAS
 verify() {
     found=$(cluster_summary 2>&1) || inconclusive "$found"
-    problems=$(printf '%s\n' "$found" | awk -v nodes="$POOLDECK_NODES" -v lost="${POOLDECK_NODES_LOST:-}" -v version="$POOLDECK_VERSION" \
-        -v added=" ${POOLDECK_ADDED:-} " -v awaits_cni="${POOLDECK_AWAITS_CNI:-0}" -v min_dns="$1" '
-        BEGIN { n = split(nodes, list, " "); for (i = 1; i <= n; i++) expected[list[i]] = 1
-            n = split(lost, list, " "); for (i = 1; i <= n; i++) ignored[list[i]] = 1 }
-        $1 == "dns" { dns = $2 }
-        $1 != "node" || $2 in ignored { next }
-        !($2 in expected) { print "node `" $2 "` is not a member of this pool"; next }
-        { delete expected[$2] }
-        !index(added, " " $2 " ") { next }
-        $4 != "True" && !awaits_cni { print "node `" $2 "` is not Ready" }
-        $3 != version { print "node `" $2 "` has " $3 ", expected " version }
-        END {
-            for (name in expected) print "node `" name "` is missing"
-            if (dns < min_dns && !awaits_cni) print "CoreDNS is not available"
-        }')
+    problems=$(printf '%s\n' "$found" |
+        awk -v nodes="$POOLDECK_NODES" -v lost="${POOLDECK_NODES_LOST:-}" -v version="$POOLDECK_VERSION" \
+            -v added=" ${POOLDECK_ADDED:-} " -v awaits_cni="${POOLDECK_AWAITS_CNI:-0}" -v min_dns="$1" \
+            "$VERIFY_POOL_PROBLEMS_AWK")
     [ -z "$problems" ] || { unsatisfied "$problems"; return; }
     say "verified the nodes of the pool: $POOLDECK_NODES"
 }
 # Prints `node NAME VERSION READY` per node and `dns REPLICAS`, with one kubectl call because the API server is busy.
 cluster_summary() {
-    k -n kube-system get nodes,deployments -o go-template="{{range .items}}{{if eq .kind \"Node\"}}node {{.metadata.name}} \
-{{with .status.nodeInfo.kubeletVersion}}{{.}}{{else}}-{{end}} {{range .status.conditions}}{{if eq .type \"Ready\"}}{{.status}}{{end}}{{end}}
-{{else if eq .metadata.name \"coredns\"}}dns {{with .status.availableReplicas}}{{.}}{{else}}0{{end}}
-{{end}}{{end}}"
+    k -n kube-system get nodes,deployments -o go-template="$VERIFY_POOL_SUMMARY_GOTMPL"
 }
 
 apply() {
