@@ -22,7 +22,10 @@ check() {
 
 control_plane_ready() {
     for address in ${POOLDECK_ETCD:-}; do
-        has_external_etcd || etcd_members "$address" >/dev/null || { unsatisfied "etcd on $address is down or has no quorum"; return; }
+        has_external_etcd || etcd_members "$address" >/dev/null || {
+            unsatisfied "etcd on $address is down or has no quorum"
+            return
+        }
         k --server="https://$address:6443" get --raw=/readyz >/dev/null 2>&1 ||
             { unsatisfied "the API server on $address is not ready"; return; }
     done

@@ -1,8 +1,8 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
 # Regenerates the static pods and certificates that check-control-plane.sh marked, from the kubeadm-config ConfigMap.
 # If the control plane does not become healthy, its previous manifests are restored.
-# Facts: this kubeadm phase restarts only the components whose manifests differ. Renewing a certificate keeps its names, so
-# new names need a new one. kube-apiserver and etcd reload their certificates without a restart.
+# Facts: this kubeadm phase restarts only the components whose manifests differ. Renewing a certificate keeps its names,
+# so new names need a new one. kube-apiserver and etcd reload their certificates without a restart.
 work=/run/pooldeck/reconfigure
 previous=$STATE/kept/manifests
 pki=/etc/kubernetes/pki
@@ -17,7 +17,12 @@ apply() {
         ! has_marker "regenerate-$certificate" || regenerate_certificate "$certificate"
     done
     # An interrupted attempt has already saved the working manifests.
-    [ -d "$previous" ] || { rm -rf "$previous.new" && cp -a "$MANIFESTS" "$previous.new" && sync -d "$previous.new"/* && mv "$previous.new" "$previous"; }
+    [ -d "$previous" ] || {
+        rm -rf "$previous.new" &&
+            cp -a "$MANIFESTS" "$previous.new" &&
+            sync -d "$previous.new"/* &&
+            mv "$previous.new" "$previous"
+    }
     kubeadm_upgrade "$work" node phase control-plane --certificate-renewal=false || roll_back "${kubeadm_errors:?}"
     await 120 local_control_plane_ready || roll_back "$reason"
     rm -rf "$work" "$previous"
@@ -26,11 +31,17 @@ apply() {
 
 # roll_back CAUSE
 roll_back() {
-    cause=$(say "$1"; find /var/log/pods -path '*/kube-system_*' \( -path '*/etcd/*' -o -path '*/kube-*/*' \) -name '*.log' -newer "$work/started" \
-        -exec grep -ahE -m 1 ' (Error:|flag provided but not defined)|"command failed"' {} + | cut -d ' ' -f 4- | sort -u | head -n 3)
+    cause=$(
+        say "$1"
+        find /var/log/pods -path '*/kube-system_*' \( -path '*/etcd/*' -o -path '*/kube-*/*' \) \
+            -name '*.log' -newer "$work/started" \
+            -exec grep -ahE -m 1 ' (Error:|flag provided but not defined)|"command failed"' {} + |
+            cut -d ' ' -f 4- | sort -u | head -n 3
+    )
     for component in etcd kube-apiserver kube-controller-manager kube-scheduler; do
         # The kubelet ignores files whose names start with a dot.
-        cp -p "$previous/$component.yaml" "$MANIFESTS/.restored" && mv -f "$MANIFESTS/.restored" "$MANIFESTS/$component.yaml"
+        cp -p "$previous/$component.yaml" "$MANIFESTS/.restored" &&
+            mv -f "$MANIFESTS/.restored" "$MANIFESTS/$component.yaml"
     done
     rm -rf "$previous"
     await 300 local_control_plane_ready || cause=$(say "$cause"; say "still unhealthy: $reason")
@@ -38,7 +49,8 @@ roll_back() {
 $cause" 'cancel the run, correct `cluster_configuration` and repeat the command'
 }
 
-# regenerate_certificate apiserver|etcd-server|etcd-peer. kubeadm keeps an existing file, so it writes to another directory.
+# regenerate_certificate apiserver|etcd-server|etcd-peer.
+# kubeadm keeps an existing file, so it writes to another directory.
 regenerate_certificate() {
     file=$(say "$1" | tr - /)
     rm -rf "$work/pki"
@@ -53,7 +65,8 @@ kind: InitConfiguration
 localAPIEndpoint: {advertiseAddress: "$POOLDECK_NODE_IP"}
 nodeRegistration: {name: "$POOLDECK_NODE"}
 END
-    kubeadm_run "$work" init phase certs "$1" --config "$work/kubeadm.yaml" || fail "failed to generate the certificate $1
+    kubeadm_run "$work" init phase certs "$1" --config "$work/kubeadm.yaml" ||
+        fail "failed to generate the certificate $1
 ${kubeadm_errors:?}" "check the names in \`cluster_configuration\`, and that $pki has the keys of the CAs"
     write_file "$pki/$file.key" 600 "$(cat "$work/pki/$file.key")"
     write_file "$pki/$file.crt" 644 "$(cat "$work/pki/$file.crt")"

@@ -1,5 +1,6 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
-# Updates the kubelet's drop-in and restarts the kubelet if that changes it. If it does not start, the drop-in is restored.
+# Updates the kubelet's drop-in and restarts the kubelet if that changes it.
+# If it does not start, the drop-in is restored.
 # A node that pooldeck joined gets POOLDECK_KUBELET_PATCH, which includes its reservations. An adopted node gets only
 # POOLDECK_KUBELET_OVERRIDES, which is empty if there are none.
 previous=$STATE/kept/kubelet-drop-in
@@ -17,7 +18,8 @@ put() { if [ -n "$1" ]; then write_file "$drop_in" 600 "$1"; else rm -f "$drop_i
 
 check() {
     select_drop_in
-    [ "$(current)" = "$wanted" ] && [ ! -e "$previous" ] || unsatisfied 'the kubelet has not loaded the new configuration'
+    [ "$(current)" = "$wanted" ] && [ ! -e "$previous" ] ||
+        unsatisfied 'the kubelet has not loaded the new configuration'
 }
 
 apply() {
@@ -30,7 +32,8 @@ apply() {
     enable_kubelet_config_dir
     put "$wanted"
     restart_kubelet || roll_back "$reason"
-    [ -z "$wanted" ] || grep -qaF -e --config-dir "/proc/$(kubelet_pid)/cmdline" || roll_back "the kubelet's unit ignores $KUBELET_FLAGS"
+    [ -z "$wanted" ] || grep -qaF -e --config-dir "/proc/$(kubelet_pid)/cmdline" ||
+        roll_back "the kubelet's unit ignores $KUBELET_FLAGS"
     await 180 local_control_plane_ready || roll_back "$reason"
     rm -f "$previous"
 }

@@ -18,7 +18,8 @@ apply() {
     ! kubelet_certificate_is_current || return 0
     token=$(say "$secret" | sed -n 's/.*"token" *: *"\([^"]*\)".*/\1/p')
     write_file "$work/bootstrap.conf" 600 "{\"apiVersion\":\"v1\",\"kind\":\"Config\",\"current-context\":\"renew\",
-\"clusters\":[{\"name\":\"pool\",\"cluster\":{\"server\":\"$(local_api_url)\",\"certificate-authority-data\":\"$(base64 -w 0 /etc/kubernetes/pki/ca.crt)\"}}],
+\"clusters\":[{\"name\":\"pool\",\"cluster\":{\"server\":\"$(local_api_url)\",\
+\"certificate-authority-data\":\"$(base64 -w 0 /etc/kubernetes/pki/ca.crt)\"}}],
 \"users\":[{\"name\":\"renew\",\"user\":{\"token\":\"$token\"}}],
 \"contexts\":[{\"name\":\"renew\",\"context\":{\"cluster\":\"pool\",\"user\":\"renew\"}}]}"
     ln -sf "$work/bootstrap.conf" "$bootstrap"

@@ -9,11 +9,17 @@ failed=/run/pooldeck/restart-failed
 role=node-role.kubernetes.io/control-plane
 
 is_up() {
-    systemctl -q is-active containerd && systemctl -q is-active kubelet || { unsatisfied 'containerd or the kubelet is not running'; return; }
+    systemctl -q is-active containerd && systemctl -q is-active kubelet || {
+        unsatisfied 'containerd or the kubelet is not running'
+        return
+    }
     [ -z "${POOLDECK_AWAITS_NETWORK:-}" ] || { k_node get node "$POOLDECK_NODE" -o name; return; }
     local_node_ready && local_control_plane_ready
 }
-is_marked() { [ -z "${POOLDECK_MARK_ROLE:-}" ] || k get nodes -l "$role" -o name | grep -qxF "node/$POOLDECK_NODE" || unsatisfied 'the Node lacks its role'; }
+is_marked() {
+    [ -z "${POOLDECK_MARK_ROLE:-}" ] || k get nodes -l "$role" -o name | grep -qxF "node/$POOLDECK_NODE" ||
+        unsatisfied 'the Node lacks its role'
+}
 
 needs_restart() { [ -n "${POOLDECK_ALWAYS:-}" ] && ! has_marker "restart-$POOLDECK_RUN"; }
 
@@ -30,9 +36,10 @@ apply() {
         set_marker "restart-$POOLDECK_RUN"
     fi
     rm -f "$failed"
-    is_marked >/dev/null || { k taint node "$POOLDECK_NODE" --overwrite "$role:NoSchedule" &&
-        k label node "$POOLDECK_NODE" --overwrite "$role=" node.kubernetes.io/exclude-from-external-load-balancers=; } ||
-        retry_later 'failed to mark the Node as a control plane'
+    is_marked >/dev/null || {
+        k taint node "$POOLDECK_NODE" --overwrite "$role:NoSchedule" &&
+            k label node "$POOLDECK_NODE" --overwrite "$role=" node.kubernetes.io/exclude-from-external-load-balancers=
+    } || retry_later 'failed to mark the Node as a control plane'
 }
 
 require_manifests() {
@@ -40,7 +47,8 @@ require_manifests() {
         [ ! -e "/etc/kubernetes/manifests/$component.yaml" ] || continue
         [ $component != etcd ] || ! has_external_etcd || continue
         date -u +%Y-%m-%dT%H:%M:%SZ >"$failed"
-        fail "/etc/kubernetes/manifests/$component.yaml is missing" "put it back, or stop the kubelet and run \`pooldeck server replace $POOLDECK_NODE\`"
+        fail "/etc/kubernetes/manifests/$component.yaml is missing" \
+            "put it back, or stop the kubelet and run \`pooldeck server replace $POOLDECK_NODE\`"
     done
 }
 restart() {
@@ -49,7 +57,8 @@ restart() {
     df -h /var/lib/kubelet || :
     kubelet_errors $(($(date +%s) - 900))
     # A running containerd would not come back with a broken configuration.
-    ! systemctl -q is-active containerd || reason=$(containerd config dump 2>&1 >/dev/null) || fail "containerd's configuration is invalid
+    ! systemctl -q is-active containerd || reason=$(containerd config dump 2>&1 >/dev/null) ||
+        fail "containerd's configuration is invalid
 $reason" "fix /etc/containerd/config.toml on $POOLDECK_NODE"
     systemctl daemon-reload
     restarted=$(date +%s)
@@ -64,7 +73,9 @@ $reason" "check \`journalctl -u $unit\` on $POOLDECK_NODE"
     [ -z "${POOLDECK_ETCD:-}" ] || limit=120
     # A healthy Node stays Ready for 40 s or more after its kubelet has stopped, so give a failing one time to exit.
     [ -z "${POOLDECK_ALWAYS:-}" ] || sleep 10
-    await "$limit" is_up && { [ -z "${POOLDECK_ALWAYS:-}" ] || [ "$(systemctl show kubelet -p NRestarts --value)" = 0 ]; } && return 0
+    await "$limit" is_up &&
+        { [ -z "${POOLDECK_ALWAYS:-}" ] || [ "$(systemctl show kubelet -p NRestarts --value)" = 0 ]; } &&
+        return 0
     errors=$(kubelet_errors "$restarted")
     # A reboot does not help a kubelet that exits because of its configuration or credentials.
     systemctl -q is-active kubelet && [ "$(systemctl show kubelet -p NRestarts --value)" = 0 ] ||

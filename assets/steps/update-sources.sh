@@ -1,5 +1,6 @@
 # shellcheck shell=sh
-# Applies the pool's proxy, CA certificates, registry mirrors, credentials and node networks to a member, and pulls missing images.
+# Applies the pool's proxy, CA certificates, registry mirrors, credentials and node networks to a member, and pulls
+# missing images.
 # Facts: containers survive a restart of containerd. A check receives no registry passwords, so it relies on a record of
 # the run that wrote them.
 needs_proxy() { true; }
@@ -18,7 +19,9 @@ apply() {
     require_our_cluster
     rm -rf "$work"
     mkdir -p "$work"
-    load_image_list || fail "kubeadm cannot list the images of Kubernetes $POOLDECK_VERSION" 'install the kubeadm package of that version'
+    load_image_list ||
+        fail "kubeadm cannot list the images of Kubernetes $POOLDECK_VERSION" \
+            'install the kubeadm package of that version'
     firewall_open
     trust_ca
     configure_proxy
