@@ -6,11 +6,13 @@
 # root. flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
 # Without a flag, the Rust coreutils' sync ignores its operands and flushes every file system, so always pass -d or -f.
 # To lint a step: cat lib.sh *-lib.sh STEP.sh | shellcheck -s sh -
+# include: host-paths.awk hosts-without-block.awk
 set -u
 umask 022
 unset KUBECONFIG
 export LC_ALL=C DEBIAN_FRONTEND=noninteractive PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-export STATE=/var/lib/pooldeck RESTORE=/var/lib/pooldeck/restore MARK='written by pooldeck' KUBECACHEDIR=/run/pooldeck/kubectl
+export STATE=/var/lib/pooldeck RESTORE=/var/lib/pooldeck/restore MARK='written by pooldeck'
+export KUBECACHEDIR=/run/pooldeck/kubectl
 
 say() { printf '%s\n' "$*"; }
 # report TAG TEXT: prints each line of TEXT as a record for src/model/script_output.rs.
@@ -79,7 +81,9 @@ require_claim() {
     fi
     fleet=$(claim_value fleet) epoch=$(claim_value epoch) at=$(claim_value at)
     case $fleet:$epoch in
-        :* | *: | *:*[!0-9]*) fail "cannot parse $STATE/claim" 'inspect the file; remove it only if no fleet is using this server' ;;
+        :* | *: | *:*[!0-9]*)
+            fail "cannot parse $STATE/claim" 'inspect the file; remove it only if no fleet is using this server'
+            ;;
     esac
     if [ "$fleet" != "$POOLDECK_FLEET" ]; then
         at=${at#*T}
@@ -122,8 +126,10 @@ update_motd() {
     [ -e "$STATE/claim" ] || return 0
     mkdir -p /etc/motd.d
     # Best effort: on a full disk, this step may be the cleanup that frees space.
-    (write_file /etc/motd.d/pooldeck 644 "pooldeck: this server belongs to pool $(claim_value pool); last changed by run $POOLDECK_RUN ($POOLDECK_HOLDER)") ||
-        rm -f /etc/motd.d/pooldeck.pooldeck-new
+    (
+        motd_owner="pooldeck: this server belongs to pool $(claim_value pool)"
+        write_file /etc/motd.d/pooldeck 644 "$motd_owner; last changed by run $POOLDECK_RUN ($POOLDECK_HOLDER)"
+    ) || rm -f /etc/motd.d/pooldeck.pooldeck-new
 }
 
 main() {
@@ -136,8 +142,10 @@ main() {
         *) fail "unknown verb \`$verb\`" 'use check, apply, undo or fetch' ;;
     esac
     require_machine_id
-    [ "$(id -u)" = 0 ] || fail 'root privileges are required' 'set `ansible_become: true` for this server, or log in as root'
-    mkdir -p "$STATE" /run/pooldeck && chmod 755 "$STATE" && chmod 700 /run/pooldeck || fail "cannot write $STATE" 'free up disk space on this server'
+    [ "$(id -u)" = 0 ] ||
+        fail 'root privileges are required' 'set `ansible_become: true` for this server, or log in as root'
+    mkdir -p "$STATE" /run/pooldeck && chmod 755 "$STATE" && chmod 700 /run/pooldeck ||
+        fail "cannot write $STATE" 'free up disk space on this server'
     if [ "$POOLDECK_ON" = target ]; then
         before_lock
         take_lock
@@ -154,12 +162,15 @@ main() {
     exit
 }
 
-# write_file FILE MODE TEXT: replaces the file atomically if its content differs, and then sets changed=yes. Syncing before
-# the rename prevents an empty file after a power failure.
+# write_file FILE MODE TEXT: replaces the file atomically if its content differs, and then sets changed=yes. Syncing
+# before the rename prevents an empty file after a power failure.
 write_file() {
     if [ -f "$1" ] && [ "$(cat "$1")" = "$3" ]; then return 0; fi
     mkdir -p "$(dirname "$1")" &&
-        (umask 077; printf '%s\n' "$3" >"$1.pooldeck-new") && chmod "$2" "$1.pooldeck-new" && sync -d "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1" ||
+        (umask 077; printf '%s\n' "$3" >"$1.pooldeck-new") &&
+        chmod "$2" "$1.pooldeck-new" &&
+        sync -d "$1.pooldeck-new" &&
+        mv -f "$1.pooldeck-new" "$1" ||
         fail "cannot write $1" 'check disk space and that the file system is writable'
     # The new file inherited the SELinux label of its directory.
     ! has restorecon || restorecon "$1" || :
@@ -180,8 +191,8 @@ save_original() {
     if [ ! -f "$1" ] || [ -e "$1.pooldeck-kept" ] || grep -q "$MARK" "$1"; then return 0; fi
     cp -a "$1" "$1.pooldeck-new" && sync -d "$1.pooldeck-new" && mv -f "$1.pooldeck-new" "$1.pooldeck-kept"
 }
-# restore_original FILE: restores the saved original, or removes our file if there was none. Files without $MARK are left
-# alone.
+# restore_original FILE: restores the saved original, or removes our file if there was none. Files without $MARK are
+# left alone.
 restore_original() {
     if [ -f "$1" ] && ! grep -q "$MARK" "$1"; then rm -f "$1.pooldeck-kept"; return 0; fi
     if [ -e "$1.pooldeck-kept" ]; then mv -f "$1.pooldeck-kept" "$1"; export changed=yes; return 0; fi
@@ -209,17 +220,15 @@ set_marker() { has_marker "$1" || printf '%s\n' "$1" >>"$STATE/made"; }
 clear_marker() { ! has_marker "$1" || { sed -i "/^$1\$/d" "$STATE/made"; }; }
 
 # hosts_without BLOCK prints /etc/hosts without that managed block; hosts_text BLOCK TEXT appends a new one.
-# If the end marker is missing, only the first line and any pool API entries after it are removed.
 hosts_without() {
-    [ ! -e /etc/hosts ] || awk -v from="# pooldeck-begin $1" -v to="# pooldeck-end $1" '
-        $0 == from { own = 1; next }
-        $0 == to { own = 0; next }
-        own == 1 || (own && /\.pooldeck\.internal$/) { own = 2; next }
-        { own = 0; print }' /etc/hosts
+    [ ! -e /etc/hosts ] ||
+        awk -v from="# pooldeck-begin $1" -v to="# pooldeck-end $1" "$HOSTS_WITHOUT_BLOCK_AWK" /etc/hosts
 }
 hosts_text() { hosts_without "$1" && printf '# pooldeck-begin %s\n%s\n# pooldeck-end %s' "$1" "$2" "$1"; }
 hosts_put() { rewrite /etc/hosts hosts_text "$1" "$2"; }
-hosts_has() { [ "$(sed -n "/^# pooldeck-begin $1\$/,/^# pooldeck-end $1\$/{/^# pooldeck-/!p}" /etc/hosts 2>/dev/null)" = "$2" ]; }
+hosts_has() {
+    [ "$(sed -n "/^# pooldeck-begin $1\$/,/^# pooldeck-end $1\$/{/^# pooldeck-/!p}" /etc/hosts 2>/dev/null)" = "$2" ]
+}
 hosts_drop() { ! grep -qs "^# pooldeck-begin $1\$" /etc/hosts || rewrite /etc/hosts hosts_without "$1"; }
 # Prints one /etc/hosts line per control plane, which clients try in order. Other endpoints need none.
 endpoint_hosts() {
@@ -228,7 +237,9 @@ endpoint_hosts() {
     esac
 }
 # Saves the managed blocks, which the kubelet's unit puts back if they are missing at boot.
-save_hosts() { write_file "$STATE/kept/hosts" 644 "$(sed -n '/^# pooldeck-begin /,/^# pooldeck-end /p' /etc/hosts)"; }
+save_hosts() {
+    write_file "$STATE/kept/hosts" 644 "$(sed -n '/^# pooldeck-begin /,/^# pooldeck-end /p' /etc/hosts)"
+}
 
 # Monotonic time in seconds since boot.
 uptime_seconds() { read -r up _ </proc/uptime && printf '%s' "${up%.*}"; }
@@ -281,14 +292,18 @@ api_hint() {
         *'violates PodSecurity'*) say "relax the namespace's \`pod-security.kubernetes.io/enforce\` label" ;;
         *' quota'*) say 'raise or remove that ResourceQuota' ;;
         *etcdserver:*) say "check etcd with \`pooldeck pool show $POOLDECK_POOL\`" ;;
-        '' | *'Unable to connect'* | *'was refused'* | *'connection refused'*) say 'check kube-apiserver on the control planes' ;;
+        '' | *'Unable to connect'* | *'was refused'* | *'connection refused'*)
+            say 'check kube-apiserver on the control planes'
+            ;;
         *) say 'fix the error that the API server reports' ;;
     esac
 }
 # Like k, but against this host's API server, whatever the state of the endpoint.
 k_local() { k --server=https://127.0.0.1:6443 --tls-server-name=kubernetes "$@"; }
 # Prints kubeadm's ClusterConfiguration as YAML. store_cluster_configuration replaces it with the text on stdin.
-cluster_configuration() { k_local -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}'; }
+cluster_configuration() {
+    k_local -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}'
+}
 store_cluster_configuration() {
     stored_yaml=$(cat) && [ -n "$stored_yaml" ] &&
         printf 'data:\n  ClusterConfiguration: |\n%s\n' "$(say "$stored_yaml" | sed 's/^/    /')" |
@@ -298,34 +313,32 @@ store_cluster_configuration() {
 patch_yaml() { kubectl --kubeconfig=/dev/null patch --local -f - --type=merge -p "$1" -o yaml; }
 # yaml_query JSONPATH: prints values of the document on stdin.
 yaml_query() { kubectl --kubeconfig=/dev/null patch --local -f - --type=merge -p '{}' -o "jsonpath=$1"; }
-# encryption_config MANIFEST: prints the path, in its container, of the API server's EncryptionConfiguration, if it has one.
+# encryption_config MANIFEST: prints the path, in its container, of the API server's EncryptionConfiguration, if any.
 encryption_config() { [ ! -e "$1" ] || sed -n 's/^ *- "\{0,1\}--encryption-provider-config=\([^"]*\).*/\1/p' "$1"; }
-# host_paths MANIFEST: translates the paths on stdin through the static pod's hostPath volumes. Omits those that have none.
+# host_paths MANIFEST: translates the paths on stdin through the static pod's hostPath volumes. Omits those that have
+# none.
 host_paths() {
+    volumes_query='{range .spec.volumes[*]}volume {.name} {.hostPath.path}{"\n"}{end}'
+    mounts_query='{range .spec.containers[*].volumeMounts[*]}mount {.name} {.mountPath}{"\n"}{end}'
     {
-        yaml_query '{range .spec.volumes[*]}volume {.name} {.hostPath.path}{"\n"}{end}{range .spec.containers[*].volumeMounts[*]}mount {.name} {.mountPath}{"\n"}{end}' <"$1"
+        yaml_query "$volumes_query$mounts_query" <"$1"
         sed 's/^/path /'
-    } | awk '
-        { sub(/\/$/, "") }
-        $1 == "volume" { host[$2] = $3 }
-        $1 == "mount" && host[$2] != "" { mounts[$3] = host[$2] }
-        $1 == "path" {
-            best = ""
-            for (mount in mounts) if (index($2 "/", mount "/") == 1 && length(mount) > length(best)) best = mount
-            if (best != "") print mounts[best] substr($2, length(best) + 1)
-        }'
+    } | awk "$HOST_PATHS_AWK"
 }
-# Prints the existing files that the control plane's flags name, and kubeadm's patches. Omits logs and the certificates and
-# kubeconfigs that kubeadm manages.
+# Prints the existing files that the control plane's flags name, and kubeadm's patches. Omits logs and the certificates
+# and kubeconfigs that kubeadm manages.
 control_plane_files() {
+    managed_kubeconfigs='(controller-manager|scheduler)\.conf'
+    managed_pki='pki/(etcd/.*|(ca|sa|front-proxy-(ca|client)|apiserver(-(kubelet|etcd)-client)?)\.(crt|key|pub))'
     for manifest in /etc/kubernetes/manifests/kube-*.yaml; do
-        sed -nE '/--(audit-log-path|log-file)=/d; s|^ *- --[a-z0-9-]*=(/[A-Za-z0-9_./-]*)$|\1|p' "$manifest" | host_paths "$manifest"
+        sed -nE '/--(audit-log-path|log-file)=/d; s|^ *- --[a-z0-9-]*=(/[A-Za-z0-9_./-]*)$|\1|p' "$manifest" |
+            host_paths "$manifest"
     done | { cat; find /etc/kubernetes/patches -type f 2>/dev/null || :; } | sort -u |
-        grep -vE '^/etc/kubernetes/((controller-manager|scheduler)\.conf|pki/(etcd/.*|(ca|sa|front-proxy-(ca|client)|apiserver(-(kubelet|etcd)-client)?)\.(crt|key|pub)))$|\.log$|^/var/log/' |
+        grep -vE "^/etc/kubernetes/($managed_kubeconfigs|$managed_pki)\$|\\.log\$|^/var/log/" |
         while read -r file; do [ ! -f "$file" ] || say "$file"; done
 }
-# install_control_plane_files DIRECTORY: copies the files below it to /. Outside /etc/kubernetes, an existing file belongs
-# to the site.
+# install_control_plane_files DIRECTORY: copies the files below it to /. Outside /etc/kubernetes, an existing file
+# belongs to the site.
 install_control_plane_files() {
     [ -d "$1" ] || return 0
     mkdir -p "$STATE/kept"
@@ -355,22 +368,30 @@ local_node_ready() {
         *) unsatisfied 'kubelet has not reported its status since the reboot' ;;
     esac
 }
-# pod_warnings SELECTOR...: prints the last crash message and Warning events of up to three matching pods that are not Ready.
+# pod_warnings SELECTOR...: prints the last crash message and Warning events of up to three matching pods that are not
+# Ready.
 pod_warnings() {
-    k get pods -A "$@" -o 'jsonpath={range .items[*]}{.metadata.namespace} {.metadata.name} {.metadata.uid} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}' |
-        grep -v ' True$' | head -n 3 | while read -r pod_namespace pod_name pod_uid _; do
-        {
-            k -n "$pod_namespace" get pod "$pod_name" -o 'jsonpath={.status.initContainerStatuses[*].lastState.terminated.message}{.status.containerStatuses[*].lastState.terminated.message}' | grep . | tail -n 1
-            k -n "$pod_namespace" get events --field-selector "type=Warning,involvedObject.uid=$pod_uid" \
-                -o 'jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}' | awk 'NF && !seen[$1]++' | tail -n 2
-        } | sed -E "s/ \"[0-9a-f]{64}\"//; s/^/pod $pod_name: /"
-    done
+    readiness_query='{range .items[*]}{.metadata.namespace} {.metadata.name} {.metadata.uid}'
+    readiness_query=$readiness_query' {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}'
+    crash_query='{.status.initContainerStatuses[*].lastState.terminated.message}'
+    crash_query=$crash_query'{.status.containerStatuses[*].lastState.terminated.message}'
+    k get pods -A "$@" -o "jsonpath=$readiness_query" | grep -v ' True$' | head -n 3 |
+        while read -r pod_namespace pod_name pod_uid _; do
+            {
+                k -n "$pod_namespace" get pod "$pod_name" -o "jsonpath=$crash_query" | grep . | tail -n 1
+                k -n "$pod_namespace" get events --field-selector "type=Warning,involvedObject.uid=$pod_uid" \
+                    -o 'jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}' |
+                    awk 'NF && !seen[$1]++' | tail -n 2
+            } | sed -E "s/ \"[0-9a-f]{64}\"//; s/^/pod $pod_name: /"
+        done
 }
 # Fails if the Node named POOLDECK_NODE is no longer the planned machine.
 require_same_node() {
-    machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') || retry_later 'cannot read from the API server'
+    machine=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.status.nodeInfo.machineID}') ||
+        retry_later 'cannot read from the API server'
     [ -z "$machine" ] || [ "$machine" = "$POOLDECK_MACHINE_ID" ] ||
-        fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" 'the node was replaced outside pooldeck; create a new plan'
+        fail "node \`$POOLDECK_NODE\` has a different machine ID ($machine)" \
+            'the node was replaced outside pooldeck; create a new plan'
 }
 # Whether a pool being destroyed or rolled back was already removed manually, leaving nothing to drain or delete: this
 # control plane is wiped, and none of those in POOLDECK_ENDS has an API server listening.
@@ -386,19 +407,25 @@ pool_is_destroyed() {
 # etcd ADDRESS PATH JSON: calls a member's JSON gateway. kubectl serves as the HTTPS client, so neither etcdctl nor a
 # working API server is needed. --kubeconfig=/dev/null keeps root's ~/.kube/config from being merged in.
 etcd() {
-    printf '%s' "$3" | kubectl --kubeconfig=/dev/null --server="https://$1:2379" --certificate-authority=/etc/kubernetes/pki/etcd/ca.crt --request-timeout=5s \
-        --client-certificate=/etc/kubernetes/pki/etcd/healthcheck-client.crt --client-key=/etc/kubernetes/pki/etcd/healthcheck-client.key create --raw "$2" -f -
+    printf '%s' "$3" | kubectl --kubeconfig=/dev/null --server="https://$1:2379" \
+        --certificate-authority=/etc/kubernetes/pki/etcd/ca.crt --request-timeout=5s \
+        --client-certificate=/etc/kubernetes/pki/etcd/healthcheck-client.crt \
+        --client-key=/etc/kubernetes/pki/etcd/healthcheck-client.key \
+        create --raw "$2" -f -
 }
 # etcd_members ADDRESS prints `ADDRESS voter|learner ID` for each member. The read is linearizable, so it needs
 # quorum.
 etcd_members() {
     response=$(etcd "$1" /v3/cluster/member/list '{"linearizable":true}' 2>&1) || { say "$response"; return 1; }
-    printf '%s' "$response" | tr '{' '\n' | sed -nE 's/^"ID":"([0-9]+)".*"peerURLs":\["https:\/\/([^"]*):2380".*"isLearner":true.*/\2 learner \1/p; t
-        s/^"ID":"([0-9]+)".*"peerURLs":\["https:\/\/([^"]*):2380".*/\2 voter \1/p'
+    printf '%s' "$response" | tr '{' '\n' | sed -nE \
+        -e 's/^"ID":"([0-9]+)".*"peerURLs":\["https:\/\/([^"]*):2380".*"isLearner":true.*/\2 learner \1/p; t' \
+        -e 's/^"ID":"([0-9]+)".*"peerURLs":\["https:\/\/([^"]*):2380".*/\2 voter \1/p'
 }
 # Prints the API URL in this host's kubeconfigs, if any. admin.conf takes precedence because since Kubernetes 1.33 a
 # control plane's kubelet.conf points to its own address.
-local_api_url() { sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1; }
+local_api_url() {
+    sed -n 's/^ *server: *//p' /etc/kubernetes/admin.conf /etc/kubernetes/kubelet.conf 2>/dev/null | head -n 1
+}
 # accept_api HOST:PORT: records that kubeconfigs with this server belong to the pool. Call it before writing one.
 accept_api() { set_marker "api-${1#https://}" && sync -d "$STATE/made"; }
 uses_our_api() {
@@ -416,8 +443,11 @@ require_our_cluster() {
     # An interrupted reset of our control plane leaves no admin.conf and a kubelet.conf that points to this host. Any
     # other address means that the host was joined to a different cluster.
     own=$(local_api_url) own=${own#https://}
-    if has_marker etcd && [ ! -e /etc/kubernetes/admin.conf ] && ip -o addr show | grep -qF " ${own%:*}/"; then return 0; fi
-    fail "the cluster on this server is \`$(local_api_url)\`, not pool \`$POOLDECK_POOL\`" 'pooldeck does not modify other clusters; contact the owner of that cluster'
+    if has_marker etcd && [ ! -e /etc/kubernetes/admin.conf ] && ip -o addr show | grep -qF " ${own%:*}/"; then
+        return 0
+    fi
+    fail "the cluster on this server is \`$(local_api_url)\`, not pool \`$POOLDECK_POOL\`" \
+        'pooldeck does not modify other clusters; contact the owner of that cluster'
 }
 # Redacts bootstrap tokens and certificate keys.
 redact() { sed -uE 's/\b[a-z0-9]{6}\.[a-z0-9]{16}\b/(token)/g; s/\b[a-f0-9]{64}\b/(key)/g'; }
@@ -440,7 +470,9 @@ kubeadm_run() {
         redact | tee "$kubeadm_dir/output" | grep --line-buffered '^\[' || :
     [ "$(cat "$kubeadm_dir/status")" = 0 ] && return 0
     [ ! -e "$kubeadm_dir/crashed" ] || kubelet_crashed=yes
-    kubeadm_errors=$({ grep -E '\[ERROR |^error' "$kubeadm_dir/output" || grep . "$kubeadm_dir/output"; } | tail -n 6 | cut -c 1-500)
+    kubeadm_errors=$(
+        { grep -E '\[ERROR |^error' "$kubeadm_dir/output" || grep . "$kubeadm_dir/output"; } | tail -n 6 | cut -c 1-500
+    )
     say "$kubeadm_errors"
     return 1
 }
@@ -448,7 +480,9 @@ kubeadm_run() {
 stop_on_kubelet_crash() {
     while sleep 1; do
         grep -q '^\[kubelet-start\]' "$kubeadm_dir/output" || continue
-        [ "$(systemctl show kubelet -p SubState -p NRestarts | grep -cE '^(SubState=auto-restart|NRestarts=[1-9])')" = 2 ] || continue
+        crash_signs=$(systemctl show kubelet -p SubState -p NRestarts |
+            grep -cE '^(SubState=auto-restart|NRestarts=[1-9])') || :
+        [ "$crash_signs" = 2 ] || continue
         : >"$kubeadm_dir/crashed"
         kill "$1"
         return
@@ -457,23 +491,30 @@ stop_on_kubelet_crash() {
 # kubelet_errors SINCE: prints the kubelet's latest distinct errors without their klog headers, newest first.
 kubelet_errors() {
     timeout 10 journalctl -qru kubelet --since "@$1" -o cat 2>/dev/null |
-        sed -nE 's/^[EF][0-9]{4} [^]]*\] //p; t; /^(Error|panic):|Failed at step/p' | awk '!seen[$0]++' | head -n 3 | redact | cut -c 1-500
+        sed -nE 's/^[EF][0-9]{4} [^]]*\] //p; t; /^(Error|panic):|Failed at step/p' |
+        awk '!seen[$0]++' | head -n 3 | redact | cut -c 1-500
 }
 # kubeadm_failed COMMAND fail|retry_later: ends the step after kubeadm_run. The second argument applies unless the
 # cause is known to be permanent.
 kubeadm_failed() {
     [ -z "$kubelet_crashed" ] || fail "kubeadm $1 failed: the kubelet keeps exiting
-$(kubelet_errors "$kubeadm_started")" 'check /etc/default/kubelet or /etc/sysconfig/kubelet, `systemctl cat kubelet` and `kubelet_configuration`'
+$(kubelet_errors "$kubeadm_started")" \
+        'check /etc/default/kubelet or /etc/sysconfig/kubelet, `systemctl cat kubelet` and `kubelet_configuration`'
     ! say "$kubeadm_errors" | grep -F '[ERROR ' | grep -qvE 'ERROR (CRI|ImagePull|Port-)' || set -- "$1" fail
     "$2" "kubeadm $1 failed
-$(say "$kubeadm_errors"; kubelet_errors "$kubeadm_started" | sed 's/^/kubelet: /')" 'see `pooldeck run logs`, and `journalctl -u kubelet` on the server'
+$(say "$kubeadm_errors"; kubelet_errors "$kubeadm_started" | sed 's/^/kubelet: /')" \
+        'see `pooldeck run logs`, and `journalctl -u kubelet` on the server'
 }
 # Prints the value for kubeadm's --ignore-preflight-errors. Never `all`.
 ignored_checks() {
     # SystemVerification rejects cgroup v1 since Kubernetes 1.35.
-    [ "${POOLDECK_ALLOW_CGROUP_V1:-0}" = 0 ] || [ -e /sys/fs/cgroup/cgroup.controllers ] || { printf SystemVerification; return 0; }
+    if [ "${POOLDECK_ALLOW_CGROUP_V1:-0}" != 0 ] && [ ! -e /sys/fs/cgroup/cgroup.controllers ]; then
+        printf SystemVerification
+        return 0
+    fi
     # SystemVerification always fails without a readable kernel config (some containers and custom kernels).
-    for config in /proc/config.gz "/boot/config-$(uname -r)" "/lib/modules/$(uname -r)/config" "/lib/modules/$(uname -r)/build/.config"; do
+    for config in /proc/config.gz "/boot/config-$(uname -r)" "/lib/modules/$(uname -r)/config" \
+        "/lib/modules/$(uname -r)/build/.config"; do
         [ ! -e "$config" ] || { printf none; return 0; }
     done
     printf SystemVerification
