@@ -4,6 +4,7 @@
 # of another cluster.
 # Facts: `kubeadm reset` leaves /etc/cni/net.d, cni0, routes, about 130 iptables rules, /etc/kubernetes/pki,
 # kubelet mounts and CNI state behind.
+# include: remove-chains.awk
 
 # Runs `kubeadm reset` without its etcd phase, which wipes the data even if removing the member fails. Members
 # are removed through a healthy control plane instead, and `clean` deletes the data. admin.conf is deleted
@@ -17,7 +18,8 @@ reset_kubernetes() {
     rm -f /etc/kubernetes/admin.conf /etc/kubernetes/super-admin.conf
     mkdir -p /run/pooldeck/reset
     if has kubeadm; then
-        kubeadm_run /run/pooldeck/reset reset -f --cleanup-tmp-dir --skip-phases=remove-etcd-member --cri-socket=unix:///run/containerd/containerd.sock || :
+        kubeadm_run /run/pooldeck/reset reset -f --cleanup-tmp-dir --skip-phases=remove-etcd-member \
+            --cri-socket=unix:///run/containerd/containerd.sock || :
     fi
     rm -rf /run/pooldeck/reset
     clear_marker joined
@@ -37,7 +39,8 @@ remove_kubernetes() {
     remove_chains 'KUBE-|CNI-|FLANNEL-'
     remove_cni_addons
     for family in ip ip6; do ! has nft || nft delete table "$family" kube-proxy 2>/dev/null || :; done
-    # kube-proxy enables this, and its firewall rule that protects loopback services is now gone. An adopted node has no saved value.
+    # kube-proxy enables this, and its firewall rule that protects loopback services is now gone. An adopted node has no
+    # saved value.
     [ "$(claim_value origin)" != adopted ] || echo 0 >/proc/sys/net/ipv4/conf/all/route_localnet
     remove_files
     clear_marker kubernetes
@@ -50,26 +53,32 @@ remove_kubernetes() {
 # but has content on disk, because that content may belong to the pool.
 ctr_list() {
     has ctr || return 0
-    timeout 10 ctr -n k8s.io "$1" ls -q 2>/dev/null || [ -z "$(find "$(containerd_root)/io.containerd.content.v1.content/blobs" -type f -print -quit 2>/dev/null)" ]
+    timeout 10 ctr -n k8s.io "$1" ls -q 2>/dev/null ||
+        [ -z "$(find "$(containerd_root)/io.containerd.content.v1.content/blobs" -type f -print -quit 2>/dev/null)" ]
 }
 # Removes the containers that `kubeadm reset` left, starting containerd if necessary.
 remove_containers() {
     ctr_list containers >/dev/null || {
         systemctl --no-block start containerd || :
-        wait_until 30 ctr_list containers || retry_later 'containerd is not responding and still has images' 'check `journalctl -u containerd`'
+        wait_until 30 ctr_list containers ||
+            retry_later 'containerd is not responding and still has images' 'check `journalctl -u containerd`'
     }
     for task in $(ctr_list tasks); do
         timeout 30 ctr -n k8s.io tasks kill -s SIGKILL --all "$task" 2>/dev/null || :
         timeout 30 ctr -n k8s.io tasks delete --force "$task" >/dev/null 2>&1 || :
     done
-    for container in $(ctr_list containers); do timeout 30 ctr -n k8s.io containers delete "$container" >/dev/null 2>&1 || :; done
+    for container in $(ctr_list containers); do
+        timeout 30 ctr -n k8s.io containers delete "$container" >/dev/null 2>&1 || :
+    done
     # containerd 2.3 sometimes leaves the shim of a deleted sandbox running, which would fail the next preflight.
     [ -n "$(ctr_list containers || say unknown)" ] || pod_shims | xargs -r kill -KILL 2>/dev/null || :
 }
 # Prints the PIDs of this containerd's shims in the k8s.io namespace.
 pod_shims() {
     grep -lsx containerd-shim /proc/[0-9]*/comm | cut -d / -f 3 | while read -r pid; do
-        ! grep -qsa -e '-namespace.k8s\.io.*-address./run/containerd/containerd\.sock' "/proc/$pid/cmdline" || say "$pid"
+        if grep -qsa -e '-namespace.k8s\.io.*-address./run/containerd/containerd\.sock' "/proc/$pid/cmdline"; then
+            say "$pid"
+        fi
     done
 }
 # Private images must not leak to the next pool.
@@ -83,7 +92,8 @@ remove_images() {
 # Prints the mounts below a directory, which may be a symlink or itself a separate disk.
 # Like /proc/mounts, it writes a backslash, a space and a tab as octal escapes.
 mounts_below() {
-    prefix=$(realpath -m "$1" | sed 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g')/ awk 'index($2, ENVIRON["prefix"]) == 1 {print $2}' /proc/mounts
+    prefix=$(realpath -m "$1" | sed 's/\\/\\134/g; s/ /\\040/g; s/\t/\\011/g')/ \
+        awk 'index($2, ENVIRON["prefix"]) == 1 {print $2}' /proc/mounts
 }
 volume_mounts() { mounts_below /var/lib/kubelet; }
 # Directories that cleanup deletes whole.
@@ -92,14 +102,21 @@ POOL_DIRS='/etc/kubernetes /var/lib/cni /run/flannel /var/log/pods /var/log/cont
 LOCAL_VOLUMES=/var/lib/pooldeck-volumes
 # Stops the step if deleting the pool's files would reach into another file system.
 require_no_mounts() {
-    mounts=$(for dir in /var/lib/kubelet /var/lib/etcd /etc/cni/net.d $POOL_DIRS $LOCAL_VOLUMES; do mounts_below "$dir"; done | head -n 3 | xargs -r -d '\n')
-    [ -z "$mounts" ] || retry_later "mounted below a directory that cleanup deletes: $mounts" 'unmount it; no files are deleted until then'
+    mounts=$(
+        for dir in /var/lib/kubelet /var/lib/etcd /etc/cni/net.d $POOL_DIRS $LOCAL_VOLUMES; do
+            mounts_below "$dir"
+        done | head -n 3 | xargs -r -d '\n'
+    )
+    [ -z "$mounts" ] ||
+        retry_later "mounted below a directory that cleanup deletes: $mounts" \
+            'unmount it; no files are deleted until then'
 }
 # Prints the mounts of volumes, sandboxes and containers.
 # containerd can leave the root file system of a deleted container mounted.
 pod_mounts() {
     volume_mounts
-    awk '$2 ~ "^(/run/netns/cni-|/run/containerd/io.containerd.(runtime.v2.task/k8s.io|grpc.v1.cri)/)" {print $2}' /proc/mounts
+    awk '$2 ~ "^(/run/netns/cni-|/run/containerd/io.containerd.(runtime.v2.task/k8s.io|grpc.v1.cri)/)" {print $2}' \
+        /proc/mounts
 }
 # Unmounts the paths on standard input, deepest first.
 unmount_all() {
@@ -113,8 +130,8 @@ remove_mounts() {
     require_no_mounts
     rm -f /run/netns/cni-*
 }
-# Flannel's direct routes use the server's own interface, so they do not go away with flannel.1. The file and the routes
-# both end at a reboot.
+# Flannel's direct routes use the server's own interface, so they do not go away with flannel.1. The file and the
+# routes both end at a reboot.
 remove_direct_routes() {
     network=$(sed -n 's/^FLANNEL_NETWORK=//p' /run/flannel/subnet.env 2>/dev/null) && [ -n "$network" ] || return 0
     ip -4 route show root "$network" | awk '$2 == "via" { print $1, $2, $3 }' | xargs -r -n 3 ip route delete
@@ -125,14 +142,18 @@ remove_interfaces() {
     for link in /sys/class/net/cni0/brif/*; do [ ! -e "$link" ] || ip link delete "${link##*/}" 2>/dev/null || :; done
     for link in cni0 flannel.1 kube-ipvs0; do [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"; done
 }
-# Removes what the add-on network-policy (kube-router) leaves on a node. Its final ACCEPT rules are in the built-in chains.
+# Removes what the add-on network-policy (kube-router) leaves on a node. Its final ACCEPT rules are in the built-in
+# chains.
 remove_policy_rules() {
     remove_chains 'KUBE-ROUTER-|KUBE-POD-FW-|KUBE-NWPLCY-' 'to explicitly ACCEPT traffic that compl'
     remove_ip_sets 'KUBE-(SRC|DST)-|kube-router-'
 }
 # remove_ip_sets PATTERN. Without the `ipset` program they stay, unused, until the next boot.
 remove_ip_sets() {
-    ! has ipset || ipset list -n 2>/dev/null | grep -E "^(inet6:)?($1)" | while read -r ip_set; do ipset destroy "$ip_set" || :; done
+    has ipset || return 0
+    ipset list -n 2>/dev/null | grep -E "^(inet6:)?($1)" | while read -r ip_set; do
+        ipset destroy "$ip_set" || :
+    done
 }
 # Removes what Calico and Cilium leave on a node. Their pods' interfaces went away with the pods.
 remove_cni_addons() {
@@ -145,9 +166,12 @@ remove_cni_addons() {
     fi
     if [ -e /sys/class/net/cilium_host ] || [ -d /run/cilium ]; then
         remove_chains '(OLD_)?CILIUM_'
-        rm -rf /sys/fs/bpf/cilium /sys/fs/bpf/tc/globals/cilium_* /opt/cni/bin/cilium-cni /run/cilium/state /etc/sysctl.d/99-zzz-override_cilium.conf
+        rm -rf /sys/fs/bpf/cilium /sys/fs/bpf/tc/globals/cilium_* /opt/cni/bin/cilium-cni /run/cilium/state \
+            /etc/sysctl.d/99-zzz-override_cilium.conf
     fi
-    for link in vxlan.calico cilium_host cilium_vxlan; do [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"; done
+    for link in vxlan.calico cilium_host cilium_vxlan; do
+        [ ! -e "/sys/class/net/$link" ] || ip link delete "$link"
+    done
 }
 remove_files() {
     # A directory that is a mount point or a symlink is the site's configuration, and is only emptied.
@@ -157,7 +181,10 @@ remove_files() {
     # that the directory was empty before the server joined.
     [ ! -d /etc/cni/net.d ] || ! has_marker kubernetes || find /etc/cni/net.d -mindepth 1 -delete
     ! has_marker kubernetes || rm -f /opt/cni/bin/flannel
-    [ ! -d /var/lib/etcd ] || ! has_marker etcd || { find /var/lib/etcd/ -mindepth 1 -delete; rmdir /var/lib/etcd 2>/dev/null || :; }
+    if [ -d /var/lib/etcd ] && has_marker etcd; then
+        find /var/lib/etcd/ -mindepth 1 -delete
+        rmdir /var/lib/etcd 2>/dev/null || :
+    fi
     rm -rf /run/pooldeck/init /run/pooldeck/join /run/pooldeck/prepare /run/pooldeck/kubectl /run/pooldeck/backup.*
     rm -rf "$STATE/backed-up" "$STATE/backup" "$STATE/addons"
     clear_marker 'addons-.*'
@@ -171,7 +198,8 @@ remove_local_volumes() {
     require_no_mounts
     set -- "$LOCAL_VOLUMES"/pvc-*
     ! has_local_volumes || [ $# -le "${POOLDECK_VOLUMES:-0}" ] ||
-        fail "$LOCAL_VOLUMES has volumes whose deletion was not confirmed" 'copy any data that you need, then run `pooldeck server clean`'
+        fail "$LOCAL_VOLUMES has volumes whose deletion was not confirmed" \
+            'copy any data that you need, then run `pooldeck server clean`'
     rm -rf --one-file-system "$@"
     rmdir "$LOCAL_VOLUMES" 2>/dev/null || :
 }
@@ -188,13 +216,17 @@ HAPROXY_CHECK=/usr/libexec/keepalived/pooldeck-check-haproxy
 remove_load_balancer() {
     has_marker load-balancer || return 0
     for unit in kube-api-keepalived kube-api-haproxy; do
-        [ ! -e "/etc/systemd/system/$unit.service" ] || systemctl -q disable --now "$unit" || retry_later "failed to stop $unit"
+        if [ -e "/etc/systemd/system/$unit.service" ]; then
+            systemctl -q disable --now "$unit" || retry_later "failed to stop $unit"
+        fi
     done
-    rm -f /etc/systemd/system/kube-api-keepalived.service* /etc/systemd/system/kube-api-haproxy.service* /etc/keepalived/pooldeck.conf* /etc/haproxy/pooldeck.cfg* \
-        "$HAPROXY_CHECK"*
+    rm -f /etc/systemd/system/kube-api-keepalived.service* /etc/systemd/system/kube-api-haproxy.service* \
+        /etc/keepalived/pooldeck.conf* /etc/haproxy/pooldeck.cfg* "$HAPROXY_CHECK"*
     [ "$(package_manager)" = dnf ] || rmdir "${HAPROXY_CHECK%/*}" 2>/dev/null || :
     for boolean in $HAPROXY_BOOLEANS; do
-        ! has_marker "selinux-$boolean" || setsebool -P "$boolean" off || say "failed to reset the SELinux boolean $boolean"
+        if has_marker "selinux-$boolean"; then
+            setsebool -P "$boolean" off || say "failed to reset the SELinux boolean $boolean"
+        fi
         clear_marker "selinux-$boolean"
     done
     systemctl daemon-reload
@@ -218,7 +250,8 @@ undo_prepare() {
     packages_end
     rm -rf "$PACKAGE_CHECK_DIR"
     clear_marker containerd-install
-    rm -rf /etc/modules-load.d/pooldeck.conf* /etc/sysctl.d/90-pooldeck.conf* /etc/*.pooldeck-new /etc/dnf/*.pooldeck-new /run/pooldeck/prepare
+    rm -rf /etc/modules-load.d/pooldeck.conf* /etc/sysctl.d/90-pooldeck.conf* /etc/*.pooldeck-new \
+        /etc/dnf/*.pooldeck-new /run/pooldeck/prepare
     reload_network_manager
     [ ! -s "$STATE/kept/sysctl" ] || while read -r file value; do
         [ ! -e "$file" ] || echo "$value" >"$file" || :
@@ -233,7 +266,9 @@ undo_prepare() {
 }
 reload_network_manager() { ! systemctl -q is-active NetworkManager || timeout 30 systemctl reload NetworkManager; }
 restore_swap() {
-    ! grep -qs '^# pooldeck-swap ' /etc/fstab || rewrite /etc/fstab sed '/x-pooldeck-swap/d; s/^# pooldeck-swap //' /etc/fstab
+    if grep -qs '^# pooldeck-swap ' /etc/fstab; then
+        rewrite /etc/fstab sed '/x-pooldeck-swap/d; s/^# pooldeck-swap //' /etc/fstab
+    fi
     for unit in $(sort -u "$STATE/kept/swap-units" 2>/dev/null); do systemctl -q unmask "$unit"; done
     systemctl daemon-reload
     for unit in $(sort -u "$STATE/kept/swap-services" 2>/dev/null); do systemctl -q enable --now "$unit" || :; done
@@ -244,34 +279,16 @@ restore_swap() {
 
 # Lists the installed iptables variants (nft and legacy, IPv4 and IPv6).
 iptables_tools() {
-    for tool in iptables-nft iptables-legacy ip6tables-nft ip6tables-legacy iptables ip6tables; do ! has "$tool-save" || say "$tool"; done
+    for tool in iptables-nft iptables-legacy ip6tables-nft ip6tables-legacy iptables ip6tables; do
+        ! has "$tool-save" || say "$tool"
+    done
 }
 # remove_chains PATTERN [COMMENT]: deletes the matching chains, the rules that jump to them, and the rules whose comment
 # contains COMMENT. Nothing else changes.
 remove_chains() {
     for tool in $(iptables_tools); do
-        "$tool-save" 2>/dev/null | awk -v own="^($1)" -v comment="${2:-}" '
-            /^\*/ { table = $0; n = 0; chains = rules = ends = "" }
-            /^:/ {
-                name = substr($1, 2)
-                if (name ~ own) {
-                    n++
-                    chains = chains ":" name " - [0:0]\n"
-                    ends = ends "-X " name "\n"
-                }
-            }
-            /^-A/ && $2 !~ own && comment != "" && index($0, comment) { rules = rules "-D" substr($0, 3) "\n"; next }
-            /^-A/ && $2 !~ own {
-                rule = $0
-                gsub(/"[^"]*"/, "", rule)
-                count = split(rule, word, " ")
-                for (i = 3; i < count; i++)
-                    if (word[i] ~ /^-[jg]$/ && word[i + 1] ~ own) {
-                        rules = rules "-D" substr($0, 3) "\n"
-                        break
-                    }
-            }
-            /^COMMIT/ && n { print table; printf "%s%s%sCOMMIT\n", chains, rules, ends }' >"/run/pooldeck/chains.$tool"
+        "$tool-save" 2>/dev/null |
+            awk -v own="^($1)" -v comment="${2:-}" "$REMOVE_CHAINS_AWK" >"/run/pooldeck/chains.$tool"
         [ ! -s "/run/pooldeck/chains.$tool" ] || "$tool-restore" -w 10 --noflush <"/run/pooldeck/chains.$tool" ||
             { rm -f "/run/pooldeck/chains.$tool"; retry_later "$tool: failed to remove chains"; }
         rm -f "/run/pooldeck/chains.$tool"
@@ -280,23 +297,34 @@ remove_chains() {
 
 # Removes the store backup and the manual procedure. Fleet data must not outlive the claim.
 remove_state_copies() {
-    rm -f "$STATE"/copy.json "$STATE"/copy.of "$STATE"/copy.new "$STATE"/manual.sh "$STATE"/manual.sh.new "$STATE"/cleaned
+    rm -f "$STATE"/copy.json "$STATE"/copy.of "$STATE"/copy.new "$STATE"/manual.sh "$STATE"/manual.sh.new \
+        "$STATE"/cleaned
 }
 
 # Prints one line per remaining pooldeck or Kubernetes artifact. Fails if the list may be incomplete.
 list_leftovers() {
-    for name in kubelet kube-proxy kube-apiserver kube-controller kube-scheduler; do ! is_running "$name" || say "$name is running"; done
+    for name in kubelet kube-proxy kube-apiserver kube-controller kube-scheduler; do
+        ! is_running "$name" || say "$name is running"
+    done
     has_external_etcd || ! is_running etcd || say 'etcd is running'
-    for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* /etc/cni/net.d/10-flannel.conflist /run/flannel /sys/class/net/flannel.1 \
-        "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" /etc/modules-load.d/pooldeck.conf \
-        /etc/sysctl.d/90-pooldeck.conf /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
-        /etc/systemd/system/kube-api-*.service /etc/keepalived/pooldeck.conf /etc/haproxy/pooldeck.cfg "$HAPROXY_CHECK" \
-        /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" "$STATE/backed-up" \
-        "$STATE/backup" "$RESTORE" "$STATE/restore.tar.gz" "$LOCAL_VOLUMES"/pvc-*; do
+    for file in /etc/kubernetes/* /var/lib/kubelet/* /var/lib/cni/* \
+        /etc/cni/net.d/10-flannel.conflist /run/flannel /sys/class/net/flannel.1 \
+        "$PACKAGE_DIR" "$(ca_file)" "$STATE/kept/firewall" "$STATE/kept/files" \
+        /etc/modules-load.d/pooldeck.conf /etc/sysctl.d/90-pooldeck.conf \
+        /etc/containerd/*.pooldeck-kept /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf \
+        /etc/systemd/system/kube-api-*.service \
+        /etc/keepalived/pooldeck.conf /etc/haproxy/pooldeck.cfg "$HAPROXY_CHECK" \
+        /run/systemd/system/kubelet.service /sys/class/net/cni0 /sys/class/net/kube-ipvs0 /run/netns/cni-* \
+        /run/pooldeck/join /run/pooldeck/init "$STATE/manual.sh" \
+        "$STATE/backed-up" "$STATE/backup" "$RESTORE" "$STATE/restore.tar.gz" "$LOCAL_VOLUMES"/pvc-*; do
         [ ! -e "$file" ] || say "$file still exists"
     done
-    { [ "${POOLDECK_ROLE:-}" = worker ] && [ "$(claim_value role)" != control-plane ]; } || has_external_etcd || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'
-    grep -lsE "$MARK|pooldeck-begin|pooldeck-swap|held-by-pooldeck" /etc/dnf/dnf.conf /etc/hosts /etc/fstab /etc/containerd/config.toml | sed 's/.*/& still has pooldeck entries/'
+    if [ "${POOLDECK_ROLE:-}" != worker ] || [ "$(claim_value role)" = control-plane ]; then
+        has_external_etcd || [ ! -e /var/lib/etcd/member ] || say '/var/lib/etcd contains data'
+    fi
+    grep -lsE "$MARK|pooldeck-begin|pooldeck-swap|held-by-pooldeck" \
+        /etc/dnf/dnf.conf /etc/hosts /etc/fstab /etc/containerd/config.toml |
+        sed 's/.*/& still has pooldeck entries/'
     pod_mounts | sed 's/.*/`&` is mounted/'
     for tool in $(iptables_tools); do
         count=$("$tool-save" 2>/dev/null | grep -cE '^:(KUBE|CNI|FLANNEL)-' || :)

@@ -19,13 +19,18 @@ control_planes_healthy() {
     for address in ${POOLDECK_ETCD:-}; do
         [ "$address" != "${1:-}" ] || continue
         etcd_healthy "$address" || { unsatisfied "etcd on $address is down or has no quorum"; return; }
-        k_at "$address" get --raw=/readyz >/dev/null 2>&1 || { unsatisfied "the API server on $address is not ready"; return; }
+        if ! k_at "$address" get --raw=/readyz >/dev/null 2>&1; then
+            unsatisfied "the API server on $address is not ready"
+            return
+        fi
     done
 }
-# Call this immediately before restarting anything on a control plane. The server itself may be down after a failed attempt.
+# Call this immediately before restarting anything on a control plane. The server itself may be down after a failed
+# attempt.
 require_other_control_planes() {
     await 60 control_planes_healthy "${POOLDECK_NODE_IP:-}" ||
-        fail "refusing to restart a control plane: $reason" 'all other control planes must be healthy to keep etcd quorum'
+        fail "refusing to restart a control plane: $reason" \
+            'all other control planes must be healthy to keep etcd quorum'
 }
 # Whether the whole control plane is healthy, including the components of this server that have no /readyz.
 # kubeadm waits only for the pod phase Running, which a crash-looping pod has too.
@@ -33,7 +38,8 @@ local_control_plane_ready() {
     [ -n "${POOLDECK_ETCD:-}" ] || return 0
     control_planes_healthy '' || return
     for component in kube-controller-manager kube-scheduler; do
-        ready=$(k -n kube-system get pod "$component-$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) || :
+        ready=$(k -n kube-system get pod "$component-$POOLDECK_NODE" \
+            -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) || :
         [ "$ready" = True ] || { unsatisfied "$component is not Ready"; return; }
     done
 }
@@ -58,7 +64,8 @@ kubeadm_upgrade() {
     kubeadm_run "$upgrade_dir" upgrade "$@" $(patches_flag) || upgrade_status=$?
     # kubeadm copies the etcd data for its own rollback, and never deletes the copy.
     [ "$upgrade_status" != 0 ] || [ ! -d /etc/kubernetes/tmp ] ||
-        find /etc/kubernetes/tmp -maxdepth 1 -name 'kubeadm-backup-etcd-*' -newer "$upgrade_dir/started" -exec rm -rf {} +
+        find /etc/kubernetes/tmp -maxdepth 1 -name 'kubeadm-backup-etcd-*' -newer "$upgrade_dir/started" \
+            -exec rm -rf {} +
     return "$upgrade_status"
 }
 
@@ -86,10 +93,11 @@ upgrade_packages() {
     packages_end
 }
 
-# Sets selected_spec to the containerd.io package of an upgrade. POOLDECK_CONTAINERD is `default`, or a version with an optional
-# package revision. The Kubernetes repository must be open.
+# Sets selected_spec to the containerd.io package of an upgrade. POOLDECK_CONTAINERD is `default`, or a version with an
+# optional package revision. The Kubernetes repository must be open.
 select_containerd_upgrade() {
-    packages owns "$(command -v containerd)" || fail 'containerd was not installed by a package' 'upgrade it the way that it was installed'
+    packages owns "$(command -v containerd)" ||
+        fail 'containerd was not installed by a package' 'upgrade it the way that it was installed'
     case $POOLDECK_CONTAINERD in
         default) select_containerd_package ;;
         *-*) select_containerd_package "$POOLDECK_CONTAINERD" ;;
@@ -104,18 +112,23 @@ kubelet_pid() { systemctl show -p MainPID --value kubelet; }
 KUBELET_FLAGS=/var/lib/kubelet/kubeadm-flags.env
 KUBELET_CONFIG_DIR=/etc/kubernetes/kubelet.conf.d
 kubelet_config_dir() {
-    { tr '\0' ' ' <"/proc/$(kubelet_pid)/cmdline"; cat "$KUBELET_FLAGS" /etc/default/kubelet /etc/sysconfig/kubelet; } 2>/dev/null |
-        sed -n 's/^[^#]*--config-dir[= ]\([^ "]*\).*/\1/p' | head -n 1
+    {
+        tr '\0' ' ' <"/proc/$(kubelet_pid)/cmdline"
+        cat "$KUBELET_FLAGS" /etc/default/kubelet /etc/sysconfig/kubelet
+    } 2>/dev/null | sed -n 's/^[^#]*--config-dir[= ]\([^ "]*\).*/\1/p' | head -n 1
 }
 # An adopted node may lack the flag.
 enable_kubelet_config_dir() {
     drop_ins=$(kubelet_config_dir)
     mkdir -p "${drop_ins:-$KUBELET_CONFIG_DIR}"
-    [ -n "$drop_ins" ] || rewrite "$KUBELET_FLAGS" sed "s|^KUBELET_KUBEADM_ARGS=\"|&--config-dir=$KUBELET_CONFIG_DIR |" "$KUBELET_FLAGS"
+    [ -n "$drop_ins" ] ||
+        rewrite "$KUBELET_FLAGS" sed "s|^KUBELET_KUBEADM_ARGS=\"|&--config-dir=$KUBELET_CONFIG_DIR |" "$KUBELET_FLAGS"
 }
-kubelet_heartbeat() { k_node -n kube-node-lease get lease "$POOLDECK_NODE" -o 'jsonpath={.spec.renewTime}' 2>/dev/null || :; }
-# Restarts the kubelet and waits until it has run for ten seconds, renewed its lease and is Ready. On failure, sets `reason`.
-# Ready alone proves nothing, because a Node keeps that condition for 40 s after its kubelet has stopped.
+kubelet_heartbeat() {
+    k_node -n kube-node-lease get lease "$POOLDECK_NODE" -o 'jsonpath={.spec.renewTime}' 2>/dev/null || :
+}
+# Restarts the kubelet and waits until it has run for ten seconds, renewed its lease and is Ready. On failure, sets
+# `reason`. Ready alone proves nothing, because a Node keeps that condition for 40 s after its kubelet has stopped.
 restart_kubelet() {
     say 'restarting the kubelet'
     restarted=$(date +%s) since_restart=$(uptime_seconds)
@@ -134,8 +147,8 @@ restart_kubelet() {
     return 1
 }
 
-# kubeadm's anti-affinity is only a preference, so both CoreDNS replicas would start on the first Ready node. The default
-# probe period would delay every new replica by 10 s.
+# kubeadm's anti-affinity is only a preference, so both CoreDNS replicas would start on the first Ready node. The
+# default probe period would delay every new replica by 10 s.
 # With a single node (POOLDECK_SINGLE_NODE), the rule would keep a replica Pending and block every rollout.
 write_coredns_patch() {
     affinity='"affinity":{"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[
@@ -148,17 +161,23 @@ write_coredns_patch() {
 # hold_has_time SECONDS: whether a step that holds back a batch may still wait after that long. The captain sets
 # POOLDECK_REMAINING to the time until the step's timeout, which has a margin (src/plan/gates.rs).
 hold_has_time() { [ "$1" -lt $((${POOLDECK_REMAINING:-$POOLDECK_LIMIT} - 30)) ]; }
-# hold_until FUNCTION: polls until the function prints nothing. Its lines name what the step waits for. Returns 1 when the
-# time is up, with the message in `waiting`. The captain records a message only when an attempt ends, so this ends the
-# attempt once the message differs from POOLDECK_REPORTED.
+# hold_until FUNCTION: polls until the function prints nothing. Its lines name what the step waits for. Returns 1 when
+# the time is up, with the message in `waiting`. The captain records a message only when an attempt ends, so this ends
+# the attempt once the message differs from POOLDECK_REPORTED.
 hold_until() {
     hold_started=$(uptime_seconds)
     while waiting=$("$1") && [ -n "$waiting" ]; do
-        waiting=$(say "$waiting" | awk 'NR <= 3 { text = text (NR > 1 ? ", " : "") $0 } END { print "waiting for " text (NR > 3 ? " and " NR - 3 " more" : "") }' |
+        waiting=$(say "$waiting" | awk '
+            NR <= 3 { text = text (NR > 1 ? ", " : "") $0 }
+            END { print "waiting for " text (NR > 3 ? " and " NR - 3 " more" : "") }' |
             tr -cd '[:print:]' | cut -c -600)
         held=$(($(uptime_seconds) - hold_started))
         hold_has_time "$held" || return 1
-        case ${POOLDECK_REPORTED-$waiting} in '') report_after=0 ;; "$waiting") report_after=300 ;; *) report_after=15 ;; esac
+        case ${POOLDECK_REPORTED-$waiting} in
+            '') report_after=0 ;;
+            "$waiting") report_after=300 ;;
+            *) report_after=15 ;;
+        esac
         [ "$held" -lt "$report_after" ] || keep_waiting "$waiting"
         sleep 3
     done
