@@ -3,18 +3,23 @@
 # Facts: apt rejects all sources if one is malformed, or if two name the same repository with different keys. It applies
 # the first pin that names a package (apt_preferences(5)). It exits with 100 for every error, so a failure is classified
 # by the phase that fails.
+# include: split-apt-sources.awk
 apt_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/null | sed -n 's/^.i //p'; }
 apt_owns() { dpkg-query -S "$1" >/dev/null 2>&1; }
-apt_lock_files() { say /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock /var/lib/apt/lists/lock /var/cache/apt/archives/lock; }
+apt_lock_files() {
+    say /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock /var/lib/apt/lists/lock /var/cache/apt/archives/lock
+}
 apt_download() {
-    run_logged "$DOWNLOAD_TIMEOUT" "downloading $1" "$PACKAGE_LOG" /usr/lib/apt/apt-helper -o Acquire::Retries=1 -o Acquire::http::Timeout=20 download-file "$1" "$2"
+    run_logged "$DOWNLOAD_TIMEOUT" "downloading $1" "$PACKAGE_LOG" \
+        /usr/lib/apt/apt-helper -o Acquire::Retries=1 -o Acquire::http::Timeout=20 download-file "$1" "$2"
 }
 
 # apt_get SECONDS DESCRIPTION ARGUMENT...
 apt_get() {
     apt_limit=$1 apt_description=$2
     shift 2
-    run_logged "$apt_limit" "$apt_description" "$PACKAGE_LOG" env NEEDRESTART_SUSPEND=1 apt-get -q -y -o DPkg::Lock::Timeout=120 \
+    run_logged "$apt_limit" "$apt_description" "$PACKAGE_LOG" \
+        env NEEDRESTART_SUSPEND=1 apt-get -q -y -o DPkg::Lock::Timeout=120 \
         -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0 -o Acquire::Retries=1 -o Acquire::http::Timeout=20 "$@"
 }
 # Like apt_get, but with the sources and lists in PACKAGE_DIR.
@@ -56,7 +61,9 @@ apt_fetch_list() {
     say "deb [$2] $apt_source" >"$PACKAGE_DIR/sources/$1.list"
     apt_private 180 "fetching the package list from ${apt_source%% *}" update -o APT::Update::Error-Mode=any
 }
-apt_available() { apt-cache -c "$PACKAGE_DIR/apt.conf" madison "$1" | awk -v name="$1" '$1 == name {print $3, name "=" $3}'; }
+apt_available() {
+    apt-cache -c "$PACKAGE_DIR/apt.conf" madison "$1" | awk -v name="$1" '$1 == name {print $3, name "=" $3}'
+}
 
 # Adds the host's sources one entry at a time, and leaves out those that apt rejects.
 apt_add_host_sources() {
@@ -66,9 +73,10 @@ apt_add_host_sources() {
         [ -f "$file" ] || continue
         number=$((number + 1))
         # A source URL may contain a password.
-        (umask 077; awk -v prefix="$PACKAGE_DIR/host/site-$number-" -v type="${file##*.}" '
-            BEGIN { if (type == "sources") RS = "" }
-            type == "sources" || $1 == "deb" { entry = prefix (1000 + NR) "." type; print >entry; close(entry) }' "$file")
+        (
+            umask 077
+            awk -v prefix="$PACKAGE_DIR/host/site-$number-" -v type="${file##*.}" "$SPLIT_APT_SOURCES_AWK" "$file"
+        )
         for entry in "$PACKAGE_DIR"/host/*; do
             [ -e "$entry" ] || continue
             mv "$entry" "$PACKAGE_DIR/sources/"
@@ -106,14 +114,17 @@ apt_install() {
         [ -d "$PACKAGE_DIR/host" ] || { apt_add_host_sources; continue; }
         [ -z "${apt_unavailable:-}" ] || retry_later "$(packages_error "cannot resolve the dependencies of $wanted")
 $apt_unavailable" 'run `apt-get update` on the server, and fix its sources or proxy'
-        fail "$(packages_error "cannot resolve the dependencies of $wanted")" 'check the apt sources, pins and holds on the server'
+        fail "$(packages_error "cannot resolve the dependencies of $wanted")" \
+            'check the apt sources, pins and holds on the server'
     done
     removed=$(awk '$1 == "Remv" || $1 == "Purg" {print $2}' "$PACKAGE_LOG" | grep -vxE "$REPLACEABLE" | xargs)
-    [ -z "$removed" ] || fail "installing $wanted would remove $removed" 'remove these packages yourself, or choose another server'
+    [ -z "$removed" ] ||
+        fail "installing $wanted would remove $removed" 'remove these packages yourself, or choose another server'
     apt_private 1200 "installing $wanted" "$@" && return 0
     packages_wait
     apt_private 300 'retrying the download' --download-only "$@" || download_failed "failed to download $wanted"
-    apt_private 600 "installing $wanted" "$@" || fail "$(packages_error "failed to install $wanted")" 'check /var/log/apt/term.log on the server'
+    apt_private 600 "installing $wanted" "$@" ||
+        fail "$(packages_error "failed to install $wanted")" 'check /var/log/apt/term.log on the server'
 }
 
 # Prints `NAME install|hold` for each of HELD_PACKAGES that is installed.
@@ -121,10 +132,15 @@ apt_selections() {
     # shellcheck disable=SC2086 # one word per package
     dpkg-query -W -f '${Package} ${db:Status-Want}\n' $HELD_PACKAGES 2>/dev/null | grep -E ' (install|hold)$' || :
 }
-apt_save_holds() { [ -e "$STATE/kept/holds" ] || write_file "$STATE/kept/holds" 644 "$(apt_selections | sed -n 's/ hold$//p' | xargs)"; }
+apt_save_holds() {
+    [ -e "$STATE/kept/holds" ] ||
+        write_file "$STATE/kept/holds" 644 "$(apt_selections | sed -n 's/ hold$//p' | xargs)"
+}
 # apt_set_holds NAMES: holds these, and no others of HELD_PACKAGES.
 apt_set_holds() {
-    selections=$(apt_selections | awk -v held=" $1 " '{want = index(held, " " $1 " ") ? "hold" : "install"} $2 != want {print $1, want}')
+    selections=$(apt_selections | awk -v held=" $1 " '
+        { want = index(held, " " $1 " ") ? "hold" : "install" }
+        $2 != want { print $1, want }')
     [ -n "$selections" ] || return 0
     packages_wait
     say "$selections" | dpkg --set-selections
@@ -146,7 +162,9 @@ apt_refresh() {
     apt_get 300 'fetching the package lists' update -o APT::Update::Error-Mode=any
 }
 # `--with-new-pkgs` is needed for kernels, which have a new package name per version.
-apt_upgrade() { apt_get 3000 'upgrading packages' -o Dir::Etc::Preferences="$apt_upgrade_pins" --with-new-pkgs upgrade; }
+apt_upgrade() {
+    apt_get 3000 'upgrading packages' -o Dir::Etc::Preferences="$apt_upgrade_pins" --with-new-pkgs upgrade
+}
 apt_pending() {
     simulation=$(apt-get -q --simulate -o Dir::Etc::Preferences="$apt_upgrade_pins" --with-new-pkgs upgrade) || return
     say "$simulation" | awk '$1 == "Conf" {print $2}'
@@ -155,7 +173,8 @@ apt_pending() {
 apt_read_sources() {
     apt_write_config
     apt_add_host_sources
-    [ -z "${apt_unavailable:-}" ] || retry_later "$apt_unavailable" 'run `apt-get update` on the server, and fix its sources or proxy'
+    [ -z "${apt_unavailable:-}" ] ||
+        retry_later "$apt_unavailable" 'run `apt-get update` on the server, and fix its sources or proxy'
 }
 apt_outdated() {
     simulation=$(apt-get -q --simulate -c "$PACKAGE_DIR/apt.conf" --with-new-pkgs upgrade 2>/dev/null) || return
@@ -164,12 +183,15 @@ apt_outdated() {
         $1 == "Inst" { unpacks[$2] = 1 }
         ($1 == "Inst" && $3 ~ /^\[/ || $1 == "Conf" && !unpacks[$2]) && !index(held, " " $2 " ") { print $2 }'
 }
-apt_candidate() { apt-cache -c "$PACKAGE_DIR/apt.conf" policy "$1" 2>/dev/null | sed -n 's/^ *Candidate: \([0-9].*\)/\1/p'; }
+apt_candidate() {
+    apt-cache -c "$PACKAGE_DIR/apt.conf" policy "$1" 2>/dev/null | sed -n 's/^ *Candidate: \([0-9].*\)/\1/p'
+}
 apt_upgrade_named() {
     apt_write_config
     apt_add_host_sources
     # An air-gapped site's own sources may be dead. Without a newer version from elsewhere, that may hide the upgrade.
     outdated=$(for name; do [ "$(apt_candidate "$name")" = "$(apt_version "$name")" ] || say "$name"; done)
-    [ -n "$outdated" ] || [ -z "${apt_unavailable:-}" ] || retry_later "$apt_unavailable" 'run `apt-get update` on the server, and fix its sources or proxy'
+    [ -n "$outdated" ] || [ -z "${apt_unavailable:-}" ] ||
+        retry_later "$apt_unavailable" 'run `apt-get update` on the server, and fix its sources or proxy'
     apt_install "$@"
 }

@@ -2,9 +2,10 @@
 # Configures containerd 2 for Kubernetes and keeps the site's other settings.
 # containerd itself converts the site's file and its imports into one canonical document, with one line per table header
 # or key. Only that document is edited. A setting is written as `TABLE KEY = VALUE`, where `.` is the top level.
-# Facts (containerd 2.3): imports override the main file, but cannot shorten `disabled_plugins`. Inline registry `mirrors`
-# exclude `config_path`, and `bin_dir` excludes `bin_dirs`. Docker's package disables CRI, and Debian's looks for CNI
-# plugins in /usr/lib/cni.
+# Facts (containerd 2.3): imports override the main file, but cannot shorten `disabled_plugins`. Inline registry
+# `mirrors` exclude `config_path`, and `bin_dir` excludes `bin_dirs`. Docker's package disables CRI, and Debian's looks
+# for CNI plugins in /usr/lib/cni.
+# include: toml-set.awk
 export CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=1
 cri_images="plugins.'io.containerd.cri.v1.images'"
 cri_runtime="plugins.'io.containerd.cri.v1.runtime'"
@@ -15,45 +16,45 @@ containerd_version() { containerd --version 2>/dev/null | sed -n 's/^[^ ]* [^ ]*
 containerd_is_compatible() { printf '%s\n' "${POOLDECK_CONTAINERD_MIN:-0}" "${1:-$(containerd_version)}" | sort -CV; }
 # Prints the configuration file that the service uses.
 containerd_file() {
-    systemctl show -p ExecStart containerd 2>/dev/null | sed -nE 's/.* (--config|-c)[ =](\/[^ ]+).*/\2/p' | grep . || say /etc/containerd/config.toml
+    systemctl show -p ExecStart containerd 2>/dev/null | sed -nE 's/.* (--config|-c)[ =](\/[^ ]+).*/\2/p' | grep . ||
+        say /etc/containerd/config.toml
 }
 containerd_dump() { timeout 20 containerd --config "$1" config dump 2>/dev/null; }
-containerd_root() { containerd_dump "$(containerd_file)" | sed -n 's/^root = .\(.*\).$/\1/p' | grep . || say /var/lib/containerd; }
+containerd_root() {
+    containerd_dump "$(containerd_file)" | sed -n 's/^root = .\(.*\).$/\1/p' | grep . || say /var/lib/containerd
+}
 
 # Converts a canonical document on stdin into settings.
-toml_settings() { awk -v table=. '{ sub(/^ +/, "") } /^\[/ { table = substr($0, 2, length - 2); next } NF { print table, $0 }'; }
-# toml_set SETTINGS: applies settings to the canonical document on stdin. They may contain secrets, so they stay out of argv.
-toml_set() {
-    SETTINGS=$1 awk '
-        function enter(name) { table = name; printf "%s", added[name]; delete added[name] }
-        BEGIN {
-            count = split(ENVIRON["SETTINGS"], line, "\n")
-            for (i = 1; i <= count; i++) {
-                split(line[i], word, " ")
-                tables[i] = word[1]
-                replaced[word[1], word[2]] = 1
-                added[word[1]] = added[word[1]] substr(line[i], length(word[1]) + 2) "\n"
-            }
-            enter(".")
-        }
+toml_settings() {
+    awk -v table=. '
         { sub(/^ +/, "") }
-        /^\[/ { print; enter(substr($0, 2, length - 2)); next }
-        !((table, $1) in replaced)
-        END { for (i = 1; i <= count; i++) if (tables[i] in added) { print "[" tables[i] "]"; enter(tables[i]) } }'
+        /^\[/ { table = substr($0, 2, length - 2); next }
+        NF { print table, $0 }'
 }
+# toml_set SETTINGS: applies settings to the canonical document on stdin. They may contain secrets, so they stay out of
+# argv.
+toml_set() { SETTINGS=$1 awk "$TOML_SET_AWK"; }
 toml_key() { case $1 in *[!A-Za-z0-9_-]*) say "'$1'" ;; *) say "$1" ;; esac; }
 # Converts lines on stdin into an array without duplicates.
-toml_array() { awk -v quote="'" 'NF && !seen[$0]++ { items = items (items ? ", " : "") quote $0 quote } END { print "[" items "]" }'; }
+toml_array() {
+    awk -v quote="'" '
+        NF && !seen[$0]++ { items = items (items ? ", " : "") quote $0 quote }
+        END { print "[" items "]" }'
+}
 
 # Loads the effective settings for the functions below.
 containerd_load() { containerd_settings=$(containerd_dump "$(containerd_file)" | toml_settings); }
 # containerd_get TABLE KEY: prints a string, or the strings of an array one per line.
-containerd_get() { say "$containerd_settings" | awk -F "'" -v key="$1 $2 = " 'index($0, key) == 1 { $0 = substr($0, length(key)); for (i = 2; i < NF; i += 2) print $i }'; }
+containerd_get() {
+    say "$containerd_settings" | awk -F "'" -v key="$1 $2 = " '
+        index($0, key) == 1 { $0 = substr($0, length(key)); for (i = 2; i < NF; i += 2) print $i }'
+}
 containerd_has() { case $containerd_settings in *"$1"*) ;; *) return 1 ;; esac; }
 # In containerd 2.2.0, the default `config_path` is a colon-separated list that the transfer service reads as one
 # directory. See https://github.com/containerd/containerd/issues/12636.
 registry_config_path() {
-    containerd_get "$cri_images.registry" config_path | grep -vxF /etc/containerd/certs.d:/etc/docker/certs.d | grep . || say /etc/containerd/certs.d
+    containerd_get "$cri_images.registry" config_path | grep -vxF /etc/containerd/certs.d:/etc/docker/certs.d |
+        grep . || say /etc/containerd/certs.d
 }
 
 # Prints `REGISTRY URL...` for each registry with mirrors. An insecure registry is tried over HTTPS first, then HTTP.
@@ -61,20 +62,31 @@ registry_endpoints() {
     registry=${POOLDECK_IMAGES%%/*}
     {
         say "${POOLDECK_REGISTRY_MIRRORS:-}"
-        [ "${POOLDECK_INSECURE_REGISTRY:-}" != 1 ] || [ "$registry" = registry.k8s.io ] || say "$registry https://$registry http://$registry"
-    } | awk '{ for (i = 2; i <= NF; i++) if (!seen[$1, $i]++) urls[$1] = urls[$1] " " $i } END { for (name in urls) print name urls[name] }' | sort
+        if [ "${POOLDECK_INSECURE_REGISTRY:-}" = 1 ] && [ "$registry" != registry.k8s.io ]; then
+            say "$registry https://$registry http://$registry"
+        fi
+    } | awk '
+        { for (i = 2; i <= NF; i++) if (!seen[$1, $i]++) urls[$1] = urls[$1] " " $i }
+        END { for (name in urls) print name urls[name] }' | sort
 }
 # containerd_required SANDBOX_IMAGE: prints the settings that Kubernetes needs, given the loaded ones.
 containerd_required() {
     say ". disabled_plugins = $(containerd_get . disabled_plugins | grep -vw cri | toml_array)"
     say "$cri_images.pinned_images sandbox = '$1'"
     say "$cri_runtime.cni conf_dir = '/etc/cni/net.d'"
-    say "$cri_runtime.cni bin_dirs = $({ say /opt/cni/bin; containerd_get "$cri_runtime.cni" bin_dirs; containerd_get "$cri_runtime.cni" bin_dir; } | toml_array)"
+    say "$cri_runtime.cni bin_dirs = $(
+        {
+            say /opt/cni/bin
+            containerd_get "$cri_runtime.cni" bin_dirs
+            containerd_get "$cri_runtime.cni" bin_dir
+        } | toml_array
+    )"
     ! containerd_has "$cri_runtime.cni bin_dir " || say "$cri_runtime.cni bin_dir = ''"
     # Every runc-based runtime must use the kubelet's cgroup driver.
     {
         say "$cri_runtime.containerd.runtimes.runc"
-        say "$containerd_settings" | sed -n "s/^\($cri_runtime.containerd.runtimes.[^ ]*\) runtime_type = 'io.containerd.runc.v2'/\1/p"
+        say "$containerd_settings" |
+            sed -n "s/^\($cri_runtime.containerd.runtimes.[^ ]*\) runtime_type = 'io.containerd.runc.v2'/\1/p"
     } | sort -u | sed 's/$/.options SystemdCgroup = true/'
     if containerd_has "$cri_images.registry.mirrors."; then
         say "$cri_images.registry config_path = ''"
@@ -96,19 +108,33 @@ containerd_credentials() {
     done
 }
 # containerd_unmet SETTINGS: prints the names of the settings that are not in effect.
-containerd_unmet() { say "$1" | while read -r setting; do containerd_has "$setting" || say "${setting%% = *}"; done; }
+containerd_unmet() {
+    say "$1" | while read -r setting; do
+        containerd_has "$setting" || say "${setting%% = *}"
+    done
+}
 
 # containerd_write FILE MODE TEXT: records the pending restart first, so that it still happens after an interruption.
 containerd_write() { file_equals "$1" "$3" || { set_marker containerd-restart; replace_file "$@"; }; }
-# containerd_migrate WORKDIR FILE: sets document to the canonical form of the file, or to the defaults if it does not exist.
+# containerd_migrate WORKDIR FILE: sets document to the canonical form of the file, or to the defaults if it does not
+# exist.
 containerd_migrate() {
     document=$(timeout 20 containerd --config "$2" config migrate 2>"$1/containerd.log") ||
-        fail "$(with_cause "containerd $(containerd_version) cannot load $config" "$1/containerd.log" '^containerd:')" 'correct the file or its imports'
+        fail "$(with_cause "containerd $(containerd_version) cannot load $config" "$1/containerd.log" '^containerd:')" \
+            'correct the file or its imports'
 }
 # registry_tables 1|0: prints only the inline mirrors and credentials of the document, or everything else.
-registry_tables() { say "$document" | awk -v want="$1" -v prefix="[$cri_images.registry." '/^ *\[/ { inside = index($1, prefix) } inside + 0 == want'; }
+registry_tables() {
+    say "$document" | awk -v want="$1" -v prefix="[$cri_images.registry." '
+        /^ *\[/ { inside = index($1, prefix) }
+        inside + 0 == want'
+}
 # A tool that rewrites the file drops our mark but keeps the credentials, which must not pass as the site's own.
-containerd_remark() { ! has_marker registry-credentials || [ ! -e "$config" ] || grep -q "$MARK" "$config" || sed -i "1i # $MARK" "$config"; }
+containerd_remark() {
+    if has_marker registry-credentials && [ -e "$config" ] && ! grep -q "$MARK" "$config"; then
+        sed -i "1i # $MARK" "$config"
+    fi
+}
 # Whether our file was edited, including edits that a change of sources has since merged.
 containerd_is_edited() {
     grep -qs "$MARK" "$config" || return 1
@@ -135,7 +161,10 @@ containerd_configure() {
     socket=$(containerd_get grpc address; containerd_get "plugins.'io.containerd.server.v1.grpc'" address)
     case ${socket#/var} in
         '' | /run/containerd/containerd.sock) ;;
-        *) fail "containerd listens on $socket instead of /run/containerd/containerd.sock" "remove the gRPC address from $config" ;;
+        *)
+            fail "containerd listens on $socket instead of /run/containerd/containerd.sock" \
+                "remove the gRPC address from $config"
+            ;;
     esac
     required=$(containerd_required "$2"; containerd_credentials)
     say "$document" | toml_set "$required" >"$1/importing.toml"
@@ -163,11 +192,14 @@ configure_registry_hosts() {
         write_file "$hosts" 600 "$(registry_hosts "$hosts.pooldeck-kept" "$urls")"
     done
 }
-# The document already contains the imported values. The imports stay in effect too, unless they would undo our settings.
+# The document already contains the imported values. The imports stay in effect too, unless they would undo our
+# settings.
 containerd_keep_imports() {
     imports=$(containerd_get . imports | sed "s|^[^/]|${config%/*}/&|" | toml_array)
     toml_set ". imports = $imports" <"$1/config.toml" >"$1/importing.toml"
-    if [ "$(containerd_dump "$1/importing.toml" | grep -v '^imports')" = "$(containerd_dump "$1/config.toml" | grep -v '^imports')" ]; then
+    dump_with_imports=$(containerd_dump "$1/importing.toml" | grep -v '^imports') || :
+    dump_without_imports=$(containerd_dump "$1/config.toml" | grep -v '^imports') || :
+    if [ "$dump_with_imports" = "$dump_without_imports" ]; then
         mv "$1/importing.toml" "$1/config.toml"
     else
         say "merged the imports into $config, because they override settings that Kubernetes needs"
@@ -184,7 +216,9 @@ registry_hosts() {
     done
 }
 
-containerd_serves_cri() { timeout 10 ctr plugins ls id==cri 2>/dev/null | awk '$NF == "ok" { ok = 1 } END { exit !ok }'; }
+containerd_serves_cri() {
+    timeout 10 ctr plugins ls id==cri 2>/dev/null | awk '$NF == "ok" { ok = 1 } END { exit !ok }'
+}
 # containerd_start WORKDIR
 containerd_start() {
     # Removing Debian's package can leave the unit masked.
@@ -192,16 +226,21 @@ containerd_start() {
     if has_marker containerd-restart; then action=restart; else action=start; fi
     since=$(date +%s)
     systemctl reset-failed containerd 2>/dev/null || :
-    run_logged 120 'starting containerd' "$1/containerd.log" systemctl "$action" containerd && wait_until 15 containerd_serves_cri || {
+    if ! run_logged 120 'starting containerd' "$1/containerd.log" systemctl "$action" containerd ||
+        ! wait_until 15 containerd_serves_cri; then
         journalctl -q -u containerd -o cat --since "@$since" >>"$1/containerd.log" || :
-        fail "$(with_cause 'containerd failed to start with CRI' "$1/containerd.log" '^containerd:|level=fatal|failed to load plugin')" \
+        start_error_pattern='^containerd:|level=fatal|failed to load plugin'
+        fail "$(with_cause 'containerd failed to start with CRI' "$1/containerd.log" "$start_error_pattern")" \
             'check `journalctl -u containerd` and the containerd configuration'
-    }
+    fi
     clear_marker containerd-restart
 }
 # Credentials can be removed reliably only from the canonical form.
 containerd_save_edits() {
-    document=$(containerd_dump "$config") || { say "discarding the edits to $config, because containerd cannot load it"; return 0; }
+    if ! document=$(containerd_dump "$config"); then
+        say "discarding the edits to $config, because containerd cannot load it"
+        return 0
+    fi
     write_file "$config.edited-$POOLDECK_RUN" 600 "$(say "$document" | awk -v prefix="[$cri_images.registry." '
         /^ *\[/ { secret = index($1, prefix) && !index($1, prefix "mirrors") } !secret')"
     say "$config was edited; saved a copy without registry credentials as $config.edited-$POOLDECK_RUN"

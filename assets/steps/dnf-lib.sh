@@ -5,19 +5,23 @@
 dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
 dnf_owns() { rpm -qf "$1" >/dev/null 2>&1; }
 dnf_lock_files() { rpm --eval '%{_dbpath}/.rpm.lock'; }
-dnf_download() { run_logged "$DOWNLOAD_TIMEOUT" "downloading $1" "$PACKAGE_LOG" curl -fsSL --connect-timeout 20 -o "$2" "$1"; }
+dnf_download() {
+    run_logged "$DOWNLOAD_TIMEOUT" "downloading $1" "$PACKAGE_LOG" curl -fsSL --connect-timeout 20 -o "$2" "$1"
+}
 
-# dnf_private SECONDS DESCRIPTION ARGUMENT...: runs dnf with the added repositories as well as the host's, and without the
-# locks that an earlier Kubernetes installation may have left.
+# dnf_private SECONDS DESCRIPTION ARGUMENT...: runs dnf with the added repositories as well as the host's, and without
+# the locks that an earlier Kubernetes installation may have left.
 dnf_private() {
     dnf_limit=$1 dnf_description=$2
     shift 2
-    run_logged "$dnf_limit" "$dnf_description" "$PACKAGE_LOG" dnf -y --setopt=reposdir="$PACKAGE_DIR/sources,/etc/yum.repos.d" \
-        --setopt=cachedir="$PACKAGE_DIR/lists" --setopt=timeout=20 --setopt=retries=2 --disableexcludes=main --disableplugin=versionlock "$@"
+    run_logged "$dnf_limit" "$dnf_description" "$PACKAGE_LOG" \
+        dnf -y --setopt=reposdir="$PACKAGE_DIR/sources,/etc/yum.repos.d" --setopt=cachedir="$PACKAGE_DIR/lists" \
+        --setopt=timeout=20 --setopt=retries=2 --disableexcludes=main --disableplugin=versionlock "$@"
 }
 dnf_add_repository() {
     {
-        printf '[pooldeck-%s]\nname=%s\nbaseurl=%s\npriority=1\nmodule_hotfixes=1\nskip_if_unavailable=0\n' "$1" "$1" "$2"
+        printf '[pooldeck-%s]\nname=%s\nbaseurl=%s\npriority=1\nmodule_hotfixes=1\nskip_if_unavailable=0\n' \
+            "$1" "$1" "$2"
         if [ -n "$3" ]; then printf 'gpgcheck=1\ngpgkey=file://%s\n' "$3"; else say gpgcheck=0; fi
     } >"$PACKAGE_DIR/sources/$1.repo"
     [ -z "$3" ] || dnf_import_key "$3"
@@ -28,7 +32,11 @@ dnf_add_repository() {
 # dnf would import it on demand, but while rpm has no keys, dnf refuses to start if any repository lacks `gpgkey`.
 dnf_import_key() {
     for key_id in $(pgp_keys "$1.selected" | cut -c 33-40); do
-        if rpm -q --quiet "gpg-pubkey-$key_id"; then dnf_remove_outdated_key "$1"; else remember rpm-keys "gpg-pubkey-$key_id"; fi
+        if rpm -q --quiet "gpg-pubkey-$key_id"; then
+            dnf_remove_outdated_key "$1"
+        else
+            remember rpm-keys "gpg-pubkey-$key_id"
+        fi
     done
     packages_wait
     run_logged 60 'importing the signing key' "$PACKAGE_LOG" rpm --import "$1" && return 0
@@ -50,7 +58,8 @@ dnf_install() {
     wanted=$*
     packages_wait
     protected=$(rpm -qa --qf '%{NAME}\n' | grep -vxE "$REPLACEABLE" | paste -sd ,)
-    set -- install --allowerasing --setopt=protected_packages="$protected" --setopt=clean_requirements_on_remove=0 --setopt=install_weak_deps=0 "$@"
+    set -- install --allowerasing --setopt=protected_packages="$protected" --setopt=clean_requirements_on_remove=0 \
+        --setopt=install_weak_deps=0 "$@"
     dnf_private 1200 "installing $wanted" --repo='pooldeck-*' "$@" && return 0
     # dnf exits with 1 for download, dependency and signature errors alike, so all of them are retried.
     set -- --setopt='*.skip_if_unavailable=1' "$@"
@@ -61,7 +70,8 @@ dnf_install() {
 }
 # dnf_rejects_signature ARGUMENT...: whether only the signature check fails. Nothing is installed.
 dnf_rejects_signature() {
-    dnf_private 600 'checking the signatures' --downloadonly --nogpgcheck "$@" && ! dnf_private 600 'checking the signatures' --downloadonly "$@"
+    dnf_private 600 'checking the signatures' --downloadonly --nogpgcheck "$@" &&
+        ! dnf_private 600 'checking the signatures' --downloadonly "$@"
 }
 
 # The last name matches no package. It marks the entries as ours.
@@ -71,10 +81,15 @@ dnf_hold() {
     ! dnf_is_held || return 0
     grep -qs '^\[main\]' /etc/dnf/dnf.conf || printf '\n[main]\n' >>/etc/dnf/dnf.conf
     # The last assignment wins, so an existing one is extended too.
-    rewrite /etc/dnf/dnf.conf sed -E -e "s/^exclude(pkgs)? *= */&$(dnf_excludes),/" -e "/^\[main\]/a excludepkgs=$(dnf_excludes)" /etc/dnf/dnf.conf
+    rewrite /etc/dnf/dnf.conf sed -E \
+        -e "s/^exclude(pkgs)? *= */&$(dnf_excludes),/" \
+        -e "/^\[main\]/a excludepkgs=$(dnf_excludes)" \
+        /etc/dnf/dnf.conf
 }
 dnf_release() {
-    ! dnf_is_held || rewrite /etc/dnf/dnf.conf sed "/^excludepkgs=$(dnf_excludes)\$/d; s/$(dnf_excludes),//" /etc/dnf/dnf.conf
+    if dnf_is_held; then
+        rewrite /etc/dnf/dnf.conf sed "/^excludepkgs=$(dnf_excludes)\$/d; s/$(dnf_excludes),//" /etc/dnf/dnf.conf
+    fi
     for key in $(remembered rpm-keys); do
         ! rpm -q --quiet "$key" || { packages_wait; rpm -e --allmatches "$key"; }
     done
@@ -82,9 +97,12 @@ dnf_release() {
 
 dnf_refresh() {
     packages_wait
-    run_logged 300 'fetching the package lists' "$PACKAGE_LOG" dnf -y --refresh --setopt='*.skip_if_unavailable=0' makecache
+    run_logged 300 'fetching the package lists' "$PACKAGE_LOG" \
+        dnf -y --refresh --setopt='*.skip_if_unavailable=0' makecache
 }
-dnf_upgrade() { run_logged 3000 'upgrading packages' "$PACKAGE_LOG" dnf -y --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" upgrade; }
+dnf_upgrade() {
+    run_logged 3000 'upgrading packages' "$PACKAGE_LOG" dnf -y --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" upgrade
+}
 # check-update exits with 100 if there are upgrades.
 dnf_pending() {
     upgrades=$(dnf -q --cacheonly --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" check-update) && return 0
@@ -93,15 +111,19 @@ dnf_pending() {
 
 dnf_read_sources() {
     dnf_private 300 "fetching the distribution's package lists" --setopt='*.skip_if_unavailable=0' makecache ||
-        retry_later "$(packages_error 'some package sources are unavailable:')" 'run `dnf makecache` on the server, and fix its repositories or proxy'
+        retry_later "$(packages_error 'some package sources are unavailable:')" \
+            'run `dnf makecache` on the server, and fix its repositories or proxy'
 }
 # Like dnf_upgrade, this honours the site's excludes and version locks.
 dnf_outdated() {
-    run_logged 300 'listing upgrades' "$PACKAGE_LOG" dnf -y -q --setopt=cachedir="$PACKAGE_DIR/lists" --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" repoquery --upgrades --latest-limit=1 --qf 'package %{name}' >/dev/null &&
+    run_logged 300 'listing upgrades' "$PACKAGE_LOG" \
+        dnf -y -q --setopt=cachedir="$PACKAGE_DIR/lists" --exclude="$(say "$NOT_UPGRADED" | tr ' ' ,)" \
+        repoquery --upgrades --latest-limit=1 --qf 'package %{name}' >/dev/null &&
         sed -n 's/^package //p' "$PACKAGE_LOG" | sort -u
 }
 dnf_candidate() {
-    dnf_private 300 'listing upgrades' -q repoquery --upgrades --latest-limit=1 --qf 'package %{version}-%{release}' "$1" >/dev/null &&
+    dnf_private 300 'listing upgrades' \
+        -q repoquery --upgrades --latest-limit=1 --qf 'package %{version}-%{release}' "$1" >/dev/null &&
         sed -n 's/^package //p' "$PACKAGE_LOG" | head -n 1
 }
 dnf_upgrade_named() {

@@ -17,7 +17,8 @@ missing_distribution_packages() {
 # lack. Without the release in its name, dnf would install it for the newest kernel.
 missing_modules_package() {
     case $(uname -r) in *uek* | *elrepo*) return 0 ;; esac # these kernels have their own packages
-    [ "$(package_manager)" != dnf ] || rpm -q --quiet "kernel-modules-extra-$(uname -r)" || say "kernel-modules-extra-$(uname -r)"
+    [ "$(package_manager)" = dnf ] || return 0
+    rpm -q --quiet "kernel-modules-extra-$(uname -r)" || say "kernel-modules-extra-$(uname -r)"
 }
 missing_packages() {
     ! needs_containerd || say containerd.io
@@ -27,8 +28,8 @@ missing_packages() {
         case $(packages_version "$name") in "$node_version-"*) ;; *) say "$name" ;; esac
     done
 }
-# Sets runtime_specs to the packages needed to pull images, and node_specs to the rest. The versions are chosen before the
-# host's sources are added, which may offer others.
+# Sets runtime_specs to the packages needed to pull images, and node_specs to the rest. The versions are chosen before
+# the host's sources are added, which may offer others.
 select_packages() {
     runtime_specs='' node_specs=''
     missing=$(missing_packages)
@@ -57,16 +58,19 @@ note_newer_patch() {
     newest=$(packages_offered kubelet | grep "^${node_version%.*}\." | tail -n 1)
     [ "${newest%%-*}" = "$node_version" ] || say "the repository also offers Kubernetes ${newest%%-*}"
 }
-# select_containerd_package [PREFIX]: selects the newest containerd.io with that version prefix, or else of the default series.
+# select_containerd_package [PREFIX]: selects the newest containerd.io with that version prefix, or else of the default
+# series.
 # shellcheck disable=SC2120 # upgrades pass a prefix
 select_containerd_package() {
     [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages
     series=${POOLDECK_CONTAINERD_SERIES:-2}.
     packages_offered containerd.io | grep -q "^${series%.}\." || series=2.
     packages_select containerd.io "${1:-$series}"
-    containerd_is_compatible "${selected_version:?}" ||
-        fail "Kubernetes $node_version needs containerd $POOLDECK_CONTAINERD_MIN, but the repository has only $selected_version" \
+    if ! containerd_is_compatible "${selected_version:?}"; then
+        containerd_requirement="Kubernetes $node_version needs containerd $POOLDECK_CONTAINERD_MIN"
+        fail "$containerd_requirement, but the repository has only $selected_version" \
             'update the mirror, or change `containerd_packages` in `pooldeck_kubernetes`'
+    fi
 }
 select_containerd() {
     ! has containerd || has_marker containerd-install || [ "${POOLDECK_REPLACE_CONTAINERD:-}" = 1 ] ||
@@ -109,7 +113,9 @@ install_containerd() {
     trust_ca
     select_packages
     install_runtime
-    load_image_list || fail "$(command -v kubeadm) cannot list the images of Kubernetes $node_version" 'remove any kubeadm binary that was not installed by a package'
+    load_image_list ||
+        fail "$(command -v kubeadm) cannot list the images of Kubernetes $node_version" \
+            'remove any kubeadm binary that was not installed by a package'
     configure_proxy
     containerd_configure "$1" "$(sandbox_image)"
     containerd_start "$1"

@@ -48,7 +48,8 @@ packages_problems() {
     if [ -z "$(package_manager)" ]; then
         say 'unsupported distribution; use Debian, Ubuntu or a RHEL-compatible distribution with dnf'
     elif has containerd && ! containerd_is_compatible && ! packages owns "$(command -v containerd)"; then
-        say "$(command -v containerd) is older than ${POOLDECK_CONTAINERD_MIN:-} and was not installed by a package; upgrade or remove it"
+        say "$(command -v containerd) is older than ${POOLDECK_CONTAINERD_MIN:-}" \
+            'and was not installed by a package; upgrade or remove it'
     fi
 }
 
@@ -69,9 +70,14 @@ packages_wait() {
 
 # packages_error MESSAGE: prints the message, followed by the errors of the last package command.
 packages_error() {
-    with_cause "$1" "$PACKAGE_LOG" '^(E:|W: (GPG|OpenPGP)|dpkg: error|[Ee]rror|curl:|Public key| *Problem| +- )|(Depends|Conflicts|Breaks):|trying to overwrite|No space'
+    package_error_pattern='^(E:|W: (GPG|OpenPGP)|dpkg: error|[Ee]rror|curl:|Public key| *Problem| +- )'
+    package_error_pattern="$package_error_pattern|(Depends|Conflicts|Breaks):|trying to overwrite|No space"
+    with_cause "$1" "$PACKAGE_LOG" "$package_error_pattern"
 }
-download_failed() { retry_later "$(packages_error "$1")" 'check the repository URL, and `proxy` and `ca_certificates` in `pooldeck_kubernetes`'; }
+download_failed() {
+    retry_later "$(packages_error "$1")" \
+        'check the repository URL, and `proxy` and `ca_certificates` in `pooldeck_kubernetes`'
+}
 
 # Starts without repositories, so that no key or package list of an earlier attempt is trusted.
 packages_begin() {
@@ -91,12 +97,13 @@ packages_add_repository() {
         ! key_has_expired || export expired_repository="$1"
         pgp_armor "$key_file.selected" >"$key_file"
     elif [ "${POOLDECK_ALLOW_UNSIGNED:-}" != 1 ]; then
-        fail "the repository ${repository_source:?} has no signing key" "set \`$1_key\` or \`allow_unsigned_packages\` in \`pooldeck_kubernetes\`"
+        fail "the repository ${repository_source:?} has no signing key" \
+            "set \`$1_key\` or \`allow_unsigned_packages\` in \`pooldeck_kubernetes\`"
     fi
     packages add_repository "$1" "$repository_source" "$key_file"
 }
-# Prepares for installing packages of the distribution. An air-gapped site may keep them in its Kubernetes repository, so
-# that is used if it can be verified.
+# Prepares for installing packages of the distribution. An air-gapped site may keep them in its Kubernetes repository,
+# so that is used if it can be verified.
 packages_begin_distribution() {
     packages_begin
     skipped=$(packages_add_repository packages) && return 0
@@ -112,7 +119,8 @@ install_distribution_packages() {
 
 # Like `available`, but oldest first and without prereleases.
 packages_offered() { packages available "$1" | grep -v '^[0-9.]*~' | sort -uV; }
-# packages_select NAME PREFIX: sets selected_version and selected_spec to the newest release whose version starts with PREFIX.
+# packages_select NAME PREFIX: sets selected_version and selected_spec to the newest release whose version starts with
+# PREFIX.
 packages_select() {
     offered=$(packages_offered "$1")
     selected=$(say "$offered" | awk -v prefix="$2" 'substr($1, 1, length(prefix)) == prefix ""' | tail -n 1)
@@ -124,10 +132,15 @@ newest available: $(say "${offered:-none}" | tail -n 3 | cut -d ' ' -f 1 | xargs
 
 # The file that adds the inventory's CA certificates to the system trust store.
 ca_file() {
-    if has update-ca-trust; then say /etc/pki/ca-trust/source/anchors/pooldeck.crt; else say /usr/local/share/ca-certificates/pooldeck.crt; fi
+    if has update-ca-trust; then
+        say /etc/pki/ca-trust/source/anchors/pooldeck.crt
+    else
+        say /usr/local/share/ca-certificates/pooldeck.crt
+    fi
 }
 update_trust_store() {
-    run_logged 120 'updating the trust store' "$PACKAGE_LOG" "$(command -v update-ca-trust || say update-ca-certificates)" ||
+    run_logged 120 'updating the trust store' "$PACKAGE_LOG" \
+        "$(command -v update-ca-trust || say update-ca-certificates)" ||
         fail "$(packages_error 'failed to update the trust store')" 'check `ca_certificates` in `pooldeck_kubernetes`'
 }
 remove_ca() {
