@@ -3,6 +3,7 @@
 # Facts: extending a key adds a newer self-signature and keeps the fingerprint. pkgs.k8s.io has one copy of its key for
 # each minor version, which changes only when that version gets a release. gpgv rejects an expired key, but sqv accepts
 # the signatures that predate the expiry, so only the package manager can tell whether a repository is still usable.
+# include: pgp-keys.awk
 KEY_NOTICE_DAYS=30
 
 # load_repository packages|containerd_packages: sets the variables that describe this repository.
@@ -17,9 +18,12 @@ load_repository() {
 # to 0 if it has none.
 fetch_key() {
     download_key "$key_url" "$1" || download_failed "failed to download the signing key $key_url"
-    [ -s "$1.selected" ] || fail "$key_url does not contain the signing key${key_pin:+ $key_pin}
+    if [ ! -s "$1.selected" ]; then
+        key_settings="\`${repository}_key\` and \`${repository}_key_fingerprint\`"
+        fail "$key_url does not contain the signing key${key_pin:+ $key_pin}
 keys found: $(pgp_keys "$1.all" | cut -d ' ' -f 1 | grep . || say none)" \
-        "check \`${repository}_key\` and \`${repository}_key_fingerprint\`; the key was replaced, or the download was tampered with"
+            "check $key_settings; the key was replaced, or the download was tampered with"
+    fi
     key_expiry=$(pgp_expiry "$1.selected")
     # Without a fingerprint, nothing would show that a copy is the same key.
     [ -z "$key_pin" ] || ! key_expires_soon || prefer_extended_copy "$1"
@@ -55,10 +59,12 @@ key_expires_soon() { key_expires_within $KEY_NOTICE_DAYS; }
 key_has_expired() { key_expires_within 0; }
 describe_key_expiry() {
     if key_has_expired; then tense=expired; else tense=expires; fi
-    say "the signing key of ${repository_source%% *} $tense on $(date -u -d "@$key_expiry" '+%F at %R UTC')" | redact_urls
+    say "the signing key of ${repository_source%% *} $tense on $(date -u -d "@$key_expiry" '+%F at %R UTC')" |
+        redact_urls
 }
 key_remedy() {
-    say "set \`${repository}_key\` in \`pooldeck_kubernetes\` to the URL of an extended copy, or \`$repository\` to a mirror with its own key; then run \`pooldeck pool set-sources\` for each pool"
+    say "set \`${repository}_key\` in \`pooldeck_kubernetes\` to the URL of an extended copy," \
+        "or \`$repository\` to a mirror with its own key; then run \`pooldeck pool set-sources\` for each pool"
 }
 # Ends the step after the package manager has rejected a signature, if a key has expired.
 fail_if_key_expired() {
@@ -69,10 +75,12 @@ fail_if_key_expired() {
 }
 
 # A minimal server has no gpg, and dnf cannot pin a fingerprint. These functions cut the pinned key out of a key file,
-# so that the package manager sees no other. They verify nothing themselves. Formats: RFC 4880, sections 4.2, 5.2.3, 6 and 12.2.
+# so that the package manager sees no other. They verify nothing themselves.
+# Formats: RFC 4880, sections 4.2, 5.2.3, 6 and 12.2.
 pgp_dearmor() {
     grep -q '^-----BEGIN PGP' "$1" || { cat "$1"; return; }
-    tr -d '\r' <"$1" | sed -n '/^-----BEGIN PGP/,/^-----END PGP/p' | grep -E '^[A-Za-z0-9+/]+=*$' | base64 -d 2>/dev/null || :
+    tr -d '\r' <"$1" | sed -n '/^-----BEGIN PGP/,/^-----END PGP/p' | grep -E '^[A-Za-z0-9+/]+=*$' |
+        base64 -d 2>/dev/null || :
 }
 # rpm requires the CRC-24 line.
 pgp_armor() {
@@ -87,77 +95,32 @@ pgp_armor() {
 three_bytes() { printf %b "$(printf '\\0%o' $(($1 >> 16)) $(($1 >> 8 & 255)) $(($1 & 255)))"; }
 # byte_range FILE OFFSET LENGTH
 byte_range() { head -c $(($2 + $3)) "$1" | tail -c "$3"; }
-# pgp_keys FILE: prints `FINGERPRINT OFFSET LENGTH EXPIRY SIGNED` for each primary key with its user IDs, subkeys and signatures.
-# EXPIRY is in Unix time, from the newest self-signature. It is 0 if there is none, and for a revoked key, which no copy
-# may replace. SIGNED is `yes` if the key has a self-signature and is not revoked.
+# pgp_keys FILE: prints `FINGERPRINT OFFSET LENGTH EXPIRY SIGNED` for each primary key with its user IDs, subkeys and
+# signatures. EXPIRY is in Unix time, from the newest self-signature. It is 0 if there is none, and for a revoked key,
+# which no copy may replace. SIGNED is `yes` if the key has a self-signature and is not revoked.
 pgp_keys() {
-    od -An -v -tu1 "$1" | awk '
-        function number(width,  value) { while (width--) value = value * 256 + byte[at++]; return value }
-        function finish(  issuer, list) {
-            for (issuer in newest) { list = list " " issuer "=" expiry[issuer]; delete newest[issuer] }
-            if (key) print key, start, end - start, revoked ? "" : list
-            key = revoked = ""
-        }
-        # Subpacket 2 is the creation time, 9 the lifetime of the key, and 16 and 33 end with the ID of the issuer.
-        function signature(limit,  type, hashed, stop, after, kind, made, lifetime, issuer) {
-            if (number(1) != 4) return
-            type = number(1)
-            if (type == 32) revoked = 1
-            if ((type < 16 || type > 19) && type != 31) return
-            at += 2
-            for (hashed = 1; hashed >= 0; hashed--) {
-                stop = number(2)
-                for (stop += at; at < stop && at < limit; at = after) {
-                    after = number(1)
-                    if (after == 255) after = number(4)
-                    else if (after >= 192) after = (after - 192) * 256 + number(1) + 192
-                    after += at
-                    kind = number(1) % 128
-                    if (hashed && kind == 2) made = number(4)
-                    if (hashed && kind == 9) lifetime = number(4)
-                    if (kind != 16 && kind != 33) continue
-                    issuer = ""
-                    for (at = after - 8; at < after; at++) issuer = issuer sprintf("%02x", byte[at])
-                }
-            }
-            if (issuer in newest && made < newest[issuer]) return
-            newest[issuer] = made
-            expiry[issuer] = lifetime ? sprintf("%.0f", created + lifetime) : 0
-        }
-        { for (i = 1; i <= NF; i++) byte[count++] = $i }
-        END {
-            for (at = end = 0; byte[at] >= 128; end = at += size) {
-                header = number(1)
-                if (header < 192) {
-                    if (header % 4 == 3) break
-                    tag = int(header / 4) - 32
-                    size = number(2 ^ (header % 4))
-                } else {
-                    tag = header - 192
-                    size = number(1)
-                    if (size == 255) size = number(4)
-                    else if (size >= 224) break
-                    else if (size >= 192) size = (size - 192) * 256 + number(1) + 192
-                }
-                if (at + size > count || size > 65535) break
-                if (tag != 2 && tag != 13 && tag != 14 && tag != 17) finish()
-                body = at
-                if (tag == 6) { start = end; key = at++ " " size; created = number(4) }
-                if (tag == 2) signature(at + size)
-                at = body
-            }
-            finish()
-        }' | while read -r body size offset length expiries; do
+    od -An -v -tu1 "$1" | awk "$PGP_KEYS_AWK" | while read -r body size offset length expiries; do
         fingerprint=$({ three_bytes $((0x990000 + size)); byte_range "$1" "$body" "$size"; } | sha1sum | cut -c -40)
         expiry=0 signed=no
-        for entry in $expiries; do [ "${entry%=*}" != "${fingerprint#????????????????????????}" ] || expiry=${entry#*=} signed=yes; done
+        for entry in $expiries; do
+            [ "${entry%=*}" != "${fingerprint#????????????????????????}" ] || expiry=${entry#*=} signed=yes
+        done
         say "$fingerprint $offset $length $expiry $signed"
     done
 }
 # pgp_select FILE FINGERPRINT: prints that key, or every key if FINGERPRINT is empty.
-pgp_select() { pgp_keys "$1" | grep -i "^${2:+$2 }" | while read -r _ offset length _; do byte_range "$1" "$offset" "$length"; done; }
+pgp_select() {
+    pgp_keys "$1" | grep -i "^${2:+$2 }" | while read -r _ offset length _; do
+        byte_range "$1" "$offset" "$length"
+    done
+}
 # pgp_expiry FILE: prints when the last of the keys expires, or 0 if one never does.
-pgp_expiry() { pgp_keys "$1" | awk '!$4 { never = 1 } $4 > last + 0 { last = $4 } END { print never || !last ? 0 : last }'; }
+pgp_expiry() {
+    pgp_keys "$1" | awk '
+        !$4 { never = 1 }
+        $4 > last + 0 { last = $4 }
+        END { print never || !last ? 0 : last }'
+}
 # pgp_outlasts FILE OTHER: whether OTHER expires, and FILE is self-signed and expires later or never.
 pgp_outlasts() {
     pgp_keys "$1" | grep -q ' yes$' || return

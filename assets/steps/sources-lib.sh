@@ -15,7 +15,9 @@ read_credentials() {
         login=${credential#*=}
         case $credential in
             proxy=*) proxy_login=$login@ ;;
-            registry=*) registry_auth=$([ -z "$registry_auth" ] || say "$registry_auth"; say "${login%%=*} ${login#*=}") ;;
+            registry=*)
+                registry_auth=$([ -z "$registry_auth" ] || say "$registry_auth"; say "${login%%=*} ${login#*=}")
+                ;;
         esac
     done
 }
@@ -56,7 +58,10 @@ resolve_repositories() {
         # dnf has no suites or components.
         case $1:$setting in rpm:*PACKAGES) resolved=${resolved%% *} ;; esac
         case $resolved in
-            *'{'*) resolved=$(say "$resolved" | sed "s|{format}|$1|g; s|{distribution}|$2|g; s|{release}|$3|g; s|{codename}|$4|g; s|{arch}|$(uname -m)|g") ;;
+            *'{'*)
+                resolved=$(say "$resolved" | sed -e "s|{format}|$1|g; s|{distribution}|$2|g; s|{release}|$3|g" \
+                    -e "s|{codename}|$4|g; s|{arch}|$(uname -m)|g")
+                ;;
         esac
         export "POOLDECK_$setting=$resolved"
     done
@@ -65,7 +70,8 @@ resolve_repositories() {
 trust_ca() {
     if [ -z "${POOLDECK_CA_CERTIFICATES:-}" ] && has_marker ca; then set_marker containerd-restart; remove_ca; fi
     # HTTPS needs ca-certificates, and none of the other packages depends on it.
-    case "$POOLDECK_PACKAGES ${POOLDECK_PACKAGES_KEY:-} ${POOLDECK_CONTAINERD_PACKAGES:-} ${POOLDECK_REGISTRY_MIRRORS:-}" in
+    source_urls="$POOLDECK_PACKAGES ${POOLDECK_PACKAGES_KEY:-} ${POOLDECK_CONTAINERD_PACKAGES:-}"
+    case "$source_urls ${POOLDECK_REGISTRY_MIRRORS:-}" in
         *https:*) ;;
         *) [ "${POOLDECK_INSECURE_REGISTRY:-}" != 1 ] || [ -n "${POOLDECK_CA_CERTIFICATES:-}" ] || return 0 ;;
     esac
@@ -84,9 +90,12 @@ proxy_env=$STATE/kept/proxy
 proxy_variables() {
     say "# $MARK"
     has_proxy || return 0
-    for name in http_proxy https_proxy HTTP_PROXY HTTPS_PROXY; do ! value=$(printenv "$name") || say "$name=$value"; done
+    for name in http_proxy https_proxy HTTP_PROXY HTTPS_PROXY; do
+        ! value=$(printenv "$name") || say "$name=$value"
+    done
     # The server's own proxy settings do not exempt the pool.
-    direct=$(say "${POOLDECK_ENDPOINT:+$POOLDECK_ENDPOINT $POOLDECK_ENDPOINT_IP $POOLDECK_POD_CIDR }${no_proxy:-${NO_PROXY:-localhost}}" | tr ' ' ,)
+    pool_addresses=${POOLDECK_ENDPOINT:+$POOLDECK_ENDPOINT $POOLDECK_ENDPOINT_IP $POOLDECK_POD_CIDR }
+    direct=$(say "$pool_addresses${no_proxy:-${NO_PROXY:-localhost}}" | tr ' ' ,)
     printf '%s\n' "no_proxy=$direct" "NO_PROXY=$direct"
 }
 configure_proxy() {
@@ -99,15 +108,24 @@ EnvironmentFile=-$proxy_env"
 }
 
 # Caches the list, because kubeadm takes at least 0.1 s to start.
-load_image_list() { listed=$(timeout 20 kubeadm config images list --kubernetes-version "$POOLDECK_VERSION" --image-repository "$POOLDECK_IMAGES" 2>/dev/null); }
+load_image_list() {
+    listed=$(timeout 20 kubeadm config images list --kubernetes-version "$POOLDECK_VERSION" \
+        --image-repository "$POOLDECK_IMAGES" 2>/dev/null)
+}
 sandbox_image() { say "$listed" | grep '/pause:'; }
-# ctr ignores CRI's credentials, inline mirrors and snapshotter. If any is configured, kubeadm's images are pulled through
-# CRI, and the kubelet pulls the others on first use.
+# ctr ignores CRI's credentials, inline mirrors and snapshotter. If any is configured, kubeadm's images are pulled
+# through CRI, and the kubelet pulls the others on first use.
 must_pull_through_cri() {
-    containerd_has "${cri_images:?}.registry." || ! containerd_has "$cri_images snapshotter = 'overlayfs'" || registry_config_path | grep -q :
+    containerd_has "${cri_images:?}.registry." ||
+        ! containerd_has "$cri_images snapshotter = 'overlayfs'" ||
+        registry_config_path | grep -q :
 }
 kubeadm_images() {
-    if [ "${POOLDECK_ROLE:-worker}" = worker ]; then say "$listed" | grep -E '/(pause|kube-proxy|coredns):'; else say "$listed"; fi
+    if [ "${POOLDECK_ROLE:-worker}" = worker ]; then
+        say "$listed" | grep -E '/(pause|kube-proxy|coredns):'
+    else
+        say "$listed"
+    fi
 }
 extra_images() { for image in ${POOLDECK_EXTRA_IMAGES:-}; do say "$image"; done; }
 wanted_images() {
@@ -129,13 +147,21 @@ pull() {
         with_cause "$pulled:" "$pull_log" '^(ctr:|error|failed to pull)' | paste -sd ' ' >>"$work/pull-errors"
 }
 # cri_pull IMAGE: pulls with the credentials and mirrors of CRI, and appends a failure to $work/pull-errors.
-# ctr accepts a password only in argv and a mirror need not have crictl, so this sends the gRPC request itself: a five-byte
-# frame header and `PullImageRequest { 1: ImageSpec { 1: IMAGE } }` (k8s.io/cri-api, runtime/v1/api.proto).
+# ctr accepts a password only in argv and a mirror need not have crictl, so this sends the gRPC request itself: a
+# five-byte frame header and `PullImageRequest { 1: ImageSpec { 1: IMAGE } }` (k8s.io/cri-api, runtime/v1/api.proto).
 cri_pull() {
     pull_request=$(mktemp -p "${work:?}") pull_log=$(mktemp -p "$work")
-    { printf '\0\0'; three_bytes $((${#1} + 6)); first_field $((${#1} + 3)); first_field ${#1}; printf %s "$1"; } >"$pull_request"
-    run_logged 1200 "pulling $1" "$pull_log" curl -q -sS --noproxy '*' --http2-prior-knowledge --unix-socket /run/containerd/containerd.sock \
-        -H 'content-type: application/grpc' -H 'te: trailers' --data-binary "@$pull_request" -D - -o /dev/null http://localhost/runtime.v1.ImageService/PullImage || :
+    {
+        printf '\0\0'
+        three_bytes $((${#1} + 6))
+        first_field $((${#1} + 3))
+        first_field ${#1}
+        printf %s "$1"
+    } >"$pull_request"
+    run_logged 1200 "pulling $1" "$pull_log" \
+        curl -q -sS --noproxy '*' --http2-prior-knowledge --unix-socket /run/containerd/containerd.sock \
+        -H 'content-type: application/grpc' -H 'te: trailers' --data-binary "@$pull_request" -D - -o /dev/null \
+        http://localhost/runtime.v1.ImageService/PullImage || :
     [ -z "$(say "$1" | without_present_images)" ] ||
         with_cause "$1:" "$pull_log" '^(grpc-message|curl):' | tr -d '\r' | paste -sd ' ' >>"$work/pull-errors"
 }
@@ -158,6 +184,7 @@ start_pulls() {
 finish_pulls() {
     wait
     [ -s "$work/pull-errors" ] || return 0
+    pull_settings='`registry_credentials`, `registry_mirrors`, `ca_certificates` and `proxy`'
     retry_later "$(with_cause 'failed to pull images' "$work/pull-errors" .)" \
-        'check the image names, and `registry_credentials`, `registry_mirrors`, `ca_certificates` and `proxy` in `pooldeck_kubernetes`'
+        "check the image names, and $pull_settings in \`pooldeck_kubernetes\`"
 }
