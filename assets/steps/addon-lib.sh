@@ -2,10 +2,12 @@
 # Shared by the steps that install, await and remove the add-on POOLDECK_ADDON. They run on a control plane.
 # The ConfigMap kube-system/pooldeck-addon-NAME records what the add-on owns, so removing it needs no download:
 #   objects    one line `API_VERSION KIND NAME [NAMESPACE]` per object, in the order of their creation
-#   workloads  one line `KIND NAMESPACE/NAME` per Deployment, DaemonSet and StatefulSet (read by src/external/k8s/addons.rs)
+#   workloads  one line `KIND NAMESPACE/NAME` per Deployment, DaemonSet and StatefulSet
+#              (read by src/external/k8s/addons.rs)
 #   record     the pool's record of the add-on, for `pooldeck recover`
 #   helm       the namespace of the Helm release, if it is one
 #   installed, ready  FLEET-RUN of the last run that installed it or found it ready; run IDs restart after `recover`
+# include: object-references.awk volumes-to-retain.awk
 # shellcheck disable=SC2034 # the steps use it
 addon_run=${POOLDECK_FLEET:-}-${POOLDECK_RUN:-}
 addon_record=pooldeck-addon-${POOLDECK_ADDON:-}
@@ -15,8 +17,9 @@ addon_dir=$STATE/addons/${POOLDECK_ADDON:-}
 addon_field() { k -n kube-system get configmap "$addon_record" --ignore-not-found -o "jsonpath={.data.$1}"; }
 # set_addon_field KEY TEXT. Each key has its own field manager, so setting one keeps the others.
 set_addon_field() {
+    addon_labels="{pooldeck/addon-record: \"$POOLDECK_ADDON\"}"
     printf '%s\n' 'apiVersion: v1' 'kind: ConfigMap' \
-        "metadata: {name: $addon_record, namespace: kube-system, labels: {pooldeck/addon-record: \"$POOLDECK_ADDON\"}}" \
+        "metadata: {name: $addon_record, namespace: kube-system, labels: $addon_labels}" \
         'data:' "  $1: |2-" "$(say "$2" | sed 's/^/    /')" |
         k apply --server-side --force-conflicts --field-manager="pooldeck-$1" --validate=false -f - >/dev/null ||
         retry_later "failed to record the add-on $POOLDECK_ADDON" 'check the API server'
@@ -26,8 +29,10 @@ set_addon_field() {
 receive_addon_file() {
     umask 077
     mkdir -p "$addon_dir"
-    head -c "$POOLDECK_FILE_SIZE" >"$addon_dir/upload" && [ "$(sha256sum <"$addon_dir/upload" | cut -c -64)" = "$POOLDECK_FILE_SHA256" ] &&
-        mv -f "$addon_dir/upload" "$addon_dir/$POOLDECK_FILE" || fail "cannot write $addon_dir/$POOLDECK_FILE" 'free space on this server' >&2
+    head -c "$POOLDECK_FILE_SIZE" >"$addon_dir/upload" &&
+        [ "$(sha256sum <"$addon_dir/upload" | cut -c -64)" = "$POOLDECK_FILE_SHA256" ] &&
+        mv -f "$addon_dir/upload" "$addon_dir/$POOLDECK_FILE" ||
+        fail "cannot write $addon_dir/$POOLDECK_FILE" 'free space on this server' >&2
 }
 
 # Sets `helm_program` to the captain's Helm, or to this server's if that one cannot run here.
@@ -36,7 +41,8 @@ find_helm() {
     for helm_program in "$addon_dir/helm" helm; do
         ! "$helm_program" version >/dev/null 2>&1 </dev/null || return 0
     done
-    retry_later 'Helm cannot run on this server' "install helm on the control planes if the captain's copy is for another architecture"
+    retry_later 'Helm cannot run on this server' \
+        "install helm on the control planes if the captain's copy is for another architecture"
 }
 # run_helm NAMESPACE ARGUMENT...
 run_helm() {
@@ -48,30 +54,31 @@ run_helm() {
 list_objects() {
     documents=$(cat)
     say "$documents" | grep -q '^[^#]*kind' || return 0
-    listed=$(say "$documents" | yaml_query '{.apiVersion} {.kind} {.metadata.name} {.metadata.namespace}{"\n"}') || return
+    listed=$(say "$documents" | yaml_query '{.apiVersion} {.kind} {.metadata.name} {.metadata.namespace}{"\n"}') ||
+        return
     say "$listed" | awk -v default_namespace="$1" 'NF { print $1, $2, $3, ($4 == "" ? default_namespace : $4) }'
 }
 only_workloads() { grep -E '^apps/v1 (Deployment|DaemonSet|StatefulSet) ' || :; }
 # Deleting one of these would also delete data: volumes, or objects that the add-on did not create.
-without_data_objects() { grep -vE '^[^ ]+ (Namespace|CustomResourceDefinition|PersistentVolume|PersistentVolumeClaim) ' || :; }
-# Turns lines of `objects` into documents for `kubectl -f`, in a version that the API server has. Omits kinds that it lacks.
+without_data_objects() {
+    grep -vE '^[^ ]+ (Namespace|CustomResourceDefinition|PersistentVolume|PersistentVolumeClaim) ' || :
+}
+# Turns lines of `objects` into documents for `kubectl -f`, in a version that the API server has. Omits kinds that it
+# lacks.
 object_references() {
     # This fails if an aggregated API is down, but still lists the others.
     served=$(k api-resources --no-headers 2>/dev/null || :)
     say "$served" | grep -q ' ConfigMap$' || { say 'cannot read from the API server' >&2; return 1; }
-    { say "$served" | awk '{ print "served", $(NF - 2), $NF }'; cat; } | awk '
-        function group(version) { return sub(/\/.*/, "", version) ? version : "" }
-        $1 == "served" { versions[group($2), $3] = $2; next }
-        (group($1), $2) in versions {
-            printf "---\napiVersion: %s\nkind: %s\nmetadata: {name: \"%s\", namespace: \"%s\"}\n", versions[group($1), $2], $2, $3, $4
-        }'
+    { say "$served" | awk '{ print "served", $(NF - 2), $NF }'; cat; } | awk "$OBJECT_REFERENCES_AWK"
 }
 # on_objects ARGUMENT...: runs kubectl on the lines of `objects` on stdin, if there are any.
 on_objects() {
     references=$(object_references) || return
     [ -z "$references" ] || say "$references" | k "$@" -f -
 }
-apply_addon_objects() { k --request-timeout=60s apply --server-side --force-conflicts --field-manager=pooldeck -f "$1"; }
+apply_addon_objects() {
+    k --request-timeout=60s apply --server-side --force-conflicts --field-manager=pooldeck -f "$1"
+}
 # delete_objects LINES: deletes them newest first, except those that hold data.
 delete_objects() {
     deleted=$(say "$1" | without_data_objects | tac)
@@ -80,17 +87,13 @@ delete_objects() {
         retry_later "failed to delete objects of $POOLDECK_ADDON" 'see the output above'
 }
 # retain_volumes LINES: keeps the volumes whose claims go away with these objects. A claim goes if it is listed, if its
-# namespace is, or if a StatefulSet's retention policy has made a listed object, or a pod, its owner. Deleting a CRD
-# deletes its custom resources, which may own any claim that has an owner.
+# namespace is, or if it may be owned by a listed object.
 retain_volumes() {
     [ -n "$1" ] || return 0
-    claims=$(k get pvc -A -o 'jsonpath={range .items[?(@.spec.volumeName)]}claim {.spec.volumeName} {.metadata.name} {.metadata.namespace} {.metadata.ownerReferences[*].name}{"\n"}{end}') ||
-        retry_later 'cannot read from the API server'
-    for volume in $({ say "$1"; say "$claims"; } | awk '
-        $1 != "claim" { listed[$2, $3, ($2 == "Namespace" ? "" : $4)]; named[$3, $4]; if ($2 == "CustomResourceDefinition") has_crd = 1; next }
-        has_crd && NF > 4 { print $2; next }
-        ("PersistentVolumeClaim", $3, $4) in listed || ("Namespace", $4, "") in listed { print $2; next }
-        { for (i = 5; i <= NF; i++) { owner = $i; sub(/-[0-9]+$/, "", owner); if (($i, $4) in named || (owner, $4) in named) { print $2; next } } }'); do
+    claims_query='{range .items[?(@.spec.volumeName)]}claim {.spec.volumeName} {.metadata.name} {.metadata.namespace}'
+    claims_query=$claims_query' {.metadata.ownerReferences[*].name}{"\n"}{end}'
+    claims=$(k get pvc -A -o "jsonpath=$claims_query") || retry_later 'cannot read from the API server'
+    for volume in $({ say "$1"; say "$claims"; } | awk "$VOLUMES_TO_RETAIN_AWK"); do
         k patch pv "$volume" --type=merge -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}' >/dev/null ||
             retry_later "failed to protect the volume $volume"
         say "set the reclaim policy of the volume $volume to Retain"

@@ -17,17 +17,19 @@ certificate_is_current() {
 kubelet_certificate=/var/lib/kubelet/pki/kubelet-client-current.pem
 kubelet_certificate_is_current() { certificate_is_current "$kubelet_certificate"; }
 
-# A renewal puts this label on static pods. The changed manifest makes the kubelet replace the pod at once, even one that is
-# in CrashLoopBackOff.
+# A renewal puts this label on static pods. The changed manifest makes the kubelet replace the pod at once, even one
+# that is in CrashLoopBackOff.
 renewal_label=pooldeck/certificates renewal_id=${POOLDECK_FLEET:-}-${POOLDECK_RUN:-}
-# etcd is not listed: it reads its certificates for every new connection (etcd documentation, "Transport security model").
+# etcd is not listed: it reads its certificates for every new connection (etcd documentation, "Transport security
+# model").
 certificate_users='kube-apiserver kube-controller-manager kube-scheduler'
 has_renewal_label() { grep -qsE "^ +$renewal_label: \"?$renewal_id\"?\$" "/etc/kubernetes/manifests/$1.yaml"; }
 # Whether the pods with the label exist. The kubelet starts a static pod only after its predecessor has stopped.
 renewed_pods_exist() {
     for component in $certificate_users; do
         has_renewal_label "$component" || { unsatisfied "$component has not been restarted"; return; }
-        timeout 10 ctr -n k8s.io containers ls -q "labels.\"$renewal_label\"==\"$renewal_id\",labels.component==\"$component\"" 2>/dev/null | grep -q . ||
+        renewal_filter="labels.\"$renewal_label\"==\"$renewal_id\",labels.component==\"$component\""
+        timeout 10 ctr -n k8s.io containers ls -q "$renewal_filter" 2>/dev/null | grep -q . ||
             { unsatisfied "the kubelet has not replaced the pod of $component"; return; }
     done
 }

@@ -11,5 +11,6 @@ delete_drill() {
     wait_until 40 drill_is_deleted && return 0
     # Pods on a node that is down never finish terminating. They have no state, so removing them is safe.
     k_drill delete pods --all --force --grace-period=0 --wait=false >/dev/null 2>&1 || :
-    keep_waiting "namespace $(drill_namespace) is still terminating" "see \`kubectl describe namespace $(drill_namespace)\`"
+    keep_waiting "namespace $(drill_namespace) is still terminating" \
+        "see \`kubectl describe namespace $(drill_namespace)\`"
 }

@@ -4,6 +4,7 @@
 # reloaded, which would discard its runtime rules.
 # Facts: the ports are from "Ports and Protocols" in the Kubernetes reference; Flannel's VXLAN uses 8472/udp. NodePort
 # traffic is translated before it is filtered, so the rules for the pod CIDR cover it.
+# include: firewalld-zones.awk
 
 # Prints `firewalld`, `ufw`, or nothing if neither is active.
 firewall_manager() {
@@ -45,7 +46,8 @@ firewall_close() {
 }
 firewall_run() {
     run_logged 60 "$*" /run/pooldeck/firewall.log "$@" ||
-        retry_later "$(with_cause "\`$*\` failed" /run/pooldeck/firewall.log .)" 'check the firewall configuration on the server'
+        retry_later "$(with_cause "\`$*\` failed" /run/pooldeck/firewall.log .)" \
+            'check the firewall configuration on the server'
 }
 
 # ufw overwrites a rule that differs only in its action, logging or comment, so such a rule counts as existing.
@@ -53,10 +55,13 @@ ufw_missing() {
     existing=$(timeout 20 ufw show added) || return
     {
         firewall_ports | sed -E 's|^([0-9]+)/(...) (.+)|from \3 to any port \1 proto \2|; s/ $//; s/^/allow /'
-        printf '%s\n' "allow from $POOLDECK_POD_CIDR" "route allow from $POOLDECK_POD_CIDR" "route allow to $POOLDECK_POD_CIDR"
+        printf '%s\n' "allow from $POOLDECK_POD_CIDR" \
+            "route allow from $POOLDECK_POD_CIDR" "route allow to $POOLDECK_POD_CIDR"
         # VRRP's multicast group. Older versions of ufw cannot match its protocol.
         [ -z "${POOLDECK_VIP:-}" ] || say 'allow to 224.0.0.18'
-    } | grep -vxF "$(say "$existing" | sed -E 's/^ufw //; s/ comment .*//; s/ log(-all)? / /; s/(deny|reject|limit) /allow /')" || :
+    } | grep -vxF "$(
+        say "$existing" | sed -E 's/^ufw //; s/ comment .*//; s/ log(-all)? / /; s/(deny|reject|limit) /allow /'
+    )" || :
 }
 ufw_add() { firewall_run ufw "$@" comment pooldeck; }
 ufw_remove() {
@@ -69,11 +74,7 @@ firewalld_zones() {
     own=$(ip -o route get "${POOLDECK_ENDPOINT_IP%% *}" | sed -n 's/.* src \([^ ]*\).*/\1/p')
     link=$(ip -o addr show to "$own" | awk '{print $2; exit}')
     active=$(timeout 20 firewall-cmd --get-active-zones) || return
-    say "$active" | awk -v link=" $link " '
-        /^[^ ]/ { zone = $1 }
-        $1 == "interfaces:" && index($0 " ", link) { print zone; bound = 1 }
-        $1 == "sources:" && zone !~ /^(drop|block|trusted)$/ { print zone }
-        END { exit !bound }' || timeout 20 firewall-cmd --get-default-zone
+    say "$active" | awk -v link=" $link " "$FIREWALLD_ZONES_AWK" || timeout 20 firewall-cmd --get-default-zone
 }
 # A rule is `ZONE port=PORT|PORT@CIDR|protocol=NAME|source=CIDR [--permanent]`.
 firewalld_missing() {
@@ -82,10 +83,14 @@ firewalld_missing() {
         for zone in $(say "$zones" | sort -u); do
             existing=$(timeout 20 firewall-cmd ${scope:+"$scope"} --zone="$zone" --list-ports) || return
             rich_rules=$(timeout 20 firewall-cmd ${scope:+"$scope"} --zone="$zone" --list-rich-rules) || return
-            [ -z "${POOLDECK_VIP:-}" ] || timeout 20 firewall-cmd -q ${scope:+"$scope"} --zone="$zone" --query-protocol=vrrp || say "$zone protocol=vrrp $scope"
+            if [ -n "${POOLDECK_VIP:-}" ]; then
+                timeout 20 firewall-cmd -q ${scope:+"$scope"} --zone="$zone" --query-protocol=vrrp ||
+                    say "$zone protocol=vrrp $scope"
+            fi
             firewall_ports | while read -r port network; do
                 if [ -n "$network" ]; then
-                    say "$rich_rules" | grep -qxF "$(firewalld_rich_rule "$port@$network")" || say "$zone $port@$network $scope"
+                    say "$rich_rules" | grep -qxF "$(firewalld_rich_rule "$port@$network")" ||
+                        say "$zone $port@$network $scope"
                     continue
                 fi
                 # Removing a port later would split a range that contains it.
@@ -98,7 +103,9 @@ firewalld_missing() {
         say "$existing" | grep -qwF "$POOLDECK_POD_CIDR" || say "trusted source=$POOLDECK_POD_CIDR $scope"
     done
 }
-firewalld_rich_rule() { say "$1" | sed -E 's|(.*)/(.*)@(.*)|rule family="ipv4" source address="\3" port port="\1" protocol="\2" accept|'; }
+firewalld_rich_rule() {
+    say "$1" | sed -E 's|(.*)/(.*)@(.*)|rule family="ipv4" source address="\3" port port="\1" protocol="\2" accept|'
+}
 firewalld_entry() { case $1 in *@*) say "rich-rule=$(firewalld_rich_rule "$1")" ;; *) say "$1" ;; esac; }
 firewalld_add() { firewall_run firewall-cmd ${3:+"$3"} --zone="$1" "--add-$(firewalld_entry "$2")"; }
 firewalld_remove() {

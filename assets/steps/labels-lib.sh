@@ -3,36 +3,14 @@
 # (KEY[=VALUE]:EFFECT words). Runs on a control plane.
 # The annotation `pooldeck/managed` lists what was set, so that only those labels and taints are ever removed.
 # POOLDECK_SCHEDULABLE=1 removes kubeadm's marks that keep pods and load balancers off a control plane, and 0 sets them.
+# include: labels-and-taints.gotmpl label-changes.awk
 
 # Prints a line for each necessary change: `untaint KEY:EFFECT`, `label JSON_MEMBER`, `annotate TEXT` or `taint TAINT`.
 label_changes() {
-    node_marks=$(k get node "$POOLDECK_NODE" -o go-template='{{range $key, $value := .metadata.labels}}label {{$key}}={{$value}}
-{{end}}{{range .spec.taints}}taint {{.key}}{{with .value}}={{.}}{{end}}:{{.effect}}
-{{end}}{{with .metadata.annotations}}{{with index . "pooldeck/managed"}}managed {{printf "%q" .}}{{end}}{{end}}') || return
-    printf '%s\n' "$node_marks" | awk -v labels="${POOLDECK_LABELS:-}" -v taints="${POOLDECK_TAINTS:-}" -v schedulable="${POOLDECK_SCHEDULABLE:-}" '
-        function id(mark) { sub(/=[^:]*/, "", mark); return mark }
-        function want(mark) {
-            wanted[id(mark)] = 1
-            if (current[id(mark)] == mark) return
-            if (mark ~ /:/) print "taint", mark
-            else print "label \"" id(mark) "\":\"" substr(mark, index(mark, "=") + 1) "\""
-        }
-        function remove(key) {
-            if (key in wanted || current[key] == "") return
-            if (key ~ /:/) print "untaint", key
-            else print "label \"" key "\":null"
-        }
-        $1 == "managed" { managed = substr($0, 10, length($0) - 10); next }
-        NF == 2 { current[id($2)] = $2 }
-        END {
-            count = split(labels " " taints, marks, " ")
-            for (i = 1; i <= count; i++) { want(marks[i]); ids = ids (i > 1 ? " " : "") id(marks[i]) }
-            split("node-role.kubernetes.io/control-plane:NoSchedule node.kubernetes.io/exclude-from-external-load-balancers=", marks, " ")
-            for (i = 1; i <= 2; i++) if (schedulable == "0") want(marks[i]); else if (schedulable == "1") remove(id(marks[i]))
-            count = split(managed, marks, " ")
-            for (i = 1; i <= count; i++) remove(marks[i])
-            if (ids != managed) print "annotate", ids
-        }'
+    node_marks=$(k get node "$POOLDECK_NODE" -o go-template="$LABELS_AND_TAINTS_GOTMPL") || return
+    printf '%s\n' "$node_marks" |
+        awk -v labels="${POOLDECK_LABELS:-}" -v taints="${POOLDECK_TAINTS:-}" \
+            -v schedulable="${POOLDECK_SCHEDULABLE:-}" "$LABEL_CHANGES_AWK"
 }
 has_labels() {
     changes=$(label_changes 2>&1) || inconclusive "$changes"
@@ -44,10 +22,16 @@ has_labels() {
 set_labels() {
     changes=$(label_changes) || retry_later 'cannot read from the API server'
     for mark in $(changes_of untaint); do k_write 'remove a taint' taint node "$POOLDECK_NODE" "$mark-"; done
-    annotation=$({ printf '%s\n' "$changes" | sed -n 's|^annotate \(.*\)|"pooldeck/managed":"\1"|p'; printf %s "${1:-}"; } | paste -sd , -)
+    annotation=$(
+        {
+            printf '%s\n' "$changes" | sed -n 's|^annotate \(.*\)|"pooldeck/managed":"\1"|p'
+            printf %s "${1:-}"
+        } | paste -sd , -
+    )
     members=$(changes_of label | paste -sd , -)
     [ -z "$annotation$members" ] ||
-        k_write 'label the node' patch node "$POOLDECK_NODE" --type=merge -p "{\"metadata\":{\"annotations\":{$annotation},\"labels\":{$members}}}"
+        k_write 'label the node' patch node "$POOLDECK_NODE" --type=merge \
+            -p "{\"metadata\":{\"annotations\":{$annotation},\"labels\":{$members}}}"
     for mark in $(changes_of taint); do k_write 'taint the node' taint node "$POOLDECK_NODE" --overwrite "$mark"; done
 }
 changes_of() { printf '%s\n' "$changes" | sed -n "s/^$1 //p"; }
