@@ -9,8 +9,9 @@
 # POOLDECK_OVERRIDE: the causes that the operator forced, as CAUSE:SUBJECT.
 #
 # Facts: one PDB rejects an eviction with HTTP 429, and several with 500. Only the message tells these and webhooks from
-# other errors. The kubelet sets a pod's grace period to 0 once its containers have stopped. The deadline counts from the
-# run's first attempt, which is stored on the Node because a retry may use another control plane.
+# other errors. The kubelet sets a pod's grace period to 0 once its containers have stopped. The deadline counts from
+# the run's first attempt, which is stored on the Node because a retry may use another control plane.
+# include: drain-pods.gotmpl drain-local-claims.gotmpl drain-pdbs.gotmpl drain-next-pods.awk
 check() {
     ! pool_is_destroyed || return 0
     found=$(cordon_time 2>&1) || inconclusive "$found"
@@ -24,7 +25,9 @@ check() {
 # Prints the cordon taint's RFC 3339 timestamp, `schedulable` if the node is not cordoned, or `never` if there is no
 # taint. Both words sort after every timestamp.
 cordon_time() {
-    found=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.metadata.name}/{.spec.unschedulable}/{.spec.taints[?(@.key=="node.kubernetes.io/unschedulable")].timeAdded}') || return
+    cordon_taint='.spec.taints[?(@.key=="node.kubernetes.io/unschedulable")]'
+    found=$(k get node "$POOLDECK_NODE" --ignore-not-found \
+        -o "jsonpath={.metadata.name}/{.spec.unschedulable}/{$cordon_taint.timeAdded}") || return
     case $found in
         "$POOLDECK_NODE//"*) say schedulable ;;
         */*/?*) say "${found##*/}" ;;
@@ -32,12 +35,7 @@ cordon_time() {
     esac
 }
 
-# Prints `NAMESPACE NAME UID STATE KIND OWNER` for each pod to evict. STATE is evict, volume (node-local
-# PersistentVolume), bare (no controller), local (emptyDir or writable hostPath), recreated (started by its controller
-# after the cordon, which it ignores) or `terminating,GRACE_SECONDS,DEADLINE,FINALIZER...`.
-# Other new pods are evicted: after an API server restart, kube-scheduler can see the cordon late. Only a pod that was
-# created with a nodeName has it in managedFields; a binding does not record it.
-# Kubernetes does not validate owner references, so they are URL-escaped to prevent line injection.
+# Prints `NAMESPACE NAME UID STATE KIND OWNER` for each pod to evict. programs/drain-pods.gotmpl defines the states.
 pods() {
     list=$(all_pods) || { say "$list"; return 1; }
     printf '%s\n' "$list" | resolve_workloads | without_pods_left_behind
@@ -46,7 +44,11 @@ is_forced() { case " ${POOLDECK_OVERRIDE:-} " in *" $1 "*) ;; *) return 1 ;; esa
 without_pods_left_behind() {
     while read -r namespace name uid state kind owner; do
         ! is_forced "force-refused:$namespace/$name" || continue
-        if [ "$state" = recreated ] && { [ "${POOLDECK_MAY_LOSE:-}" = '*' ] || is_forced "recreated:$namespace/$kind/$owner"; }; then continue; fi
+        if [ "$state" = recreated ]; then
+            if [ "${POOLDECK_MAY_LOSE:-}" = '*' ] || is_forced "recreated:$namespace/$kind/$owner"; then
+                continue
+            fi
+        fi
         say "$namespace $name $uid $state $kind $owner"
     done
 }
@@ -61,27 +63,14 @@ resolve_workloads() {
     done
 }
 all_pods() {
-    k get pods -A --field-selector="spec.nodeName=$POOLDECK_NODE" -o go-template='{{range .items}}{{$owner := ""}}{{$ownerName := ""}}{{range .metadata.ownerReferences}}{{if .controller}}{{$owner = .kind}}{{$ownerName = .name}}{{end}}{{end -}}
-{{$mirror := false}}{{range $key, $_ := .metadata.annotations}}{{if eq $key "kubernetes.io/config.mirror"}}{{$mirror = true}}{{end}}{{end -}}
-{{$local := false}}{{$containers := .spec.containers}}{{range .spec.volumes}}{{if .emptyDir}}{{if ne (printf "%v" .emptyDir.medium) "Memory"}}{{$local = true}}{{end}}{{else if eq (printf "%v" .emptyDir) "map[]"}}{{$local = true}}{{end -}}
-{{$name := .name}}{{with .hostPath}}{{if and (or (not .type) (eq .type "Directory" "DirectoryOrCreate")) (not (eq .path "/dev" "/etc/localtime" "/proc" "/run/containerd/containerd.sock" "/run/docker.sock" "/sys" "/var/run/docker.sock"))}}{{range $containers}}{{range .volumeMounts}}{{if and (eq .name $name) (not .readOnly)}}{{$local = true}}{{end}}{{end}}{{end}}{{end}}{{end}}{{end -}}
-{{$namespace := .metadata.namespace}}{{$pod := .metadata.name}}{{$volume := false}}{{range .spec.volumes}}{{$claim := ""}}{{if .persistentVolumeClaim}}{{$claim = .persistentVolumeClaim.claimName}}{{else if .ephemeral}}{{$claim = print $pod "-" .name}}{{end -}}
-{{if eq (print $namespace "/" $claim) ""'"${volumes:-}"'}}{{$volume = true}}{{end}}{{end -}}
-{{$ignoresCordon := ne (print .spec.schedulerName) "default-scheduler" -}}
-{{range .spec.tolerations}}{{if and (eq (or .key "") "" "node.kubernetes.io/unschedulable") (eq (or .effect "") "" "NoSchedule")}}{{$ignoresCordon = true}}{{end}}{{end -}}
-{{range .metadata.managedFields}}{{range .fieldsV1}}{{range $field, $_ := .}}{{if eq $field "f:nodeName"}}{{$ignoresCordon = true}}{{end}}{{end}}{{end}}{{end -}}
-{{$recreated := and $owner $ignoresCordon (gt .metadata.creationTimestamp "'"$cordoned"'") -}}
-{{$hash := ""}}{{range $key, $value := .metadata.labels}}{{if eq $key "pod-template-hash"}}{{$hash = $value}}{{end}}{{end -}}
-{{$finished := or (eq .status.phase "Succeeded") (eq .status.phase "Failed") -}}
-{{if and (ne $owner "DaemonSet") (not $mirror)}}{{.metadata.namespace}} {{.metadata.name}} {{.metadata.uid}} {{if .metadata.deletionTimestamp}}terminating,{{or .metadata.deletionGracePeriodSeconds 0}},{{.metadata.deletionTimestamp}}{{range .metadata.finalizers}},{{.}}{{end}}{{else if $finished}}evict{{else if $recreated}}recreated{{else if $volume}}volume{{else if eq $owner ""}}bare{{else if $local}}local{{else}}evict{{end}} {{if $owner}}{{urlquery $owner}} {{urlquery $ownerName}} {{$hash}}{{else}}Pod {{.metadata.name}}{{end}}
-{{end}}{{end}}'
+    # A Go template has no list literals, so the claims replace a placeholder.
+    before_claims=${DRAIN_PODS_GOTMPL%'"LOCAL_CLAIMS"'*}
+    after_claims=${DRAIN_PODS_GOTMPL#"$before_claims"'"LOCAL_CLAIMS"'}
+    k get pods -A --field-selector="spec.nodeName=$POOLDECK_NODE" \
+        -o go-template="{{\$cordonedAt := \"$cordoned\"}}$before_claims\"\"${volumes:-}$after_claims"
 }
-# Prints the quoted PVC names of node-local volumes. Keep the rule in sync with src/external/k8s/volumes.rs.
-local_claims() {
-    k get pv -o go-template='{{range .items}}{{$here := false}}{{if or .spec.hostPath .spec.local}}{{$here = true}}{{end -}}
-{{with .spec.nodeAffinity.required.nodeSelectorTerms}}{{if eq (len .) 1}}{{range (index . 0).matchExpressions}}{{if and (eq .operator "In") (eq (print .values) "['"$POOLDECK_NODE"']")}}{{$here = true}}{{end}}{{end}}{{end}}{{end -}}
-{{if and $here (eq .status.phase "Bound")}} "{{.spec.claimRef.namespace}}/{{.spec.claimRef.name}}"{{end}}{{end}}'
-}
+# Prints the quoted PVC names of node-local volumes.
+local_claims() { k get pv -o go-template="{{\$node := \"$POOLDECK_NODE\"}}$DRAIN_LOCAL_CLAIMS_GOTMPL"; }
 
 apply() {
     require_same_node
@@ -93,7 +82,9 @@ apply() {
     reported=
     while :; do
         { cordoned=$(cordon_time) && remaining=$(pods); } || retry_later 'failed to list pods'
-        [ "$cordoned" != schedulable ] || retry_later "node \`$POOLDECK_NODE\` was uncordoned outside pooldeck" 'cordon it again to continue the drain'
+        [ "$cordoned" != schedulable ] ||
+            retry_later "node \`$POOLDECK_NODE\` was uncordoned outside pooldeck" \
+                'cordon it again to continue the drain'
         [ -n "$remaining" ] || { wait_for_detach; say "node $POOLDECK_NODE is drained"; return 0; }
         [ "$remaining" = "$before" ] || idle_since=$(uptime_seconds)
         before=$remaining
@@ -121,17 +112,16 @@ report_held() {
     [ -z "$held" ] || say "$held"
 }
 # Pods with data loss are evicted last, so that skipping a drain with refused evictions loses nothing.
-next_pods() {
-    say "$remaining" | awk '
-        $4 ~ /^(volume|bare|local)$/ { last = last $0 "\n"; next }
-        $4 !~ /^terminating/ { waits = 1 }
-        { print }
-        END { if (!waits) printf "%s", last }'
-}
+next_pods() { say "$remaining" | awk "$DRAIN_NEXT_PODS_AWK"; }
 # If the kubelet stops before its volumes are detached, the attach/detach controller keeps them from other nodes for
 # six minutes. DaemonSet volumes never detach, hence the time limit.
-wait_for_detach() { wait_until 60 detached || say "volumes are still attached to node $POOLDECK_NODE: $(attached)"; }
-attached() { k get volumeattachments -o "jsonpath={range .items[?(@.spec.nodeName==\"$POOLDECK_NODE\")]}{.spec.source.persistentVolumeName} {end}"; }
+wait_for_detach() {
+    wait_until 60 detached || say "volumes are still attached to node $POOLDECK_NODE: $(attached)"
+}
+attached() {
+    on_this_node="?(@.spec.nodeName==\"$POOLDECK_NODE\")"
+    k get volumeattachments -o "jsonpath={range .items[$on_this_node]}{.spec.source.persistentVolumeName} {end}"
+}
 detached() { [ -z "$(attached)" ]; }
 
 unconfirmed_pods() {
@@ -149,19 +139,24 @@ unconfirmed_pods() {
 
 # Prints the Unix time at which this drain times out, or the error of a rejected write.
 deadline() {
-    since=$(k get node "$POOLDECK_NODE" --ignore-not-found -o 'jsonpath={.metadata.annotations.pooldeck/drain-started}') || return
+    since=$(k get node "$POOLDECK_NODE" --ignore-not-found \
+        -o 'jsonpath={.metadata.annotations.pooldeck/drain-started}') || return
     case $since in
         "$POOLDECK_RUN."*) since=${since##*.} ;;
         *)
             since=$(date +%s)
-            response=$(k annotate node "$POOLDECK_NODE" --overwrite "pooldeck/drain-started=$POOLDECK_RUN.$since" 2>&1) || { say "$response"; return 1; }
+            response=$(k annotate node "$POOLDECK_NODE" --overwrite \
+                "pooldeck/drain-started=$POOLDECK_RUN.$since" 2>&1) || {
+                say "$response"
+                return 1
+            }
             ;;
     esac
     echo $((since + POOLDECK_DEADLINE))
 }
 
-# Evicts the pods listed on stdin. Blocked pods are reported on stdout, and actions on stderr. The functions below act on
-# the pod that this loop has read.
+# Evicts the pods listed on stdin. Blocked pods are reported on stdout, and actions on stderr. The functions below act
+# on the pod that this loop has read.
 evict_all() {
     node_ready=
     while read -r namespace name uid state kind owner; do
@@ -173,7 +168,9 @@ evict_all() {
     done
 }
 # blocked CAUSE DETAIL...: details can come from a webhook, so they are cut to one line of printable characters.
-blocked() { report blocked "$(printf %s "$namespace/$name $kind/$owner $*" | tr -c '[:print:]' ' ' | cut -c -1000)"; }
+blocked() {
+    report blocked "$(printf %s "$namespace/$name $kind/$owner $*" | tr -c '[:print:]' ' ' | cut -c -1000)"
+}
 # held_by FORCE_FUNCTION CAUSE DETAIL...: reports the cause, or calls the function if the operator forced it.
 held_by() {
     force=$1 subject=$namespace/$name
@@ -187,10 +184,23 @@ held_by() {
         is_gone || blocked force-refused "$response"
     fi
 }
-is_gone() { case $response in *webhook*) return 1 ;; *'(NotFound)'* | *'(Conflict)'*) ;; *) return 1 ;; esac; }
+is_gone() {
+    case $response in
+        *webhook*) return 1 ;;
+        *'(NotFound)'* | *'(Conflict)'*) ;;
+        *) return 1 ;;
+    esac
+}
+eviction_request() {
+    printf '{"apiVersion":"policy/v1","kind":"Eviction",'
+    printf '"metadata":{"namespace":"%s","name":"%s"},' "$namespace" "$name"
+    printf '"deleteOptions":{"preconditions":{"uid":"%s"}}}' "$uid"
+}
 evict() {
-    response=$(printf '{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"namespace":"%s","name":"%s"},"deleteOptions":{"preconditions":{"uid":"%s"}}}' "$namespace" "$name" "$uid" |
-        k create --raw "/api/v1/namespaces/$namespace/pods/$name/eviction" -f - 2>&1) && { report pod "$namespace/$name evicted" >&2; return 0; }
+    if response=$(eviction_request | k create --raw "/api/v1/namespaces/$namespace/pods/$name/eviction" -f - 2>&1); then
+        report pod "$namespace/$name evicted" >&2
+        return 0
+    fi
     case $response in
         *' webhook "'*)
             webhook=${response#*' webhook "'}
@@ -211,7 +221,8 @@ explain_termination() {
     IFS=, read -r _ grace due finalizers <<END
 $state
 END
-    [ -n "$node_ready" ] || node_ready=$(k get node "$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || :
+    [ -n "$node_ready" ] ||
+        node_ready=$(k get node "$POOLDECK_NODE" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') || :
     if [ "$grace" = 0 ] && [ -n "$finalizers" ]; then
         held_by remove_finalizers finalizers "$(say "$finalizers" | tr , ' ')"
     elif [ "$node_ready" = Unknown ]; then
@@ -229,15 +240,16 @@ delete() {
 }
 delete_now() { delete '"gracePeriodSeconds":0,'; }
 # The UID cannot be changed, so it acts as a precondition.
-remove_finalizers() { k patch pod -n "$namespace" "$name" --type=merge -p "{\"metadata\":{\"uid\":\"$uid\",\"finalizers\":null}}"; }
+remove_finalizers() {
+    k patch pod -n "$namespace" "$name" --type=merge -p "{\"metadata\":{\"uid\":\"$uid\",\"finalizers\":null}}"
+}
 # matching_pdbs NAMESPACE POD: prints `NAMESPACE/NAME HEALTHY EXPECTED [unhealthy]` for each PDB that selects the pod.
 matching_pdbs() {
-    k get pdb -n "$1" -o go-template='{{range .items}}{{if ne (print .spec.selector) "<nil>"}}{{.metadata.name}} {{.status.currentHealthy}} {{.status.expectedPods}} {{range $k, $v := .spec.selector.matchLabels}}{{$k}}={{$v}},{{end -}}
-{{range .spec.selector.matchExpressions}}{{if eq .operator "Exists"}}{{.key}}{{else if eq .operator "DoesNotExist"}}!{{.key}}{{else}}{{.key}} {{if eq .operator "In"}}in{{else}}notin{{end}} ({{range $i, $v := .values}}{{if $i}},{{end}}{{$v}}{{end}}){{end}},{{end}}
-{{end}}{{end}}' 2>/dev/null | while read -r name ready all selector; do
+    k get pdb -n "$1" -o go-template="$DRAIN_PDBS_GOTMPL" 2>/dev/null | while read -r name ready all selector; do
         # If the selector cannot be evaluated, assume that it matches.
         found=$(k get pod -n "$1" -l "${selector%,}" --field-selector="metadata.name=$2" \
-            -o 'jsonpath={range .items[*]}ready={.status.conditions[?(@.type=="Ready")].status}{end}' 2>/dev/null) || found=unknown
+            -o 'jsonpath={range .items[*]}ready={.status.conditions[?(@.type=="Ready")].status}{end}' 2>/dev/null) ||
+            found=unknown
         case $found in
             ready=False) say "$1/$name $ready $all unhealthy" ;;
             ?*) say "$1/$name $ready $all" ;;

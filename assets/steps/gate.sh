@@ -1,20 +1,24 @@
-# shellcheck shell=sh disable=SC2154,SC2030,SC2031 # rollout-lib.sh sets `waiting`; each_gate calls functions in its subshell
+# shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `waiting`
+# shellcheck disable=SC2030,SC2031 # each_gate calls functions in its subshell
 # Waits until the next batch of nodes may be taken out of service. Runs on a control plane.
 #
-# POOLDECK_WORKLOAD_GATE=1: each Deployment, StatefulSet and DaemonSet must have as many available pods as when the run's
-# previous gate opened, or all that it wants now. POOLDECK_IGNORED_WORKLOADS lists exceptions as NAMESPACE/KIND/NAME.
+# POOLDECK_WORKLOAD_GATE=1: each Deployment, StatefulSet and DaemonSet must have as many available pods as when the
+# run's previous gate opened, or all that it wants now. POOLDECK_IGNORED_WORKLOADS lists exceptions as
+# NAMESPACE/KIND/NAME.
 # POOLDECK_GATES: the pool's own gates, one per line; see src/model/gate.rs.
 # POOLDECK_FORCED=1: an operator has opened this gate. POOLDECK_UNNEEDED=1: its whole batch was skipped.
 #
-# The result is stored in a ConfigMap, because the next gate may run on another control plane. It counts for a minute, so
-# that a run that is resumed later checks again.
+# The result is stored in a ConfigMap, because the next gate may run on another control plane. It counts for a minute,
+# so that a run that is resumed later checks again.
+# include: gate-degraded-workloads.awk
 work=/run/pooldeck/gate-$POOLDECK_RUN
 stored() { k -n kube-system get configmap pooldeck-gate --ignore-not-found -o "jsonpath={.data.$1}"; }
 
 check() {
     [ -z "${POOLDECK_UNNEEDED:-}" ] || return 0
     opened=$(stored opened 2>&1) || inconclusive "$opened"
-    [ "${opened% *}" = "$POOLDECK_RUN $POOLDECK_STEP" ] && [ $(($(date +%s) - ${opened##* })) -lt 60 ] || unsatisfied 'the gate has not opened'
+    [ "${opened% *}" = "$POOLDECK_RUN $POOLDECK_STEP" ] && [ $(($(date +%s) - ${opened##* })) -lt 60 ] ||
+        unsatisfied 'the gate has not opened'
 }
 
 apply() {
@@ -26,13 +30,16 @@ apply() {
         say 'the operator has opened this gate'
         workloads >"$work/now" || keep_waiting 'waiting for the API server'
     else
-        hold_until closed_gates || time_out "timed out $waiting" '' "repair what the gate waits for, or correct the pool's gates"
+        hold_until closed_gates ||
+            time_out "timed out $waiting" '' "repair what the gate waits for, or correct the pool's gates"
     fi
     delete_jobs
     awk '$3 > 0 { print $1, $3 }' "$work/now" >"$work/available"
-    response=$(k -n kube-system create configmap pooldeck-gate --from-file="$work/available" --dry-run=client -o json \
-        --from-literal="opened=$POOLDECK_RUN $POOLDECK_STEP $(date +%s)" | k apply --server-side --force-conflicts --validate=false -f - 2>&1) ||
-        write_failed 'record the state of the workloads' "$response"
+    response=$(
+        k -n kube-system create configmap pooldeck-gate --from-file="$work/available" --dry-run=client -o json \
+            --from-literal="opened=$POOLDECK_RUN $POOLDECK_STEP $(date +%s)" |
+            k apply --server-side --force-conflicts --validate=false -f - 2>&1
+    ) || write_failed 'record the state of the workloads' "$response"
     say "the gate for $POOLDECK_BATCH is open"
 }
 
@@ -48,17 +55,18 @@ closed_gates() {
 }
 closed_conditions() {
     workloads >"$work/now" 2>/dev/null || { say 'the API server'; return; }
-    awk -v ignored=" ${POOLDECK_IGNORED_WORKLOADS:-} " '
-        FILENAME ~ /before$/ { before[$1] = $2; next }
-        { needed = before[$1] + 0 < $2 ? before[$1] + 0 : $2 }
-        $3 < needed && !index(ignored, " " $1 " ") { print $1 " (" $3 " of " needed " pods available)" }' "$work/before" "$work/now"
+    awk -v ignored=" ${POOLDECK_IGNORED_WORKLOADS:-} " "$GATE_DEGRADED_WORKLOADS_AWK" "$work/before" "$work/now"
     each_gate is object_state
     each_gate not object_state
 }
 # Prints `NAMESPACE/KIND/NAME WANTED AVAILABLE` for each workload. A count of zero is missing from the status.
 workloads() {
     [ "${POOLDECK_WORKLOAD_GATE:-0}" = 1 ] || return 0
-    k get deployments,statefulsets,daemonsets -A -o 'jsonpath={range .items[*]}{.metadata.namespace}/{.kind}/{.metadata.name} 0{.spec.replicas}{.status.desiredNumberScheduled} 0{.status.availableReplicas}{.status.numberAvailable}{"\n"}{end}' >"$work/list" &&
+    workload_fields='{.metadata.namespace}/{.kind}/{.metadata.name}'
+    workload_fields="$workload_fields 0{.spec.replicas}{.status.desiredNumberScheduled}"
+    workload_fields="$workload_fields 0{.status.availableReplicas}{.status.numberAvailable}"
+    k get deployments,statefulsets,daemonsets -A \
+        -o "jsonpath={range .items[*]}$workload_fields{\"\\n\"}{end}" >"$work/list" &&
         awk '{ print $1, $2 + 0, $3 + 0 }' "$work/list"
 }
 
@@ -73,9 +81,15 @@ object_state() {
     if [ "$namespace" = - ]; then set -- -A; else set -- -n "$namespace"; fi
     [ "$name" = - ] || set -- "$@" "--field-selector=metadata.name=$name"
     [ "$selector" = - ] || set -- "$@" "--selector=$selector"
-    k get "$type" "$@" -o "jsonpath={range .items[*]}{.metadata.name} $path{\"\\n\"}{end}" >"$work/objects" 2>"$work/error" ||
-        { say "$type ($(tail -n 1 "$work/error"))"; return 0; }
-    [ -s "$work/objects" ] || { [ "$kind $name" = 'not -' ] || say "$type/${name#-} (not found)" | sed 's|/ | |'; return 0; }
+    k get "$type" "$@" -o "jsonpath={range .items[*]}{.metadata.name} $path{\"\\n\"}{end}" \
+        >"$work/objects" 2>"$work/error" || {
+        say "$type ($(tail -n 1 "$work/error"))"
+        return 0
+    }
+    if [ ! -s "$work/objects" ]; then
+        [ "$kind $name" = 'not -' ] || say "$type/${name#-} (not found)" | sed 's|/ | |'
+        return 0
+    fi
     while read -r object actual; do
         case $kind:$actual in
             *:) say "$type/$object ($path is not set)" ;;
@@ -90,10 +104,18 @@ job_name() { say "pooldeck-gate-$POOLDECK_RUN-$POOLDECK_STEP-$(say "$name" | cks
 # Starts the gate's Job, and prints its state unless it has succeeded. A failed Job is replaced after a minute.
 job_state() {
     job=$(job_name) subject="Job $namespace/$(job_name)"
-    state=$(k -n "$namespace" get job "$job" --ignore-not-found 2>/dev/null \
-        -o 'jsonpath={.metadata.name}|{.status.conditions[?(@.type=="Complete")].status}|{.status.conditions[?(@.type=="Failed")].lastTransitionTime}') || state=unknown
+    complete_path='{.status.conditions[?(@.type=="Complete")].status}'
+    failed_at_path='{.status.conditions[?(@.type=="Failed")].lastTransitionTime}'
+    state=$(k -n "$namespace" get job "$job" --ignore-not-found \
+        -o "jsonpath={.metadata.name}|$complete_path|$failed_at_path" 2>/dev/null) || state=unknown
     case $state in
-        '') error=$(k -n "$namespace" create job "$job" "--from=cronjob/$name" 2>&1) && say "$subject" || say "$subject ($(one_line "$error"))" ;;
+        '')
+            if error=$(k -n "$namespace" create job "$job" "--from=cronjob/$name" 2>&1); then
+                say "$subject"
+            else
+                say "$subject ($(one_line "$error"))"
+            fi
+            ;;
         *'|True|'*) ;;
         *'|'*Z)
             say "$subject (failed)"
