@@ -7,7 +7,9 @@
 # renames it, so a symlink to a descriptor works. A snapshot ends with its own SHA-256.
 latest=$STATE/backup/latest.tar.gz
 
-check() { file_equals "$STATE/backup/step" "$POOLDECK_RUN $POOLDECK_STEP" || unsatisfied 'this step has not taken its backup'; }
+check() {
+    file_equals "$STATE/backup/step" "$POOLDECK_RUN $POOLDECK_STEP" || unsatisfied 'this step has not taken its backup'
+}
 
 apply() {
     if [ -n "${POOLDECK_STORED:-}" ]; then
@@ -28,7 +30,8 @@ keep_archive() {
 }
 
 fetch() {
-    [ "$(id -u)" = 0 ] || fail 'root privileges are required' 'set `ansible_become: true` for this server, or log in as root' >&2
+    [ "$(id -u)" = 0 ] ||
+        fail 'root privileges are required' 'set `ansible_become: true` for this server, or log in as root' >&2
     create_archive >&2
     stat -L -c %s "$archive" && cat "$archive"
 }
@@ -56,7 +59,8 @@ create_archive() {
         fail 'failed to read the files of the backup' 'see the output above'
     open_unlinked 7
     archive=/proc/$self/fd/7
-    tar -C "$work" --hard-dereference -czhf - "$POOLDECK_POOL" >&7 || fail 'failed to create the archive' 'free space on this server'
+    tar -C "$work" --hard-dereference -czhf - "$POOLDECK_POOL" >&7 ||
+        fail 'failed to create the archive' 'free space on this server'
 }
 
 # Retention would replace good backups with those of an emptied or partitioned member. An operator may still back up a
@@ -64,7 +68,8 @@ create_archive() {
 require_cluster_data() {
     consistency=s
     [ -z "${POOLDECK_SCHEDULED:-}" ] || consistency=l
-    keys=$(local_etcdctl 20 get --keys-only --consistency=$consistency /registry/configmaps/kube-system/kubeadm-config 2>"$work/output") ||
+    keys=$(local_etcdctl 20 get --keys-only --consistency=$consistency /registry/configmaps/kube-system/kubeadm-config \
+        2>"$work/output") ||
         retry_later "cannot read from etcd
 $(tail -n 1 "$work/output")" 'check that etcd has quorum'
     [ -n "$keys" ] || fail 'etcd has no cluster data' "restore it with \`pooldeck pool restore $POOLDECK_POOL\`"
@@ -80,7 +85,9 @@ open_unlinked() {
 # Requires space for the snapshot, the archive and an equal margin, because etcd stops when its disk is full.
 require_disk_space() {
     size=$(stat -c %s "$(etcd_data_dir)/member/snap/db") free=$(df -B1 --output=avail "$STATE" | tail -n 1)
-    [ "$free" -gt $((size * 3)) ] || fail "a backup needs $((size * 3 / 1000000)) MB of temporary space, but only $((free / 1000000)) MB are free" 'free space on this server'
+    [ "$free" -gt $((size * 3)) ] ||
+        fail "a backup needs $((size * 3 / 1000000)) MB of temporary space, but only $((free / 1000000)) MB are free" \
+            'free space on this server'
 }
 
 snapshot() {
@@ -89,17 +96,20 @@ snapshot() {
     # 15 minutes covers etcd's 8 GB maximum on a busy disk.
     local_etcdctl 900 snapshot save "$folder/etcd.db" >"$work/output" 2>&1 || retry_later "etcd snapshot failed
 $(tail -n 1 "$work/output")" 'check its log in /var/log/pods'
-    [ "$(head -c -32 "$folder/etcd.db" | sha256sum | cut -c -64)" = "$(tail -c 32 "$folder/etcd.db" | od -An -v -tx1 | tr -d ' \n')" ] ||
-        fail 'snapshot checksum mismatch' 'check the disk of this server'
+    actual_hash=$(head -c -32 "$folder/etcd.db" | sha256sum | cut -c -64)
+    stored_hash=$(tail -c 32 "$folder/etcd.db" | od -An -v -tx1 | tr -d ' \n')
+    [ "$actual_hash" = "$stored_hash" ] || fail 'snapshot checksum mismatch' 'check the disk of this server'
 }
 
 add_configuration() {
     for own in pki manifests; do ln -s "/etc/kubernetes/$own" "$folder/$own"; done
     # A backup must work while the API server is down.
     if ! cluster_configuration >"$folder/kubeadm.yaml" ||
-        ! k_local -n kube-system get configmap kubelet-config -o 'jsonpath={.data.kubelet}' >"$folder/kubelet.yaml"; then
+        ! k_local -n kube-system get configmap kubelet-config -o 'jsonpath={.data.kubelet}' \
+            >"$folder/kubelet.yaml"; then
         # Another control plane can take a complete one, and retention must not replace those with this.
-        [ -z "${POOLDECK_SCHEDULED:-}" ] || retry_later 'cannot read from the API server' 'check kube-apiserver on this server'
+        [ -z "${POOLDECK_SCHEDULED:-}" ] ||
+            retry_later 'cannot read from the API server' 'check kube-apiserver on this server'
         say 'the API server is unreachable: kubeadm.yaml is empty in this backup'
         : >"$folder/kubeadm.yaml"
         cat /var/lib/kubelet/config.yaml >"$folder/kubelet.yaml"
@@ -111,6 +121,9 @@ add_configuration() {
     done
     manifest=/etc/kubernetes/manifests/kube-apiserver.yaml
     key=$(encryption_config "$manifest" | host_paths "$manifest")
-    [ -z "$(encryption_config "$manifest")" ] || [ -f "$folder/files$key" ] || [ -f "$folder/pki/${key#/etc/kubernetes/pki/}" ] ||
-        fail "cannot back up the EncryptionConfiguration $(encryption_config "$manifest")" 'mount it from a hostPath volume; without it, no Secret can be restored'
+    [ -z "$(encryption_config "$manifest")" ] ||
+        [ -f "$folder/files$key" ] ||
+        [ -f "$folder/pki/${key#/etc/kubernetes/pki/}" ] ||
+        fail "cannot back up the EncryptionConfiguration $(encryption_config "$manifest")" \
+            'mount it from a hostPath volume; without it, no Secret can be restored'
 }

@@ -2,7 +2,8 @@
 # Verifies that etcd consists of exactly the healthy members in POOLDECK_ETCD, immediately before another one joins.
 # A new control plane is built from kubeadm-config, so that must have any flag without which it cannot read Secrets.
 has_unrecorded_encryption() {
-    [ -n "$(encryption_config /etc/kubernetes/manifests/kube-apiserver.yaml)" ] && ! cluster_configuration | grep -q encryption-provider-config
+    [ -n "$(encryption_config /etc/kubernetes/manifests/kube-apiserver.yaml)" ] &&
+        ! cluster_configuration | grep -q encryption-provider-config
 }
 
 check() {
@@ -15,6 +16,9 @@ check() {
 
 apply() {
     require_healthy_etcd
-    ! has_unrecorded_encryption || fail '--encryption-provider-config is in the manifest of kube-apiserver, but not in kubeadm-config' \
-        'add the flag and its volume with `cluster_configuration` and `pooldeck pool reconfigure`, and copy the file to the new servers'
+    if has_unrecorded_encryption; then
+        hint='add the flag and its volume with `cluster_configuration` and `pooldeck pool reconfigure`,'
+        hint="$hint and copy the file to the new servers"
+        fail '--encryption-provider-config is in the manifest of kube-apiserver, but not in kubeadm-config' "$hint"
+    fi
 }

@@ -7,7 +7,8 @@ may_run_unclaimed() { true; }
 check() {
     [ -e "$STATE/claim" ] || { unsatisfied 'not claimed'; return; }
     [ "$(claim_value fleet)" = "$POOLDECK_FLEET" ] || { unsatisfied 'claimed by another fleet'; return; }
-    [ "$(claim_value pool)/$(claim_value role)/$(claim_value server)" = "$POOLDECK_POOL/$POOLDECK_ROLE/$POOLDECK_SERVER" ] ||
+    [ "$(claim_value pool)/$(claim_value role)/$(claim_value server)" = \
+        "$POOLDECK_POOL/$POOLDECK_ROLE/$POOLDECK_SERVER" ] ||
         unsatisfied "claimed for pool \`$(claim_value pool)\` as $(claim_value role) \`$(claim_value server)\`"
 }
 
@@ -21,7 +22,9 @@ apply() {
 
 undo() {
     pool=$(claim_value pool)
-    [ "${pool:-$POOLDECK_POOL}" = "$POOLDECK_POOL" ] || fail "this server is in pool \`$pool\` of this fleet (run $(claim_value run))" 'no action is needed; the server stays in that pool'
+    [ "${pool:-$POOLDECK_POOL}" = "$POOLDECK_POOL" ] ||
+        fail "this server is in pool \`$pool\` of this fleet (run $(claim_value run))" \
+            'no action is needed; the server stays in that pool'
     hosts_drop name
     # Keep the claim while changes remain: it records which fleet must clean them up.
     if [ -s "$STATE/made" ] || [ -e "$STATE/kept" ] || has_local_volumes; then

@@ -16,7 +16,8 @@ oversized() {
     for address in $POOLDECK_ETCD; do
         size=$(etcd_status_field dbSize "$address")
         [ -n "$size" ] || { say "etcd on $address does not respond"; return 1; }
-        [ $((size * 100)) -lt $((POOLDECK_QUOTA * POOLDECK_PERCENT)) ] || say "$address: $((size * 100 / POOLDECK_QUOTA))% of the quota"
+        [ $((size * 100)) -lt $((POOLDECK_QUOTA * POOLDECK_PERCENT)) ] ||
+            say "$address: $((size * 100 / POOLDECK_QUOTA))% of the quota"
     done
 }
 
@@ -29,11 +30,13 @@ check() {
 apply() {
     require_our_cluster
     # `pool reconfigure` cannot raise the quota, because it writes to the cluster and the alarm returns at once.
-    hint='delete objects that are not needed, or raise `--quota-backend-bytes` in /etc/kubernetes/manifests/etcd.yaml on one control plane after another and in `cluster_configuration`; then repeat the repair'
+    hint='delete objects that are not needed, or raise `--quota-backend-bytes` in /etc/kubernetes/manifests/etcd.yaml'
+    hint="$hint on one control plane after another and in \`cluster_configuration\`; then repeat the repair"
     active=$(alarms) || retry_later "cannot read etcd's alarms
 $active"
     for member in $(say "$active" | sed -n 's/ NOSPACE$//p'); do
-        response=$(etcd 127.0.0.1 /v3/maintenance/alarm "{\"action\":\"DEACTIVATE\",\"memberID\":\"$member\",\"alarm\":\"NOSPACE\"}" 2>&1) ||
+        deactivation="{\"action\":\"DEACTIVATE\",\"memberID\":\"$member\",\"alarm\":\"NOSPACE\"}"
+        response=$(etcd 127.0.0.1 /v3/maintenance/alarm "$deactivation" 2>&1) ||
             retry_later "failed to clear the NOSPACE alarm
 $response"
         say 'cleared a NOSPACE alarm'

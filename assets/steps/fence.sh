@@ -13,13 +13,15 @@ check() {
     [ "${epoch:-0}" -ge "$POOLDECK_EPOCH" ] || { unsatisfied "the recorded epoch is ${epoch:-0}"; return; }
     [ -e "$STATE/claim" ] || return 0
     [ "$(claim_value fleet)" = "$POOLDECK_FLEET" ] || { unsatisfied 'claimed by another fleet'; return; }
-    [ "$(claim_value epoch)" -ge "$POOLDECK_EPOCH" ] || { unsatisfied "the claim has epoch $(claim_value epoch)"; return; }
+    [ "$(claim_value epoch)" -ge "$POOLDECK_EPOCH" ] ||
+        { unsatisfied "the claim has epoch $(claim_value epoch)"; return; }
     [ -z "$(older_units '')" ] || unsatisfied "still running: $(older_units '' | tr '\n' ' ')"
 }
 
 # older_units ON: this fleet's running units with a lower epoch, filtered by POOLDECK_ON unless ON is empty.
 older_units() {
-    systemctl list-units --type=service --state=running,activating,deactivating --plain --no-legend "pooldeck-$POOLDECK_FLEET-*" 2>/dev/null |
+    systemctl list-units --type=service --state=running,activating,deactivating --plain --no-legend \
+        "pooldeck-$POOLDECK_FLEET-*" 2>/dev/null |
         while read -r unit _; do
             epoch=$(unit_var "$unit" EPOCH)
             [ "${epoch:-$POOLDECK_EPOCH}" -lt "$POOLDECK_EPOCH" ] || continue
@@ -29,7 +31,9 @@ older_units() {
 }
 none_older() { [ -z "$(older_units '')" ]; }
 # unit_var UNIT NAME: the value of POOLDECK_NAME in the unit's script.
-unit_var() { sed -n "s/^export POOLDECK_$2='\([a-z0-9-]*\)'.*/\1/p" "/run/pooldeck/${1%.service}"/* 2>/dev/null | head -n 1; }
+unit_var() {
+    sed -n "s/^export POOLDECK_$2='\([a-z0-9-]*\)'.*/\1/p" "/run/pooldeck/${1%.service}"/* 2>/dev/null | head -n 1
+}
 # Checks for processes directly: with cgroup v1, systemd can take 90 s to notice that a unit has exited.
 has_exited() { ! grep -qsF "/$1" /proc/[0-9]*/cgroup; }
 # Whether the unit has exceeded its step's timeout.

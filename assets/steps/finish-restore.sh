@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# Removes the loaded backup. With POOLDECK_RESTORED, which is set only after the restored pool was verified, also removes
-# the data that stop-control-plane.sh kept.
+# Removes the loaded backup. With POOLDECK_RESTORED, which is set only after the restored pool was verified, also
+# removes the data that stop-control-plane.sh kept.
 old_data() {
     [ -n "${POOLDECK_RESTORED:-}" ] || return 0
     for copy in "$(etcd_data_dir)"/before-restore-*; do [ ! -e "$copy" ] || say "$copy"; done
