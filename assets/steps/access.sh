@@ -1,12 +1,15 @@
 # shellcheck shell=sh
-# Issues, lists or revokes limited access to the cluster, as POOLDECK_ACCESS says. Runs on a control plane, outside a run.
+# Issues, lists or revokes limited access to the cluster, as POOLDECK_ACCESS says. Runs on a control plane, outside a
+# run.
 #
-# Each grant is a ServiceAccount with a name that is never reused, and bindings with that name as a label. The token must
-# never reach argv, a log or a disk. Results go to stdout as parsed by src/cli/access.rs, and everything else to stderr.
+# Each grant is a ServiceAccount with a name that is never reused, and bindings with that name as a label. The token
+# must never reach argv, a log or a disk. Results go to stdout as parsed by src/cli/access.rs, and everything else to
+# stderr.
 #
-# Facts: `edit` and `admin` can act as any ServiceAccount of a namespace in which they are bound, so they are never bound
-# cluster-wide or in a system namespace. Deleting a ServiceAccount invalidates its tokens. The API server may shorten a
-# token's lifetime (--service-account-max-token-expiration).
+# Facts: `edit` and `admin` can act as any ServiceAccount of a namespace in which they are bound, so they are never
+# bound cluster-wide or in a system namespace. Deleting a ServiceAccount invalidates its tokens. The API server may
+# shorten a token's lifetime (--service-account-max-token-expiration).
+# include: access-namespaces.awk
 accounts=pooldeck-access
 
 fetch() {
@@ -23,11 +26,14 @@ fetch() {
 result() { printf '%s\n' "$*" >&4; }
 api_failed() { fail "$1" "check that \`kubectl get nodes\` works on $POOLDECK_SERVER"; }
 
-# Sets `grants` to one `ID USER ROLE NAMESPACES EXPIRES` per line, for the user or ID in POOLDECK_SUBJECT if that is set.
+# Sets `grants` to one `ID USER ROLE NAMESPACES EXPIRES` per line, for the user or ID in POOLDECK_SUBJECT if that is
+# set.
 read_grants() {
     grants=$(k -n "$accounts" get serviceaccounts -l pooldeck/grant \
-        -o 'jsonpath={range .items[*]}{.metadata.name} {.metadata.annotations.pooldeck/grant}{"\n"}{end}') || api_failed 'failed to list the grants'
-    grants=$(say "$grants" | awk -v subject="${POOLDECK_SUBJECT:-}" 'NF && (subject == "" || $1 "" == subject || $2 "" == subject)')
+        -o 'jsonpath={range .items[*]}{.metadata.name} {.metadata.annotations.pooldeck/grant}{"\n"}{end}') ||
+        api_failed 'failed to list the grants'
+    grants=$(say "$grants" |
+        awk -v subject="${POOLDECK_SUBJECT:-}" 'NF && (subject == "" || $1 "" == subject || $2 "" == subject)')
 }
 print_grants() { say "$grants" | while read -r grant; do [ -z "$grant" ] || result "grant $grant"; done; }
 # The account goes first, because that ends the access even if a binding was copied.
@@ -49,9 +55,12 @@ revoke() {
 
 issue() {
     read_grants
-    for id in $(say "$grants" | awk -v now="$(date -u +%FT%TZ)" 'NF == 5 && $5 < now { print $1 }'); do delete_grant "$id" || :; done
+    for id in $(say "$grants" | awk -v now="$(date -u +%FT%TZ)" 'NF == 5 && $5 < now { print $1 }'); do
+        delete_grant "$id" || :
+    done
     select_namespaces
-    ca=$(base64 -w 0 /etc/kubernetes/pki/ca.crt) || fail 'the CA certificate is missing' 'check /etc/kubernetes/pki on this server'
+    ca=$(base64 -w 0 /etc/kubernetes/pki/ca.crt) ||
+        fail 'the CA certificate is missing' 'check /etc/kubernetes/pki on this server'
     id=$POOLDECK_USER-$(tr -dc a-z0-9 </dev/urandom | head -c 8)
     grant="$POOLDECK_USER $POOLDECK_CLUSTER_ROLE $(say "$namespaces" | paste -sd ,)"
     if ! create_grant; then
@@ -68,26 +77,32 @@ issue() {
 select_namespaces() {
     namespaces='*' unconfined=
     [ -n "$POOLDECK_NAMESPACE" ] || [ "$POOLDECK_CLUSTER_ROLE" != view ] || return 0
-    found=$(k get namespaces --field-selector "status.phase=Active${POOLDECK_NAMESPACE:+,metadata.name=$POOLDECK_NAMESPACE}" \
-        -o 'jsonpath={range .items[*]}{.metadata.name} {.metadata.labels.pod-security\.kubernetes\.io/enforce}{"\n"}{end}') ||
+    level_path='{.metadata.labels.pod-security\.kubernetes\.io/enforce}'
+    found=$(k get namespaces \
+        --field-selector "status.phase=Active${POOLDECK_NAMESPACE:+,metadata.name=$POOLDECK_NAMESPACE}" \
+        -o "jsonpath={range .items[*]}{.metadata.name} $level_path{\"\\n\"}{end}") ||
         api_failed 'failed to list the namespaces'
     if [ "$POOLDECK_CLUSTER_ROLE" != view ]; then
         # An ingress controller's ServiceAccount, for example, can read every Secret.
-        addons=$(k get deployments,daemonsets,statefulsets -A -l pooldeck/addon -o 'jsonpath={range .items[*]}{.metadata.namespace}{"\n"}{end}') ||
+        addons=$(k get deployments,daemonsets,statefulsets -A -l pooldeck/addon \
+            -o 'jsonpath={range .items[*]}{.metadata.namespace}{"\n"}{end}') ||
             api_failed 'failed to list the add-ons'
         [ -z "$POOLDECK_NAMESPACE" ] || ! say "$addons" | grep -qxF "$POOLDECK_NAMESPACE" ||
-            fail "an add-on runs in the namespace \`$POOLDECK_NAMESPACE\`, and its privileges could be taken over" 'use `--role view`, or another namespace'
-        found=$({ say "$addons"; say -; say "$found"; } | awk '$0 == "-" { listed = 1; next } !listed { skip[$1]; next } !($1 in skip) && $1 !~ /^(kube|pooldeck)-/')
+            fail "an add-on runs in the namespace \`$POOLDECK_NAMESPACE\`, and its privileges could be taken over" \
+                'use `--role view`, or another namespace'
+        found=$({ say "$addons"; say -; say "$found"; } | awk "$ACCESS_NAMESPACES_AWK")
         unconfined=$(say "$found" | awk '$2 != "baseline" && $2 != "restricted" { print $1 }')
     fi
     namespaces=$(say "$found" | cut -d ' ' -f 1)
-    [ -n "$namespaces" ] || fail "namespace \`$POOLDECK_NAMESPACE\` not found" 'create it with `kubectl create namespace`'
+    [ -n "$namespaces" ] ||
+        fail "namespace \`$POOLDECK_NAMESPACE\` not found" 'create it with `kubectl create namespace`'
 }
 
 # Sets `token` to `EXPIRES TOKEN`.
 create_grant() {
     grant_objects | k apply --server-side --validate=false -f - >/dev/null &&
-        token=$(k -n "$accounts" create token "$id" --duration="${POOLDECK_TTL}s" -o 'jsonpath={.status.expirationTimestamp} {.status.token}') &&
+        token=$(k -n "$accounts" create token "$id" --duration="${POOLDECK_TTL}s" \
+            -o 'jsonpath={.status.expirationTimestamp} {.status.token}') &&
         k -n "$accounts" annotate serviceaccount "$id" --overwrite "pooldeck/grant=$grant ${token%% *}" >/dev/null
 }
 

@@ -1,7 +1,9 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`, and addon-lib.sh `addon_run`
 # Waits until an add-on's workloads are rolled out, applies POOLDECK_CONFIGURE, and waits for POOLDECK_CONDITIONS, which
 # has lines of `NAMESPACE TYPE/NAME CONDITION` for `kubectl wait`.
-# Each attempt is short, so that the run can be paused or cancelled. The step fails POOLDECK_DEADLINE seconds after the first.
+# Each attempt is short, so that the run can be paused or cancelled. The step fails POOLDECK_DEADLINE seconds after the
+# first.
+# include: addon-rollout.awk
 started=/run/pooldeck/await-addon-$POOLDECK_RUN-$POOLDECK_STEP
 
 check() {
@@ -20,43 +22,43 @@ apply() {
     say "$POOLDECK_ADDON is ready"
 }
 
-# A DaemonSet may lack its pods on nodes that are not Ready, but must have at least one if it wants any.
+# Prints each workload that is not rolled out, and fails if there is one.
 rolled_out() {
+    rollout_fields='{.kind} {.metadata.namespace}/{.metadata.name}|{.metadata.generation}|{.status.observedGeneration}'
+    rollout_fields="$rollout_fields|{.spec.replicas}{.status.desiredNumberScheduled}"
+    rollout_fields="$rollout_fields|{.status.updatedReplicas}{.status.updatedNumberScheduled}"
+    rollout_fields="$rollout_fields|{.status.availableReplicas}{.status.numberAvailable}"
+    rollout_fields="$rollout_fields|{.status.replicas}|{.spec.updateStrategy.type}"
     expected=$(addon_field workloads) &&
-        nodes=$(k get nodes -o 'jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}') &&
-        found=$(k get deployments,daemonsets,statefulsets -A -l "pooldeck/addon=$POOLDECK_ADDON" -o "jsonpath={range .items[*]}{.kind} {.metadata.namespace}/{.metadata.name}|\
-{.metadata.generation}|{.status.observedGeneration}|{.spec.replicas}{.status.desiredNumberScheduled}|{.status.updatedReplicas}{.status.updatedNumberScheduled}|\
-{.status.availableReplicas}{.status.numberAvailable}|{.status.replicas}|{.spec.updateStrategy.type}{\"\n\"}{end}") || return
-    { say "$found"; say "$expected"; } | awk -F '|' -v down="$(say "$nodes" | grep -cvx True)" '
-        NF > 1 {
-            exempt = $1 ~ /^DaemonSet/ ? down : 0
-            desired = $4 - exempt
-            if (desired < 1 && $4 > 0) desired = 1
-            problems[$1] = ""
-            if ($6 + 0 < desired) problems[$1] = "has " $6 + 0 " of " $4 " pods ready"
-            else if ($3 + 0 < $2 + 0 || $8 != "OnDelete" && ($5 + 0 < desired || $7 + 0 > $5 + 0)) problems[$1] = "is being updated"
-        }
-        NF == 1 && (!($1 in problems) || problems[$1] != "") { print $1, ($1 in problems ? problems[$1] : "is missing"); failed = 1 }
-        END { exit failed }'
+        nodes=$(k get nodes \
+            -o 'jsonpath={range .items[*]}{.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}') &&
+        found=$(k get deployments,daemonsets,statefulsets -A -l "pooldeck/addon=$POOLDECK_ADDON" \
+            -o "jsonpath={range .items[*]}$rollout_fields{\"\\n\"}{end}") || return
+    { say "$found"; say "$expected"; } | awk -F '|' -v down="$(say "$nodes" | grep -cvx True)" "$ADDON_ROLLOUT_AWK"
 }
 configure() { say "$POOLDECK_CONFIGURE" | apply_addon_objects - >/dev/null; }
 conditions_met() {
     say "$POOLDECK_CONDITIONS" | while read -r namespace resource condition; do
-        [ -z "$resource" ] || k -n "$namespace" wait "$resource" --for="$condition" --timeout=0 >/dev/null </dev/null ||
+        [ -n "$resource" ] || continue
+        k -n "$namespace" wait "$resource" --for="$condition" --timeout=0 >/dev/null </dev/null ||
             { say "$resource does not meet \`$condition\`"; exit 1; }
     done
 }
 
 not_ready() {
     summary="$POOLDECK_ADDON is not ready: $(say "$reason" | tail -n 1 | cut -c -300)"
-    warnings=$(say "$reason" | sed -nE 's,^(Deployment|DaemonSet|StatefulSet) ([^/]*)/.*,\2,p' | sort -u | while read -r namespace; do
-        pod_warnings --field-selector "metadata.namespace=$namespace" </dev/null | tail -n 2
-    done) || :
+    warnings=$(
+        say "$reason" | sed -nE 's,^(Deployment|DaemonSet|StatefulSet) ([^/]*)/.*,\2,p' | sort -u |
+            while read -r namespace; do
+                pod_warnings --field-selector "metadata.namespace=$namespace" </dev/null | tail -n 2
+            done
+    ) || :
     if [ $(($(uptime_seconds) - $(cat "$started"))) -lt "$POOLDECK_DEADLINE" ]; then
         [ -z "$warnings" ] || say "$warnings"
         keep_waiting "$summary"
     fi
     rm -f "$started"
     fail "$summary${warnings:+
-$warnings}" "check its pods with kubectl; then run \`pooldeck addon enable $POOLDECK_POOL $POOLDECK_ADDON\`, or disable it"
+$warnings}" \
+        "check its pods with kubectl; then run \`pooldeck addon enable $POOLDECK_POOL $POOLDECK_ADDON\`, or disable it"
 }

@@ -4,6 +4,7 @@
 # POOLDECK_TEMPLATE: further objects. POOLDECK_PATCHES: kustomize patches, as JSON.
 # POOLDECK_CONFIGURE: objects that await-addon.sh applies. They are recorded here, so that one list has everything.
 # Objects are recorded before they are applied, so an interrupted installation can be removed completely.
+# include: addon-without.awk addon-foreign-objects.awk
 
 fetch() { receive_addon_file; }
 
@@ -17,10 +18,13 @@ apply() {
     umask 077
     mkdir -p "$addon_dir"
     log=$addon_dir/output
-    previous=$(addon_field objects) && previous_helm=$(addon_field helm) || retry_later 'cannot read from the API server'
+    previous=$(addon_field objects) && previous_helm=$(addon_field helm) ||
+        retry_later 'cannot read from the API server'
     [ -z "$previous$previous_helm" ] || [ "$previous_helm" = "${POOLDECK_HELM_NAMESPACE:-}" ] ||
-        fail "$POOLDECK_ADDON was installed with another method or Helm namespace" 'disable the add-on, then enable it again'
-    configured=$(say "${POOLDECK_CONFIGURE:-}" | list_objects default) || fail "cannot read the configuration of $POOLDECK_ADDON" 'correct `configure` in its definition'
+        fail "$POOLDECK_ADDON was installed with another method or Helm namespace" \
+            'disable the add-on, then enable it again'
+    configured=$(say "${POOLDECK_CONFIGURE:-}" | list_objects default) ||
+        fail "cannot read the configuration of $POOLDECK_ADDON" 'correct `configure` in its definition'
     if [ -n "${POOLDECK_HELM_NAMESPACE:-}" ]; then install_chart; else apply_manifests; fi
     say "$objects" | only_workloads | on_objects label --overwrite "pooldeck/addon=$POOLDECK_ADDON" >/dev/null ||
         retry_later "failed to label the workloads of $POOLDECK_ADDON"
@@ -37,22 +41,17 @@ apply() {
 lines() { printf '%s\n' "$@" | awk 'NF && !seen[$0]++'; }
 # without LINES: filters `objects` on stdin. An object that only moved to another API version is the same object.
 without() {
-    { say "$1"; say -; cat; } | awk '
-        $0 == "-" { filtering = 1; next }
-        { group = $1; if (!sub(/\/.*/, "", group)) group = "" }
-        !filtering { known[group, $2, $3, $4]; next }
-        NF && !((group, $2, $3, $4) in known)'
+    { say "$1"; say -; cat; } | awk "$ADDON_WITHOUT_AWK"
 }
 
-# claim_objects LINES: records the objects, unless one of them exists and belongs to someone else. What an earlier
-# installation kept has pooldeck as a field manager. A namespace is shared, unless that could change its Pod Security level.
+# claim_objects LINES: records the objects, unless one of them exists and belongs to someone else.
 claim_objects() {
-    columns='K:.kind,N:.metadata.name,P:.metadata.labels.pod-security\.kubernetes\.io/enforce,M:.metadata.managedFields[*].manager'
-    found=$(say "$1" | without "$previous" | on_objects get --ignore-not-found --no-headers -o "custom-columns=$columns") ||
+    columns='K:.kind,N:.metadata.name,P:.metadata.labels.pod-security\.kubernetes\.io/enforce'
+    columns="$columns,M:.metadata.managedFields[*].manager"
+    found=$(say "$1" | without "$previous" |
+        on_objects get --ignore-not-found --no-headers -o "custom-columns=$columns") ||
         retry_later 'cannot read from the API server'
-    existing=$(say "$found" | awk '
-        !NF || $1 == "Namespace" && $3 == "<none>" { next }
-        $1 !~ /^(Namespace|CustomResourceDefinition|PersistentVolume|PersistentVolumeClaim)$/ || ("," $4 ",") !~ /,pooldeck,/ { print $1, $2 }')
+    existing=$(say "$found" | awk "$ADDON_FOREIGN_OBJECTS_AWK")
     [ -z "$existing" ] || fail "$POOLDECK_ADDON would overwrite objects that it did not create
 $(say "$existing" | head -n 6)" 'remove the other installation, or keep it and disable this add-on'
     set_addon_field objects "$(lines "$previous" "$1")"
@@ -65,41 +64,54 @@ apply_manifests() {
     while read -r sum url; do
         [ -n "$sum" ] || continue
         [ "$(sha256sum 2>/dev/null <"$addon_dir/$sum.yaml" | cut -c -64)" = "$sum" ] ||
-            retry_later "$url is missing or has the wrong checksum" "for a manual run, download it to $addon_dir/$sum.yaml"
+            retry_later "$url is missing or has the wrong checksum" \
+                "for a manual run, download it to $addon_dir/$sum.yaml"
         resources="$resources,\"$sum.yaml\""
     done <<END
 ${POOLDECK_MANIFESTS:-}
 END
     say "{\"resources\":[$resources],\"patches\":$POOLDECK_PATCHES}" >"$addon_dir/kustomization.yaml"
-    kubectl --kubeconfig=/dev/null kustomize "$addon_dir" >"$addon_dir/all.yaml" 2>"$log" && objects=$(list_objects default <"$addon_dir/all.yaml") ||
-        fail "$(with_cause "cannot read the objects of $POOLDECK_ADDON" "$log" .)" 'correct its definition; the cluster is unchanged'
+    kubectl --kubeconfig=/dev/null kustomize "$addon_dir" >"$addon_dir/all.yaml" 2>"$log" &&
+        objects=$(list_objects default <"$addon_dir/all.yaml") ||
+        fail "$(with_cause "cannot read the objects of $POOLDECK_ADDON" "$log" .)" \
+            'correct its definition; the cluster is unchanged'
     claim_objects "$(lines "$objects" "$configured")"
     say "applying $(say "$objects" | wc -l) objects of $POOLDECK_ADDON"
     # A custom resource is rejected until the CRD that precedes it is established.
-    apply_addon_objects "$addon_dir/all.yaml" >"$log" 2>&1 || { sleep 3; apply_addon_objects "$addon_dir/all.yaml" >"$log" 2>&1; } ||
-        retry_later "$(with_cause "failed to apply $POOLDECK_ADDON" "$log" '^(Error|error|The |\*)')" 'correct its settings or definition, or disable the add-on'
+    apply_addon_objects "$addon_dir/all.yaml" >"$log" 2>&1 ||
+        { sleep 3; apply_addon_objects "$addon_dir/all.yaml" >"$log" 2>&1; } ||
+        retry_later "$(with_cause "failed to apply $POOLDECK_ADDON" "$log" '^(Error|error|The |\*)')" \
+            'correct its settings or definition, or disable the add-on'
 }
 
 install_chart() {
     namespace=$POOLDECK_HELM_NAMESPACE
-    [ -e "$addon_dir/chart.tgz" ] || retry_later "the chart of $POOLDECK_ADDON is missing" "for a manual run, copy it to $addon_dir/chart.tgz"
+    [ -e "$addon_dir/chart.tgz" ] ||
+        retry_later "the chart of $POOLDECK_ADDON is missing" "for a manual run, copy it to $addon_dir/chart.tgz"
     find_helm
-    release=$(k -n "$namespace" get secrets -l "owner=helm,name=$POOLDECK_ADDON" -o name) || retry_later 'cannot read from the API server'
+    release=$(k -n "$namespace" get secrets -l "owner=helm,name=$POOLDECK_ADDON" -o name) ||
+        retry_later 'cannot read from the API server'
     [ -z "$release" ] || [ -n "$previous_helm" ] ||
-        fail "the Helm release $POOLDECK_ADDON already exists in the namespace $namespace" 'uninstall it, or give the add-on another name; the cluster is unchanged'
+        fail "the Helm release $POOLDECK_ADDON already exists in the namespace $namespace" \
+            'uninstall it, or give the add-on another name; the cluster is unchanged'
     [ -z "$configured" ] || claim_objects "$configured"
     set_addon_field helm "$namespace"
     set_addon_field record "$POOLDECK_ADDON_RECORD"
     # Helm refuses to continue after it was interrupted.
-    k_write 'delete an interrupted Helm release' -n "$namespace" delete secrets -l "owner=helm,name=$POOLDECK_ADDON,status in (pending-install,pending-upgrade)"
+    k_write 'delete an interrupted Helm release' -n "$namespace" delete secrets \
+        -l "owner=helm,name=$POOLDECK_ADDON,status in (pending-install,pending-upgrade)"
     say "${POOLDECK_HELM_VALUES:-}" >"$addon_dir/values.yaml"
     if [ -n "$previous" ]; then
-        next=$(run_helm "$namespace" template "$POOLDECK_ADDON" "$addon_dir/chart.tgz" --is-upgrade --values "$addon_dir/values.yaml" 2>/dev/null | list_objects "$namespace" || :)
+        next=$(run_helm "$namespace" template "$POOLDECK_ADDON" "$addon_dir/chart.tgz" \
+            --is-upgrade --values "$addon_dir/values.yaml" 2>/dev/null | list_objects "$namespace" || :)
         retain_volumes "$(say "$previous" | without "$next")"
     fi
     say "installing the chart of $POOLDECK_ADDON"
-    run_helm "$namespace" upgrade --install "$POOLDECK_ADDON" "$addon_dir/chart.tgz" --create-namespace --reset-values --values "$addon_dir/values.yaml" >"$log" 2>&1 ||
-        retry_later "$(with_cause "Helm failed to install $POOLDECK_ADDON" "$log" '^Error')" 'correct the chart or its values, or disable the add-on'
-    manifest=$(run_helm "$namespace" get manifest "$POOLDECK_ADDON") && objects=$(say "$manifest" | list_objects "$namespace") ||
+    run_helm "$namespace" upgrade --install "$POOLDECK_ADDON" "$addon_dir/chart.tgz" \
+        --create-namespace --reset-values --values "$addon_dir/values.yaml" >"$log" 2>&1 ||
+        retry_later "$(with_cause "Helm failed to install $POOLDECK_ADDON" "$log" '^Error')" \
+            'correct the chart or its values, or disable the add-on'
+    manifest=$(run_helm "$namespace" get manifest "$POOLDECK_ADDON") &&
+        objects=$(say "$manifest" | list_objects "$namespace") ||
         retry_later "cannot read the Helm release $POOLDECK_ADDON"
 }
