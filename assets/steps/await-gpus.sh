@@ -1,10 +1,13 @@
 # shellcheck shell=sh
-# Waits until a node advertises at least POOLDECK_GPUS GPUs. MIG instances and shared GPUs count too. Runs on a control plane.
+# Waits until a node advertises at least POOLDECK_GPUS GPUs. MIG instances and shared GPUs count too. Runs on a control
+# plane.
+# include: node-allocatable.gotmpl
 check() {
-    resources=$(k get node "$POOLDECK_NODE" -o go-template='{{range $name, $count := .status.allocatable}}{{$name}} {{$count}}
-{{end}}' 2>&1) || inconclusive "$resources"
-    advertised=$(printf '%s\n' "$resources" | awk '$1 ~ /^(nvidia.com.(gpu|mig-)|amd.com.gpu)/ { sum += $2 } END { print sum + 0 }')
-    [ "$advertised" -ge "$POOLDECK_GPUS" ] || unsatisfied "node \`$POOLDECK_NODE\` advertises $advertised of its $POOLDECK_GPUS GPUs"
+    resources=$(k get node "$POOLDECK_NODE" -o go-template="$NODE_ALLOCATABLE_GOTMPL" 2>&1) || inconclusive "$resources"
+    advertised=$(printf '%s\n' "$resources" |
+        awk '$1 ~ /^(nvidia.com.(gpu|mig-)|amd.com.gpu)/ { sum += $2 } END { print sum + 0 }')
+    [ "$advertised" -ge "$POOLDECK_GPUS" ] ||
+        unsatisfied "node \`$POOLDECK_NODE\` advertises $advertised of its $POOLDECK_GPUS GPUs"
 }
 
 apply() {

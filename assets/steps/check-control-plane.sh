@@ -7,6 +7,7 @@
 # that a later run finishes a cancelled one.
 # Facts: an API server keeps `apiserver_requested_deprecated_apis` at 1 until it restarts.
 # See https://kubernetes.io/docs/reference/using-api/deprecation-policy/.
+# include: removed-apis.awk
 work=/run/pooldeck/check-control-plane
 components='kube-apiserver kube-controller-manager kube-scheduler'
 
@@ -14,10 +15,12 @@ check() { has_marker "checked-$POOLDECK_RUN" || unsatisfied 'this run has not ch
 
 apply() {
     require_our_cluster
-    await 60 control_planes_healthy && await 10 etcd_health || fail "the control plane is unhealthy: $reason" 'repair it, then resume the run'
+    await 60 control_planes_healthy && await 10 etcd_health ||
+        fail "the control plane is unhealthy: $reason" 'repair it, then resume the run'
     running=$(manifest_version kube-apiserver)
     printf '%s\n' "$running" "$POOLDECK_VERSION" | sort -CV ||
-        fail "the API server runs $running, which is newer than $POOLDECK_VERSION" "cancel the run, and finish the upgrade to $running first"
+        fail "the API server runs $running, which is newer than $POOLDECK_VERSION" \
+            "cancel the run, and finish the upgrade to $running first"
     [ -z "${POOLDECK_REMOVED_IN:-}" ] || require_no_removed_apis
     require_no_manual_edits
     clear_marker 'checked-.*'
@@ -26,42 +29,50 @@ apply() {
     sync -d "$STATE/made"
 }
 
-# Reads metrics on stdin, and prints `RESOURCE.VERSION.GROUP` for each requested API that POOLDECK_REMOVED_IN no longer serves.
-removed_apis() {
-    awk -v target="${POOLDECK_REMOVED_IN#*.}" '
-        function label(name) { return match($0, "[{,]" name "=\"[^\"]*") ? substr($0, RSTART + length(name) + 3, RLENGTH - length(name) - 3) : "" }
-        /^apiserver_requested_deprecated_apis[{]/ && $NF > 0 && split(label("removed_release"), release, ".") == 2 && release[2] + 0 <= target + 0 {
-            print label("resource") "." label("version") (label("group") ? "." label("group") : "")
-        }' | sort -u
-}
+# Reads metrics on stdin, and prints each requested API that POOLDECK_REMOVED_IN no longer serves.
+removed_apis() { awk -v target="${POOLDECK_REMOVED_IN#*.}" "$REMOVED_APIS_AWK" | sort -u; }
 require_no_removed_apis() {
-    metrics=$(k_at "$POOLDECK_NODE_IP" get --raw=/metrics) || retry_later 'failed to read the metrics of the API server'
+    metrics=$(k_at "$POOLDECK_NODE_IP" get --raw=/metrics) ||
+        retry_later 'failed to read the metrics of the API server'
     removed=$(say "$metrics" | removed_apis)
-    [ -z "$removed" ] || fail "clients have used APIs that Kubernetes $POOLDECK_REMOVED_IN removes
-$removed" 'migrate the clients; the API server counts requests until it restarts, so then cancel the run and pass `--allow-removed-apis`'
+    [ -n "$removed" ] || return 0
+    hint='migrate the clients; the API server counts requests until it restarts,'
+    hint="$hint so then cancel the run and pass \`--allow-removed-apis\`"
+    fail "clients have used APIs that Kubernetes $POOLDECK_REMOVED_IN removes
+$removed" "$hint"
 }
 
 # Prints the flags and mount paths of the manifests on stdin. kubeadm mounts whichever CA directories the host has.
-manifest_settings() { sed -nE '/mountPath: .*(ca-certificates|\/etc\/pki)/d; s/^[[:space:]]*- (mountPath: |(--))/\2/p'; }
+manifest_settings() {
+    sed -nE '/mountPath: .*(ca-certificates|\/etc\/pki)/d; s/^[[:space:]]*- (mountPath: |(--))/\2/p'
+}
 require_no_manual_edits() {
     configured=$(kubeadm_config) || retry_later 'cannot read from the API server'
     configured=$(say "$configured" | sed -n 's/^kubernetesVersion: //p')
-    if has_marker regenerate-manifests || { has_marker 'checked-.*' && [ "$running $(kubeadm version -o short)" != "$configured $configured" ]; }; then
+    if has_marker regenerate-manifests ||
+        { has_marker 'checked-.*' && [ "$running $(kubeadm version -o short)" != "$configured $configured" ]; }; then
         say 'not comparing the manifests with kubeadm-config, because an earlier change is unfinished'
         return 0
     fi
     mkdir -p "$work"
     # shellcheck disable=SC2046 # no flag, or one word
-    generated=$(KUBEADM_UPGRADE_DRYRUN_DIR=$work timeout 60 kubeadm upgrade node phase control-plane --dry-run $(patches_flag) 2>&1 </dev/null) ||
+    generated=$(KUBEADM_UPGRADE_DRYRUN_DIR=$work timeout 60 \
+        kubeadm upgrade node phase control-plane --dry-run $(patches_flag) 2>&1 </dev/null) ||
         retry_later "kubeadm cannot generate the static pods
 $(say "$generated" | tail -n 3)"
     # The output starts with the objects that kubeadm read, which include the running API server pod.
     generated=$(say "$generated" | sed -n "\\|\"$MANIFESTS/kube-apiserver.yaml\"|,\$p")
     # Only names are printed, because a value may be a secret.
     edited=$(for component in $components; do
-        manifest_settings <"$MANIFESTS/$component.yaml" | grep -vxF -e "$(say "$generated" | manifest_settings)" | cut -d = -f 1 |
-            grep -vxF -e "$(say "${POOLDECK_MANAGED:--}" | tr ' ' '\n')" | sed "s/^/$component: /"
+        manifest_settings <"$MANIFESTS/$component.yaml" |
+            grep -vxF -e "$(say "$generated" | manifest_settings)" |
+            cut -d = -f 1 |
+            grep -vxF -e "$(say "${POOLDECK_MANAGED:--}" | tr ' ' '\n')" |
+            sed "s/^/$component: /"
     done)
-    [ -z "$edited" ] || fail "kubeadm would discard manual edits in $MANIFESTS
-$edited" "cancel the run, add them to \`cluster_configuration\` and run \`pooldeck pool reconfigure $POOLDECK_POOL\`; or put patches into $PATCHES and resume"
+    [ -n "$edited" ] || return 0
+    hint="cancel the run, add them to \`cluster_configuration\` and run \`pooldeck pool reconfigure $POOLDECK_POOL\`;"
+    hint="$hint or put patches into $PATCHES and resume"
+    fail "kubeadm would discard manual edits in $MANIFESTS
+$edited" "$hint"
 }

@@ -1,7 +1,8 @@
 # shellcheck shell=sh
 # Reports what the package repositories offer, for src/model/packages.rs. It prints the report's size first. It works on
 # private copies of the package lists, so it changes nothing and takes no lock of the package manager.
-# POOLDECK_CHECK lists the parts: `kubernetes` and `containerd` read the pool's repositories, and `updates` the server's own.
+# POOLDECK_CHECK lists the parts: `kubernetes` and `containerd` read the pool's repositories, and `updates` the server's
+# own.
 export PACKAGE_DIR="$PACKAGE_CHECK_DIR/packages" PACKAGE_LOG="$PACKAGE_CHECK_DIR/log"
 
 needs_proxy() { true; }
@@ -39,6 +40,8 @@ offers() {
     attempt repository-error packages_add_repository "$1" || return 0
     packages_offered "$2" | tail -n 100 | while read -r version _; do say "$2 $version"; done
 }
+# newest_version PACKAGE: prints the version that an upgrade would install, or else the installed one.
+newest_version() { packages candidate "$1" | grep . || packages_version "$1"; }
 updates() {
     packages_begin
     if attempt updates-error packages read_sources; then
@@ -52,6 +55,6 @@ updates() {
     # An air-gapped site may keep these in its Kubernetes repository.
     [ -z "$installed" ] || (packages_add_repository packages) >/dev/null 2>&1 || :
     for name in $installed; do
-        say "installed $name $(packages_version "$name") $(packages candidate "$name" | grep . || packages_version "$name")"
+        say "installed $name $(packages_version "$name") $(newest_version "$name")"
     done
 }

@@ -1,8 +1,9 @@
 # shellcheck shell=sh
 # Prints the last POOLDECK_BYTES bytes that the log POOLDECK_SOURCE received in the last POOLDECK_SECONDS, in base64.
 # Read-only. The output may contain secrets, which the captain redacts.
-# Facts: the kubelet keeps container logs in /var/log/pods/NAMESPACE_POD_UID/CONTAINER, also while the API server is down,
-# and gzips old ones. containerd starts each line with the local time in RFC 3339 format. Events have UTC times.
+# Facts: the kubelet keeps container logs in /var/log/pods/NAMESPACE_POD_UID/CONTAINER, also while the API server is
+# down, and gzips old ones. containerd starts each line with the local time in RFC 3339 format. Events have UTC times.
+# include: events.gotmpl
 POD_LOGS=/var/log/pods
 
 # newer_than TIME: prints the lines whose first field sorts at or after TIME.
@@ -21,12 +22,8 @@ static_pod_log() {
 }
 
 events() {
-    time='{{if .series}}{{.series.lastObservedTime}}{{else}}{{or .lastTimestamp .eventTime .metadata.creationTimestamp}}{{end}}'
-    object='{{.metadata.namespace}} {{.involvedObject.kind}}/{{.involvedObject.name}}'
-    count='{{if .series}}{{.series.count}}{{else}}{{or .count 1}}{{end}}'
     # kubectl would otherwise write its discovery cache.
-    lines=$(k_local --cache-dir=/dev/null get events --all-namespaces \
-        -o "go-template={{range .items}}$time {{.type}} {{.reason}} $object x$count {{printf \"%q\\n\" (or .message \"\")}}{{end}}") || return
+    lines=$(k_local --cache-dir=/dev/null get events --all-namespaces -o "go-template=$EVENTS_GOTMPL") || return
     say "$lines" | newer_than "$(date -u -d "@$since" +%FT%T)" | sort
 }
 

@@ -1,6 +1,6 @@
 # shellcheck shell=sh
-# Points this node at the API endpoint POOLDECK_API: /etc/hosts, the proxy exemptions and the kubeconfigs. A kubeconfig is
-# changed only after the endpoint has answered. Pods keep running while the kubelet restarts.
+# Points this node at the API endpoint POOLDECK_API: /etc/hosts, the proxy exemptions and the kubeconfigs. A kubeconfig
+# is changed only after the endpoint has answered. Pods keep running while the kubelet restarts.
 # Facts: on a control plane, every component but the admin kubeconfigs may use the local API server, and keeps doing so.
 needs_proxy() { true; }
 
@@ -17,11 +17,16 @@ outdated_kubeconfigs() {
         esac
     done
 }
-ask_endpoint() { without_proxy kubectl --kubeconfig /etc/kubernetes/kubelet.conf --server="https://$POOLDECK_API" --request-timeout=5s get --raw=/version 2>&1; }
+ask_endpoint() {
+    without_proxy kubectl --kubeconfig /etc/kubernetes/kubelet.conf --server="https://$POOLDECK_API" \
+        --request-timeout=5s get --raw=/version 2>&1
+}
 
 check() {
-    [ -z "$(endpoint_hosts)" ] || hosts_has endpoint "$(endpoint_hosts)" || { unsatisfied '/etc/hosts lists other control planes'; return; }
-    [ -z "$(outdated_kubeconfigs)" ] && ! has_marker kubelet-restart || { unsatisfied 'the node uses another endpoint'; return; }
+    [ -z "$(endpoint_hosts)" ] || hosts_has endpoint "$(endpoint_hosts)" ||
+        { unsatisfied '/etc/hosts lists other control planes'; return; }
+    [ -z "$(outdated_kubeconfigs)" ] && ! has_marker kubelet-restart ||
+        { unsatisfied 'the node uses another endpoint'; return; }
     response=$(ask_endpoint) || unsatisfied "$POOLDECK_API does not answer: $response"
 }
 
@@ -31,14 +36,18 @@ apply() {
         hosts_put endpoint "$(endpoint_hosts)"
         save_hosts
     fi
-    wait_until 30 ask_endpoint || response=$(ask_endpoint) || retry_later "$POOLDECK_API does not answer from this server
+    wait_until 30 ask_endpoint || response=$(ask_endpoint) ||
+        retry_later "$POOLDECK_API does not answer from this server
 $response" "check that it forwards TCP to port 6443 of $POOLDECK_ENDPOINT_IP, and the firewalls in between"
     accept_api "$POOLDECK_API"
     for file in $(outdated_kubeconfigs); do
         case $file in */kubelet.conf) set_marker kubelet-restart ;; esac
         rewrite "$file" sed "s|^\\( *server: *\\).*|\\1https://$POOLDECK_API|" "$file"
         # The kubelet starts a static pod's container again.
-        case $file in */controller-manager.conf) pkill -x kube-controller || : ;; */scheduler.conf) pkill -x kube-scheduler || : ;; esac
+        case $file in
+            */controller-manager.conf) pkill -x kube-controller || : ;;
+            */scheduler.conf) pkill -x kube-scheduler || : ;;
+        esac
     done
     if has_marker kubelet-restart; then
         [ ! -e "${proxy_env:?}" ] || write_file "$proxy_env" 600 "$(proxy_variables)"

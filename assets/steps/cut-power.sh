@@ -7,7 +7,8 @@
 #
 # Facts: a Node stays Ready for 40 to 50 s after its host goes down, so Ready counts only with a new boot ID.
 check() {
-    node=$(k get node "$POOLDECK_NODE" -o 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}' 2>&1) ||
+    node=$(k get node "$POOLDECK_NODE" \
+        -o 'jsonpath={.status.nodeInfo.bootID} {.status.conditions[?(@.type=="Ready")].status}' 2>&1) ||
         inconclusive "$node"
     case $node in
         "$POOLDECK_BOOT_ID "*) unsatisfied "node $POOLDECK_NODE has not reported a new boot ID"; return ;;

@@ -1,7 +1,9 @@
 # shellcheck shell=sh
-# Describes the kubeadm cluster of this control plane for `pool adopt`. Read-only. src/model/discovery.rs parses the output.
+# Describes the kubeadm cluster of this control plane for `pool adopt`. Read-only. src/model/discovery.rs parses the
+# output.
 # Facts: kubeadm annotates the static pods of the API server and etcd with their advertised addresses, and mirror pods
 # have the same annotations.
+# include: discover-nodes.gotmpl
 may_run_unclaimed() { true; }
 
 fetch() {
@@ -15,18 +17,17 @@ fetch() {
     for file in /etc/kubernetes/manifests/*; do say "manifest ${file##*/}"; done
     say end
 }
-# Prints `node NAME MACHINE_ID ROLE VERSION RUNTIME ADDRESS...` per node.
-nodes() {
-    k get nodes -o go-template='{{range .items}}node {{.metadata.name}} {{or .status.nodeInfo.machineID "-"}} {{$role := "worker"}}{{range $key, $value := .metadata.labels}}{{if eq $key "node-role.kubernetes.io/control-plane"}}{{$role = "control-plane"}}{{end}}{{end}}{{$role}} {{or .status.nodeInfo.kubeletVersion "-"}} {{or .status.nodeInfo.containerRuntimeVersion "-"}}{{range .status.addresses}}{{if eq .type "InternalIP"}} {{.address}}{{end}}{{end}}
-{{end}}'
-}
+nodes() { k get nodes -o go-template="$DISCOVER_NODES_GOTMPL"; }
 # Prints `kube-apiserver NODE ADDRESS:PORT` and `etcd NODE URL`.
 static_pods() {
+    api_path='{.metadata.annotations.kubeadm\.kubernetes\.io/kube-apiserver\.advertise-address\.endpoint}'
+    etcd_path='{.metadata.annotations.kubeadm\.kubernetes\.io/etcd\.advertise-client-urls}'
     k -n kube-system get pods -l 'tier=control-plane,component in (kube-apiserver,etcd)' \
-        -o 'jsonpath={range .items[*]}{.metadata.labels.component} {.spec.nodeName} {.metadata.annotations.kubeadm\.kubernetes\.io/kube-apiserver\.advertise-address\.endpoint}{.metadata.annotations.kubeadm\.kubernetes\.io/etcd\.advertise-client-urls}{"\n"}{end}'
+        -o "jsonpath={range .items[*]}{.metadata.labels.component} {.spec.nodeName} $api_path$etcd_path{\"\\n\"}{end}"
 }
 # Prints `DaemonSet NAMESPACE/NAME`, and `Deployment kube-system/coredns` if that exists.
 workloads() {
     k get daemonsets -A -o 'jsonpath={range .items[*]}DaemonSet {.metadata.namespace}/{.metadata.name}{"\n"}{end}' &&
-        k -n kube-system get deployments -l k8s-app=kube-dns -o 'jsonpath={range .items[*]}Deployment {.metadata.namespace}/{.metadata.name}{"\n"}{end}'
+        k -n kube-system get deployments -l k8s-app=kube-dns \
+            -o 'jsonpath={range .items[*]}Deployment {.metadata.namespace}/{.metadata.name}{"\n"}{end}'
 }

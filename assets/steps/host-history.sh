@@ -6,7 +6,8 @@
 check() {
     printf 'epoch %s\n' "$(cat "$STATE/epoch" 2>/dev/null)"
     printf 'backup %s\n' "$(cat "$STATE/copy.of" 2>/dev/null)"
-    systemctl list-units --type=service --state=running,activating,deactivating --plain --no-legend 'pooldeck-????????????????-*' 2>/dev/null |
+    systemctl list-units --type=service --state=running,activating,deactivating --plain --no-legend \
+        'pooldeck-????????????????-*' 2>/dev/null |
         while read -r unit _; do printf 'unit %s\n' "$unit"; done
     [ -e "$STATE/applied" ] || return 0
     printf 'idle %s\n' "$(($(date +%s) - $(stat -c %Y "$STATE/applied")))"

@@ -7,7 +7,8 @@ work=/run/pooldeck/init
 manifests='etcd kube-apiserver kube-controller-manager kube-scheduler'
 
 check() {
-    has_marker initialised || [ -e /etc/kubernetes/admin.conf ] || { unsatisfied 'the control plane is not initialized'; return; }
+    has_marker initialised || [ -e /etc/kubernetes/admin.conf ] ||
+        { unsatisfied 'the control plane is not initialized'; return; }
     if has_marker initialised; then report=inconclusive; else report=unsatisfied; fi
     for name in $manifests; do
         [ -e "/etc/kubernetes/manifests/$name.yaml" ] || { $report "the manifest of $name is missing"; return; }
@@ -18,7 +19,9 @@ check() {
 
 apply() {
     if has_marker initialised && check; then return 0; fi
-    ! has_marker initialised || fail 'this control plane is already initialized but does not respond' 'check `journalctl -u kubelet` on this server; pooldeck does not reinitialize existing data'
+    ! has_marker initialised ||
+        fail 'this control plane is already initialized but does not respond' \
+            'check `journalctl -u kubelet` on this server; pooldeck does not reinitialize existing data'
     reset_partial_init
     set_marker kubernetes
     [ -z "${POOLDECK_API:-}" ] || accept_api "$POOLDECK_API"
@@ -28,10 +31,12 @@ apply() {
     write_coredns_patch
     write_api_server_files
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
-    kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print --ignore-preflight-errors="$(ignored_checks)" || failed=1
+    kubeadm_run "$work" init --config "$work/kubeadm.yaml" --skip-token-print \
+        --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
     [ -z "${failed:-}" ] || kubeadm_failed init fail
-    wait_until 60 k get --raw=/readyz || retry_later 'the API is not ready yet' 'check the logs in /var/log/pods on the server'
+    wait_until 60 k get --raw=/readyz ||
+        retry_later 'the API is not ready yet' 'check the logs in /var/log/pods on the server'
     k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
     set_marker initialised
 }
@@ -57,6 +62,8 @@ plugins:
       kind: PodSecurityConfiguration
       defaults: {enforce: privileged, warn: baseline, audit: baseline}
       exemptions: {namespaces: [kube-system]}'
+    frequent_resources='{group: coordination.k8s.io, resources: [leases]}'
+    frequent_resources="$frequent_resources, {group: \"\", resources: [events]}, {group: events.k8s.io}"
     # The Metadata level records who did what, and never the body of a request, which may be a Secret.
     write_file $files/audit-policy.yaml 600 'apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -68,7 +75,7 @@ rules:
     nonResourceURLs: ["/healthz*", "/livez*", "/readyz*", /version, /metrics, /api, /apis, "/openapi/*"]
   - level: None
     verbs: [get, create, update, patch]
-    resources: [{group: coordination.k8s.io, resources: [leases]}, {group: "", resources: [events]}, {group: events.k8s.io}]
+    resources: ['"$frequent_resources"']
   # Reads by Kubernetes itself, and the polls of the captain.
   - level: None
     verbs: [get, list, watch]
@@ -85,8 +92,13 @@ rules:
 # Resets an interrupted init. Deleting its etcd data is safe because the pool was never ready.
 reset_partial_init() {
     { has_marker etcd && [ -e /var/lib/etcd/member ]; } ||
-        [ -e /etc/kubernetes/admin.conf ] || [ -e /etc/kubernetes/manifests/etcd.yaml ] || [ -e /etc/kubernetes/pki/ca.crt ] || return 0
-    has_marker kubernetes || fail 'this server has a control plane that pooldeck did not create' 'choose another server, or reset this one manually'
+        [ -e /etc/kubernetes/admin.conf ] ||
+        [ -e /etc/kubernetes/manifests/etcd.yaml ] ||
+        [ -e /etc/kubernetes/pki/ca.crt ] ||
+        return 0
+    has_marker kubernetes ||
+        fail 'this server has a control plane that pooldeck did not create' \
+            'choose another server, or reset this one manually'
     say 'resetting the previous attempt'
     reset_kubernetes
     # The directory is missing if the attempt stopped before etcd started.

@@ -1,8 +1,9 @@
 # shellcheck shell=sh
-# Reports etcd's members and alarms, the readiness of the API servers in POOLDECK_CONTROL_PLANES, and whether the endpoint
-# POOLDECK_API answers, if that is set. With Flannel, also tests the overlay network to each node. Read-only.
+# Reports etcd's members and alarms, the readiness of the API servers in POOLDECK_CONTROL_PLANES, and whether the
+# endpoint POOLDECK_API answers, if that is set. With Flannel, also tests the overlay network to each node. Read-only.
 # src/model/control_plane.rs parses the output.
-# Facts: a member list that is not linearizable needs no quorum. Concurrent writes of up to 4096 bytes to a pipe do not mix.
+# Facts: a member list that is not linearizable needs no quorum. Concurrent writes of up to 4096 bytes to a pipe do not
+# mix.
 
 # record SUBJECT COMMAND...: prints `SUBJECT ok|failed OUTPUT` as one line. Of an error, it keeps the innermost cause.
 record() {
@@ -12,10 +13,18 @@ record() {
         # shellcheck disable=SC2086 # joins the lines
         (set -f && set -- $output && say "$subject ok $*")
     else
-        say "$subject failed $(say "$output" | grep -o '\[-\][a-z0-9/-]* failed' | cut -c 4- | paste -sd , | grep . ||
-            say "$output" | tail -n 1 | sed 's/ - did you specify.*//; s/^.*connect: //; s/^Unable to connect to the server: //' | cut -c -200)"
+        say "$subject failed $(failed_health_checks || innermost_cause)"
         return 1
     fi
+}
+failed_health_checks() { say "$output" | grep -o '\[-\][a-z0-9/-]* failed' | cut -c 4- | paste -sd , | grep .; }
+innermost_cause() {
+    say "$output" | tail -n 1 |
+        sed 's/ - did you specify.*//; s/^.*connect: //; s/^Unable to connect to the server: //' | cut -c -200
+}
+# Prints the hosts of the etcd members in `members`.
+peer_hosts() {
+    say "$members" | grep -o '"peerURLs": *\[ *"[^"]*' | sed 's|.*://||; s/:[0-9]*$//' | sort -u | head -n 16
 }
 
 inspect_etcd() {
@@ -25,7 +34,7 @@ inspect_etcd() {
     say "$members"
     record quota sed -n 's/^ *- --quota-backend-bytes=//p' /etc/kubernetes/manifests/etcd.yaml
     record alarms etcd "$address" /v3/maintenance/alarm '{"action":"GET"}' &
-    for host in $(say "$members" | grep -o '"peerURLs": *\[ *"[^"]*' | sed 's|.*://||; s/:[0-9]*$//' | sort -u | head -n 16); do
+    for host in $(peer_hosts); do
         record "member/$host" etcd "$host" /v3/maintenance/status '{}' &
     done
     wait
@@ -36,7 +45,8 @@ silent_hosts() {
     port=$1
     shift
     # shellcheck disable=SC2016 # for the inner shell
-    answered=$(timeout 2 bash --norc -c 'for host; do { : <"/dev/tcp/$host/$0"; echo "$host"; } & done; wait' "$port" "$@" 2>/dev/null)
+    answered=$(timeout 2 bash --norc -c 'for host; do { : <"/dev/tcp/$host/$0"; echo "$host"; } & done; wait' \
+        "$port" "$@" 2>/dev/null)
     printf '%s\n' "$@" | grep -vxF "${answered:-none}"
 }
 # Prints this node's address in the overlay, and then those of the nodes that do not answer through it. A closed port is
@@ -54,7 +64,8 @@ inspect_overlay() {
 check() {
     [ -r /etc/kubernetes/admin.conf ] || inconclusive 'cannot read /etc/kubernetes/admin.conf'
     for address in $POOLDECK_CONTROL_PLANES; do record "api/$address" api_is_ready "$address" & done
-    [ -z "$POOLDECK_API" ] || record endpoint k --server="https://$POOLDECK_API" --request-timeout=5s get --raw=/livez/ping &
+    [ -z "$POOLDECK_API" ] ||
+        record endpoint k --server="https://$POOLDECK_API" --request-timeout=5s get --raw=/livez/ping &
     [ ! -e /sys/class/net/flannel.1 ] || record overlay inspect_overlay &
     has_external_etcd || inspect_etcd
     wait

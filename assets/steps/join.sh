@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Runs `kubeadm join` for a worker or an additional control plane. Undo resets a partial or complete join.
-# The credentials arrive on stdin as one JSON line {token, ca, server, key, files}. They exist only in a 0600 file on tmpfs
-# while kubeadm runs, never on disk, in argv or in the output.
+# The credentials arrive on stdin as one JSON line {token, ca, server, key, files}. They exist only in a 0600 file on
+# tmpfs while kubeadm runs, never on disk, in argv or in the output.
 # Apply never resets a node that has joined. An etcd member is removed from the cluster before it is stopped.
 # Facts: POOLDECK_KUBEADM refers to discovery.conf and the kubelet drop-in; the discovery token also serves
 # the TLS bootstrap; kubelet.conf exists before a join succeeds, so the check requires kubelet's client certificate.
@@ -10,7 +10,8 @@
 work=/run/pooldeck/join
 
 check() {
-    [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] || { unsatisfied 'not joined yet'; return; }
+    [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] ||
+        { unsatisfied 'not joined yet'; return; }
     uses_our_api || { unsatisfied "this server is in the cluster \`$(local_api_url)\`"; return; }
     has_marker joined || { unsatisfied 'a previous join was interrupted'; return; }
     systemctl -q is-active kubelet || unsatisfied 'kubelet is not running'
@@ -23,8 +24,12 @@ apply() {
     reset_partial_join
     set_marker kubernetes
     token=$(field token) ca=$(field ca) server=$(field server)
-    [ -n "$token" ] && [ -n "$ca" ] || fail 'internal error: the step received no bootstrap token' 'report this bug with the output of `pooldeck run logs`'
-    api_reachable || retry_later "${server#https://} is unreachable from this server" 'check for a firewall between this server and the control planes'
+    [ -n "$token" ] && [ -n "$ca" ] ||
+        fail 'internal error: the step received no bootstrap token' \
+            'report this bug with the output of `pooldeck run logs`'
+    api_reachable ||
+        retry_later "${server#https://} is unreachable from this server" \
+            'check for a firewall between this server and the control planes'
     accept_api "$server"
     document=$POOLDECK_KUBEADM
     if [ -n "${POOLDECK_ETCD:-}" ]; then
@@ -47,7 +52,8 @@ apply() {
 }
 # kubeadm refuses to take over a Node that is Ready. A bootstrap token may read Nodes for that check.
 node_is_down() {
-    ready=$(kubectl --kubeconfig "$work/discovery.conf" --request-timeout=5s get --raw "/api/v1/nodes/$POOLDECK_SERVER" 2>/dev/null |
+    ready=$(kubectl --kubeconfig "$work/discovery.conf" --request-timeout=5s \
+        get --raw "/api/v1/nodes/$POOLDECK_SERVER" 2>/dev/null |
         yaml_query '{.status.conditions[?(@.type=="Ready")].status}' 2>/dev/null) || :
     [ "$ready" != True ]
 }
@@ -72,7 +78,10 @@ field() { printf '%s' "$secret" | sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p";
 # Finishes an interrupted join if kubelet already has its client certificate. A reset and second join would have to wait
 # until the old Node is no longer Ready.
 finish_previous_join() {
-    [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] && has_marker kubernetes || return 1
+    [ -s /etc/kubernetes/kubelet.conf ] &&
+        [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] &&
+        has_marker kubernetes ||
+        return 1
     systemctl -q enable --now kubelet
     if has_marker joined; then
         say 'already joined; started kubelet'
@@ -80,7 +89,8 @@ finish_previous_join() {
     fi
     # A control plane gets its kubelet certificate before it joins etcd, so the certificate is not enough.
     [ -z "${POOLDECK_ETCD:-}" ] || return 1
-    wait_until 15 kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s annotate node "$POOLDECK_SERVER" --overwrite \
+    wait_until 15 kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s \
+        annotate node "$POOLDECK_SERVER" --overwrite \
         kubeadm.alpha.kubernetes.io/cri-socket=unix:///run/containerd/containerd.sock || return 1
     rm -rf /etc/kubernetes/bootstrap-kubelet.conf "$work"
     set_marker joined
@@ -89,8 +99,13 @@ finish_previous_join() {
 
 reset_partial_join() {
     { has_marker etcd && [ -e /var/lib/etcd/member ]; } ||
-        [ -e /etc/kubernetes/kubelet.conf ] || [ -e /etc/kubernetes/bootstrap-kubelet.conf ] || [ -e /etc/kubernetes/pki/ca.crt ] || return 0
-    has_marker kubernetes || fail 'this server is a node of a cluster that pooldeck did not create' 'choose another server, or reset this one manually'
+        [ -e /etc/kubernetes/kubelet.conf ] ||
+        [ -e /etc/kubernetes/bootstrap-kubelet.conf ] ||
+        [ -e /etc/kubernetes/pki/ca.crt ] ||
+        return 0
+    has_marker kubernetes ||
+        fail 'this server is a node of a cluster that pooldeck did not create' \
+            'choose another server, or reset this one manually'
     say 'resetting the previous attempt'
     leave_etcd
     reset_kubernetes

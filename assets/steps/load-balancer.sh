@@ -4,8 +4,9 @@
 # Earlier addresses stay, because nodes may still use them, unless POOLDECK_RELEASE=1.
 # POOLDECK_NEW_VIP: an address that no host may answer on yet.
 # Facts: a VRRP backup takes over after three missed advertisements (RFC 3768), so in under four seconds. Every HAProxy
-# forwards to all healthy API servers, so the address need not follow them. Under the RHEL family's SELinux policy, keepalived
-# may run systemctl only from a script in /usr/libexec/keepalived, and HAProxy needs a boolean to connect to port 6443.
+# forwards to all healthy API servers, so the address need not follow them. Under the RHEL family's SELinux policy,
+# keepalived may run systemctl only from a script in /usr/libexec/keepalived, and HAProxy needs a boolean to connect to
+# port 6443.
 needs_proxy() { true; }
 
 interface=$(ip -o addr show to "$POOLDECK_NODE_IP" | awk '{ print $2; exit }')
@@ -16,7 +17,8 @@ addresses=$({
 
 # A 401 comes from a running API server that does not allow anonymous requests, and a 403 from one that cannot read its
 # RBAC rules. A slow etcd makes every API server unready at once. Connections must then neither be cut nor refused,
-# because clients that list everything again would add to the load. A regular expression would need `execmem` in SELinux.
+# because clients that list everything again would add to the load. A regular expression would need `execmem` in
+# SELinux.
 haproxy_config() {
     cat <<END
 # $MARK
@@ -79,7 +81,8 @@ END
 }
 # unit DESCRIPTION LINE...: prints a service with these lines.
 unit() {
-    printf '%s\n' "# $MARK" '[Unit]' "Description=$1" Wants=network-online.target After=network-online.target '[Service]' Restart=always RestartSec=1
+    printf '%s\n' "# $MARK" '[Unit]' "Description=$1" Wants=network-online.target After=network-online.target \
+        '[Service]' Restart=always RestartSec=1
     shift
     printf '%s\n' "$@" KillMode=mixed '[Install]' WantedBy=multi-user.target
 }
@@ -89,11 +92,14 @@ check() {
         ! has_marker load-balancer || unsatisfied 'keepalived and HAProxy are still configured'
         return
     fi
-    file_equals /etc/haproxy/pooldeck.cfg "$(haproxy_config)" && file_equals /etc/keepalived/pooldeck.conf "$(keepalived_config)" &&
-        ! has_marker 'load-balancer-reload-.*' || { unsatisfied 'keepalived and HAProxy are not configured'; return; }
+    file_equals /etc/haproxy/pooldeck.cfg "$(haproxy_config)" &&
+        file_equals /etc/keepalived/pooldeck.conf "$(keepalived_config)" &&
+        ! has_marker 'load-balancer-reload-.*' ||
+        { unsatisfied 'keepalived and HAProxy are not configured'; return; }
     missing=$(firewall_missing) || inconclusive 'cannot read the firewall rules'
     [ -z "$missing" ] || { unsatisfied "firewall rules are missing: $missing"; return; }
-    [ -z "$(blocking_booleans)" ] || { unsatisfied 'SELinux does not allow HAProxy to connect to the API servers'; return; }
+    [ -z "$(blocking_booleans)" ] ||
+        { unsatisfied 'SELinux does not allow HAProxy to connect to the API servers'; return; }
     is_serving || { unsatisfied 'keepalived or HAProxy is not running'; return; }
     is_held || unsatisfied "no server holds $POOLDECK_VIP"
 }
@@ -134,7 +140,8 @@ require_unused_address() {
     ! is_own_address "$1" || fail "$1 is already an address of this server" 'choose an unused address for `--vip`'
     ip neigh del "$1" dev "$interface" 2>/dev/null || :
     bash -c "echo >/dev/udp/$1/9" 2>/dev/null || :
-    ! wait_until 4 neighbor "$1" || fail "$1 is in use by the host with MAC address $(neighbor "$1")" 'choose an unused address for `--vip`'
+    ! wait_until 4 neighbor "$1" ||
+        fail "$1 is in use by the host with MAC address $(neighbor "$1")" 'choose an unused address for `--vip`'
 }
 neighbor() { ip neigh show to "$1" dev "$interface" nud reachable | awk '{ print $3 }' | grep .; }
 
@@ -150,18 +157,23 @@ install_packages() {
 configure() {
     file_equals "$2" "$3" || set_marker "load-balancer-reload-$1"
     write_file "$2" 644 "$3"
-    systemctl -q enable --now "kube-api-$1" && { ! has_marker "load-balancer-reload-$1" || [ -z "$was_serving" ] || systemctl reload "kube-api-$1"; } || not_running
+    systemctl -q enable --now "kube-api-$1" || not_running
+    if has_marker "load-balancer-reload-$1" && [ -n "$was_serving" ]; then
+        systemctl reload "kube-api-$1" || not_running
+    fi
     clear_marker "load-balancer-reload-$1"
 }
 not_running() {
     fail "keepalived or HAProxy failed to start
-$(journalctl -q -o cat -n 6 -p warning -u kube-api-haproxy -u kube-api-keepalived)" 'check that port 8443 is free, and `journalctl -u kube-api-haproxy -u kube-api-keepalived`'
+$(journalctl -q -o cat -n 6 -p warning -u kube-api-haproxy -u kube-api-keepalived)" \
+        'check that port 8443 is free, and `journalctl -u kube-api-haproxy -u kube-api-keepalived`'
 }
 
 apply() {
     require_our_cluster
     [ -n "$POOLDECK_VIP" ] || { remove_load_balancer; return; }
-    [ -n "$interface" ] || fail "no interface has the address $POOLDECK_NODE_IP" 'check the network configuration of this server'
+    [ -n "$interface" ] ||
+        fail "no interface has the address $POOLDECK_NODE_IP" 'check the network configuration of this server'
     [ -z "${POOLDECK_NEW_VIP:-}" ] || require_unused_address "$POOLDECK_NEW_VIP"
     mkdir -p "$STATE/kept"
     install_packages
@@ -173,18 +185,27 @@ apply() {
 exec systemctl -q is-active kube-api-haproxy"
     was_serving=yes
     is_serving || { was_serving=''; systemctl -q stop kube-api-keepalived kube-api-haproxy 2>/dev/null || :; }
-    write_file /etc/systemd/system/kube-api-haproxy.service 644 "$(unit 'HAProxy for the Kubernetes API' Type=notify LimitNOFILE=65536 \
-        "ExecStart=$(command -v haproxy) -Ws -f /etc/haproxy/pooldeck.cfg" 'ExecReload=/bin/kill -USR2 $MAINPID' SuccessExitStatus=143)"
-    write_file /etc/systemd/system/kube-api-keepalived.service 644 "$(unit 'keepalived for the Kubernetes API' \
-        "ExecStart=$(command -v keepalived) --dont-fork --vrrp -f /etc/keepalived/pooldeck.conf -p /run/kube-api-keepalived.pid -r /run/kube-api-vrrp.pid" \
-        'ExecReload=/bin/kill -HUP $MAINPID')"
+    write_file /etc/systemd/system/kube-api-haproxy.service 644 "$(
+        unit 'HAProxy for the Kubernetes API' Type=notify LimitNOFILE=65536 \
+            "ExecStart=$(command -v haproxy) -Ws -f /etc/haproxy/pooldeck.cfg" \
+            'ExecReload=/bin/kill -USR2 $MAINPID' SuccessExitStatus=143
+    )"
+    pid_options='-p /run/kube-api-keepalived.pid -r /run/kube-api-vrrp.pid'
+    write_file /etc/systemd/system/kube-api-keepalived.service 644 "$(
+        unit 'keepalived for the Kubernetes API' \
+            "ExecStart=$(command -v keepalived) --dont-fork --vrrp -f /etc/keepalived/pooldeck.conf $pid_options" \
+            'ExecReload=/bin/kill -HUP $MAINPID'
+    )"
     systemctl daemon-reload
     configure haproxy /etc/haproxy/pooldeck.cfg "$(haproxy_config)"
     configure keepalived /etc/keepalived/pooldeck.conf "$(keepalived_config)"
     wait_until 20 is_serving || not_running
-    wait_until 30 is_held || retry_later "keepalived is running, but no server holds $POOLDECK_VIP
-$(journalctl -q -o cat -n 4 -u kube-api-keepalived)" \
-        "check that no other cluster on this network uses the VRRP router ID $POOLDECK_ROUTER_ID, and look for SELinux denials with \`ausearch -m avc\`"
+    if ! wait_until 30 is_held; then
+        hint="check that no other cluster on this network uses the VRRP router ID $POOLDECK_ROUTER_ID,"
+        hint="$hint and look for SELinux denials with \`ausearch -m avc\`"
+        retry_later "keepalived is running, but no server holds $POOLDECK_VIP
+$(journalctl -q -o cat -n 4 -u kube-api-keepalived)" "$hint"
+    fi
     say "balancing $POOLDECK_VIP over $POOLDECK_ENDPOINT_IP"
 }
 

@@ -1,11 +1,14 @@
 # shellcheck shell=sh
 # Installs Flannel from the objects in POOLDECK_MANIFEST (src/plan/flannel.rs). Runs on a control plane.
-# `pool set-sources` applies them again only if POOLDECK_FLANNEL_IMAGES or POOLDECK_FLANNEL_ROUTING (`direct` or empty) changes.
+# `pool set-sources` applies them again only if POOLDECK_FLANNEL_IMAGES or POOLDECK_FLANNEL_ROUTING (`direct` or empty)
+# changes.
 # POOLDECK_FLANNEL_STRATEGY is the DaemonSet's update strategy, which is OnDelete during `pool upgrade --flannel`.
 check() {
+    flannel_fields='{.metadata.annotations.pooldeck/images}|{.spec.template.metadata.annotations.pooldeck/routing}'
     applied=$(k -n kube-flannel get daemonset kube-flannel-ds --ignore-not-found \
-        -o 'jsonpath={.metadata.annotations.pooldeck/images}|{.spec.template.metadata.annotations.pooldeck/routing}|{.spec.updateStrategy.type}' 2>&1) || inconclusive "$applied"
-    [ "$applied" = "$POOLDECK_FLANNEL_IMAGES|$POOLDECK_FLANNEL_ROUTING|${POOLDECK_FLANNEL_STRATEGY:-RollingUpdate}" ] || unsatisfied 'Flannel is not installed with the configured images and routing'
+        -o "jsonpath=$flannel_fields|{.spec.updateStrategy.type}" 2>&1) || inconclusive "$applied"
+    [ "$applied" = "$POOLDECK_FLANNEL_IMAGES|$POOLDECK_FLANNEL_ROUTING|${POOLDECK_FLANNEL_STRATEGY:-RollingUpdate}" ] ||
+        unsatisfied 'Flannel is not installed with the configured images and routing'
 }
 
 apply() {
