@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC2154
 # Runs one step of a manual procedure the way the captain does: check, apply or undo, check again.
-# src/run/manual.rs appends manual_libraries, the step_ID, token_ID and source_NAME functions and the call to manual_main.
+# src/run/manual.rs appends manual_libraries, the step_ID, token_ID and source_NAME functions and the call to
+# manual_main.
 # step_ID and token_ID export the script's variables and set step_script, step_hosts, step_machines and step_reversible.
 
 manual_exit() {
@@ -53,7 +54,8 @@ manual_apply() {
         credentials_format='one line of proxy=USER:PASSWORD and registry=HOST=BASE64 words'
         [ ! -t 0 ] || echo "Enter the credentials as $credentials_format:" >&2
         IFS= read -r step_credentials
-        [ -n "$step_credentials" ] || manual_exit 2 "error: this step needs credentials on stdin, as $credentials_format"
+        [ -n "$step_credentials" ] ||
+            manual_exit 2 "error: this step needs credentials on stdin, as $credentials_format"
     fi
     printf '%s' "$step_credentials" | manual_run check
     case $? in
@@ -93,7 +95,10 @@ manual_main() {
     case $#:${1:-} in
         2:apply | 2:undo | 2:check) step_function=step_$2 ;;
         2:token) step_function=token_$2 ;;
-        *) manual_exit 2 'usage: sh manual.sh apply|undo|check|token STEP (the steps are listed at the top of this file)' ;;
+        *)
+            manual_exit 2 \
+                'usage: sh manual.sh apply|undo|check|token STEP (the steps are listed at the top of this file)'
+            ;;
     esac
     command -v "$step_function" >/dev/null || manual_exit 2 "error: \`$1 $2\` is not part of this procedure"
     "$step_function"

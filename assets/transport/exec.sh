@@ -8,5 +8,11 @@ $(proxies)
 $SCRIPT
 END
 }
-if [ -n "${STREAM:-}" ]; then run_script; elif [ -n "$SECRET" ]; then printf '%s' "$SECRET" | run_script; else run_script </dev/null; fi
+if [ -n "${STREAM:-}" ]; then
+    run_script
+elif [ -n "$SECRET" ]; then
+    printf '%s' "$SECRET" | run_script
+else
+    run_script </dev/null
+fi
 printf '\n%s %s\n' "$MARK" "$?"

@@ -6,7 +6,9 @@ proxies() {
     # Fast path: this runs on every probe, and most sites have no proxy.
     { env; cat /etc/environment; } 2>/dev/null | grep -qi '_proxy=' || return 0
     for name in http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY; do
-        value=$(printenv "$name" || sed -n "s/^\(export  *\)\{0,1\}$name=//p" /etc/environment 2>/dev/null | tail -n 1 | sed "s/^\([\"']\)\(.*\)\1\$/\2/")
+        value=$(printenv "$name" ||
+            sed -n "s/^\(export  *\)\{0,1\}$name=//p" /etc/environment 2>/dev/null | tail -n 1 |
+            sed "s/^\([\"']\)\(.*\)\1\$/\2/")
         [ -z "$value" ] || printf "export %s='%s'\n" "$name" "$(printf '%s' "$value" | sed "s/'/'\\\\''/g")"
     done
 }

@@ -10,11 +10,16 @@ mkdir -p "$dir" || start_failed "cannot create $dir"
 exec 7>"$ROOT/starting"
 flock 7 || start_failed "cannot lock $ROOT/starting"
 if [ ! -e "$dir/result" ] && [ ! -e "$dir/alive" ]; then
-    { printf '%s\n' "$WRAP" >"$dir/unit" && { proxies && printf '%s\n' "$SCRIPT"; } >"$dir/script" && : >>"$dir/output" &&
-        { [ -z "$SECRET" ] || printf '%s' "$SECRET" >"$dir/stdin"; }; } || start_failed "cannot write to $dir"
+    {
+        printf '%s\n' "$WRAP" >"$dir/unit" &&
+            { proxies && printf '%s\n' "$SCRIPT"; } >"$dir/script" &&
+            : >>"$dir/output" &&
+            { [ -z "$SECRET" ] || printf '%s' "$SECRET" >"$dir/stdin"; }
+    } || start_failed "cannot write to $dir"
     # systemd's default stop timeout is 90 s. kubectl and kubeadm need HOME.
-    run_output=$(systemd-run --quiet --no-ask-password --unit="$UNIT" --remain-after-exit --description='pooldeck step' \
-        --setenv=HOME=/root --property=TimeoutStopSec=10 sh "$dir/unit" "$dir" "$VERB" 2>&1 7>&-) || {
+    run_output=$(systemd-run --quiet --no-ask-password --unit="$UNIT" --remain-after-exit \
+        --description='pooldeck step' --setenv=HOME=/root --property=TimeoutStopSec=10 \
+        sh "$dir/unit" "$dir" "$VERB" 2>&1 7>&-) || {
         loaded=$(systemctl show --property=LoadState "$UNIT" 2>/dev/null)
         [ "$loaded" = LoadState=loaded ] || { rm -rf "$dir"; start_failed "systemd-run: $run_output"; }
         # The unit was already running, so nothing will read this copy of the secret.
