@@ -127,7 +127,7 @@ fn start_captain(store: &Arc<dyn Store>) -> Runtime {
         gateway: Arc::new(|| None),
         ..ControllerOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
     };
-    runtime.spawn(captain(Arc::clone(store), Arc::clone(&sim), sim, options));
+    runtime.spawn(captain(Arc::clone(store), sim.clone(), sim, options));
     let is_observed = (0..180).any(|_| {
         thread::sleep(Duration::from_secs(1));
         let observed = Snapshot::read(&**store).unwrap().observed;

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use pooldeck::{
     external::k8s::{ClusterApi, WatchError, watch::stream_snapshots},
     model::{ClusterStatus, Pool, Role, Server},
@@ -36,6 +37,7 @@ impl GeneratedApi {
     }
 }
 
+#[async_trait]
 impl ClusterApi for GeneratedApi {
     async fn watch(
         &self,

@@ -61,10 +61,10 @@ impl BackupSchedule {
 
     /// Collects finished backups and starts those that are due. Returns the control planes of the
     /// pools that have a new backup.
-    pub fn tick<T: Transport>(
+    pub fn tick(
         &mut self,
         state: &ControllerState,
-        transport: &Arc<T>,
+        transport: &Arc<dyn Transport>,
         holder: &str,
         now: Timestamp,
     ) -> Vec<ServerName> {
@@ -213,8 +213,8 @@ fn sources(
 }
 
 /// Tries each control plane in turn. Old backups are deleted only once the new one is verified.
-async fn take<T: Transport>(
-    transport: Arc<T>,
+async fn take(
+    transport: Arc<dyn Transport>,
     sources: Vec<(Server, Script, UnitName)>,
     settings: BackupSettings,
     (pool, now): (PoolName, Timestamp),

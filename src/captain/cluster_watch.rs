@@ -60,11 +60,11 @@ impl ClusterWatches {
 
     /// Starts and stops watches to match the pools. A watch restarts only if its control planes
     /// or its settings change.
-    pub fn sync<T: Transport, C: ClusterApi>(
+    pub fn sync(
         &mut self,
         state: &ControllerState,
-        transport: &Arc<T>,
-        cluster: &Arc<C>,
+        transport: &Arc<dyn Transport>,
+        cluster: &Arc<dyn ClusterApi>,
         sender: &mpsc::Sender<ControllerInput>,
     ) {
         while self.tasks.try_join_next().is_some() {}
@@ -149,9 +149,9 @@ fn kubeconfig_script(state: &ControllerState, pool: &Pool, control_plane: &Serve
 
 /// Tries the control planes in turn and reports an error only when all of them have failed, or
 /// one has exceeded a limit.
-async fn watch<T: Transport, C: ClusterApi>(
-    transport: Arc<T>,
-    cluster: Arc<C>,
+async fn watch(
+    transport: Arc<dyn Transport>,
+    cluster: Arc<dyn ClusterApi>,
     pool: Pool,
     control_planes: Vec<(Server, Script)>,
     sender: mpsc::Sender<ControllerInput>,

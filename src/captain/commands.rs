@@ -70,26 +70,22 @@ enum Answer {
 }
 
 /// The parts of the captain that commands use.
-pub struct Handler<'a, T> {
+pub struct Handler<'a> {
     pub state: &'a mut ControllerState,
     pub cache: &'a mut CacheWriter,
-    pub prober: &'a mut Prober<T>,
+    pub prober: &'a mut Prober,
     pub inspections: &'a mut Inspections,
     pub packages: &'a mut PackageChecks,
     pub power: &'a mut PowerControl,
-    pub vms: &'a mut VmControl<T>,
+    pub vms: &'a mut VmControl,
     pub scanner: &'a mut Scanner,
-    pub transport: &'a Arc<T>,
+    pub transport: &'a Arc<dyn Transport>,
     pub options: &'a ControllerOptions,
 }
 
 impl CommandQueue {
     /// Advances every pending command, and drops the work of those that were withdrawn.
-    pub fn tick<T: Transport>(
-        &mut self,
-        handler: &mut Handler<'_, T>,
-        now: Timestamp,
-    ) -> Result<(), StoreError> {
+    pub fn tick(&mut self, handler: &mut Handler<'_>, now: Timestamp) -> Result<(), StoreError> {
         let mut pending = handler
             .state
             .snapshot
@@ -166,7 +162,7 @@ impl CommandQueue {
     }
 }
 
-impl<T: Transport> Handler<'_, T> {
+impl Handler<'_> {
     /// Starts or checks what the command waits for, and completes it once nothing remains.
     fn advance(
         &mut self,
@@ -573,9 +569,9 @@ fn pools_to_inspect(state: &ControllerState, command: &Command) -> Vec<PoolName>
 
 /// Reads from a backup destination. The captain does so, because it has the S3 credentials and must
 /// be able to read the key during a restore.
-fn read_backups<T: Transport>(
+fn read_backups(
     state: &ControllerState,
-    transport: Arc<T>,
+    transport: Arc<dyn Transport>,
     query: BackupQuery,
     now: Timestamp,
 ) -> BoxFuture<'static, Result<Answer, Diagnostic>> {

@@ -66,15 +66,15 @@ const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(3);
 pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Event loop state for one epoch.
-pub struct Controller<T, C> {
+pub struct Controller {
     state: ControllerState,
     options: ControllerOptions,
-    transport: Arc<T>,
-    cluster: Arc<C>,
-    engine: Engine<T>,
-    prober: Prober<T>,
+    transport: Arc<dyn Transport>,
+    cluster: Arc<dyn ClusterApi>,
+    engine: Engine,
+    prober: Prober,
     power: PowerControl,
-    vms: VmControl<T>,
+    vms: VmControl,
     watches: ClusterWatches,
     inspections: Inspections,
     packages: PackageChecks,
@@ -100,13 +100,13 @@ pub struct Controller<T, C> {
     receiver: mpsc::Receiver<ControllerInput>,
 }
 
-impl<T: Transport, C: ClusterApi> Controller<T, C> {
+impl Controller {
     /// Loads the store. The caller must hold the lease for `epoch`.
     pub fn new(
         store: Arc<dyn Store>,
         epoch: Epoch,
-        transport: Arc<T>,
-        cluster: Arc<C>,
+        transport: Arc<dyn Transport>,
+        cluster: Arc<dyn ClusterApi>,
         options: ControllerOptions,
     ) -> Result<Self, StoreError> {
         // When the channel is full, run events wait and output lines are dropped.

@@ -37,8 +37,8 @@ use crate::{
 };
 
 /// Schedules step tasks and tracks the running ones.
-pub struct Engine<T> {
-    transport: Arc<T>,
+pub struct Engine {
+    transport: Arc<dyn Transport>,
     sender: mpsc::Sender<ControllerInput>,
     tasks: JoinSet<()>,
     /// The running tasks, each with the sender that interrupts it.
@@ -53,9 +53,9 @@ pub struct Engine<T> {
     pub awaiting_fence: BTreeMap<(RunId, StepId), ServerName>,
 }
 
-impl<T: Transport> Engine<T> {
+impl Engine {
     pub fn new(
-        transport: Arc<T>,
+        transport: Arc<dyn Transport>,
         sender: mpsc::Sender<ControllerInput>,
         options: &ControllerOptions,
     ) -> Self {
@@ -239,7 +239,7 @@ impl<T: Transport> Engine<T> {
         resumed: bool,
         holder: &str,
         now: Timestamp,
-    ) -> Option<StepTask<T>> {
+    ) -> Option<StepTask> {
         let mut step = run.plan().step(job.step)?.clone();
         let fleet = &state.snapshot.fleet;
         let target = fleet.servers.get(&step.target)?.clone();
@@ -262,7 +262,7 @@ impl<T: Transport> Engine<T> {
             step.timeout_s = step.action.spec().timeout_s;
         }
         let env = state.run_env(run, holder, now);
-        let secret_script = StepTask::<T>::secret_script_for(&step, job.verb, &env);
+        let secret_script = StepTask::secret_script_for(&step, job.verb, &env);
         let needs_control_plane =
             step.action.runs_on() == RunsOn::ControlPlane || secret_script.is_some();
         let progress = run.progress_at_start(job.step, state.epoch, now)?;

@@ -87,9 +87,9 @@ fn hosts_used(run: &Run) -> Vec<ServerName> {
 }
 
 /// Spawns one task per server that retries until it is fenced and reports each attempt.
-pub fn spawn_fences<T: Transport>(
+pub fn spawn_fences(
     tasks: &mut JoinSet<()>,
-    transport: &Arc<T>,
+    transport: &Arc<dyn Transport>,
     state: &ControllerState,
     options: &ControllerOptions,
     names: &BTreeSet<ServerName>,
@@ -183,8 +183,8 @@ pub enum FenceOutcome {
     Unknown,
 }
 
-async fn try_fence<T: Transport>(
-    transport: &T,
+async fn try_fence(
+    transport: &dyn Transport,
     server: &Server,
     unit: &UnitName,
     script: &Script,

@@ -43,10 +43,10 @@ impl Inspections {
     }
 
     /// Starts the inspections that are due.
-    pub fn start_due<T: Transport>(
+    pub fn start_due(
         &mut self,
         state: &ControllerState,
-        transport: &Arc<T>,
+        transport: &Arc<dyn Transport>,
         sender: &mpsc::Sender<ControllerInput>,
         now: Timestamp,
     ) {
@@ -142,7 +142,7 @@ fn observers(state: &ControllerState, pool: &Pool) -> Vec<(Server, Script)> {
 /// Returns the first report in which etcd has quorum, or else the healthiest one. A control
 /// plane that is cut off from the others sees them all as down.
 async fn best_view(
-    transport: &impl Transport,
+    transport: &dyn Transport,
     pool: &Pool,
     observers: &[(Server, Script)],
 ) -> Result<ControlPlaneStatus, String> {
@@ -172,7 +172,7 @@ async fn best_view(
 /// # Errors
 /// Why it gave no complete report.
 pub(super) async fn inspect(
-    transport: &impl Transport,
+    transport: &dyn Transport,
     pool: &Pool,
     server: &Server,
     script: &Script,

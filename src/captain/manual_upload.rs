@@ -48,10 +48,10 @@ struct DesiredManual<'a> {
 
 impl ManualUploader {
     /// Starts the uploads and removals that are due. Returns the servers on which one has finished.
-    pub fn tick<T: Transport>(
+    pub fn tick(
         &mut self,
         state: &ControllerState,
-        transport: &Arc<T>,
+        transport: &Arc<dyn Transport>,
         options: &ControllerOptions,
         now: Timestamp,
     ) -> Vec<ServerName> {
@@ -126,10 +126,10 @@ impl ManualUploader {
         changed
     }
 
-    fn spawn_upload<T: Transport>(
+    fn spawn_upload(
         &mut self,
         state: &ControllerState,
-        transport: &Arc<T>,
+        transport: &Arc<dyn Transport>,
         server: &Server,
         (script, version): (Script, Option<String>),
         now: Timestamp,

@@ -68,10 +68,10 @@ pub enum ExitReason {
 ///
 /// # Errors
 /// Any store error except `Full`, `Busy` and `Unavailable`, which are retried under a new epoch.
-pub async fn captain<T: Transport, C: ClusterApi>(
+pub async fn captain(
     store: Arc<dyn Store>,
-    transport: Arc<T>,
-    cluster: Arc<C>,
+    transport: Arc<dyn Transport>,
+    cluster: Arc<dyn ClusterApi>,
     options: ControllerOptions,
 ) -> Result<ExitReason, StoreError> {
     if matches!(options.source, InventoryProvider::Path(_)) && store.get(key::DEMO)?.is_some() {
@@ -126,9 +126,9 @@ pub async fn captain<T: Transport, C: ClusterApi>(
 }
 
 /// Acts as a standby until it has the lease. Returns the new epoch and the previous lease's age.
-async fn await_lease<T: Transport>(
+async fn await_lease(
     store: &Arc<dyn Store>,
-    transport: &Arc<T>,
+    transport: &Arc<dyn Transport>,
     options: &ControllerOptions,
     signals: &mut lifecycle::ShutdownSignals,
 ) -> Result<ControlFlow<ExitReason, (Epoch, Option<Duration>)>, StoreError> {
@@ -156,10 +156,10 @@ async fn await_lease<T: Transport>(
 }
 
 /// Runs the event loop for one epoch, then releases the lease.
-async fn run_epoch<T: Transport, C: ClusterApi>(
+async fn run_epoch(
     store: &Arc<dyn Store>,
-    transport: &Arc<T>,
-    cluster: &Arc<C>,
+    transport: &Arc<dyn Transport>,
+    cluster: &Arc<dyn ClusterApi>,
     options: &ControllerOptions,
     (epoch, lease_age): (Epoch, Option<Duration>),
     signals: &mut lifecycle::ShutdownSignals,

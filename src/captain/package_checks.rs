@@ -49,11 +49,11 @@ impl PackageChecks {
     }
 
     /// Records the finished checks and starts those that are due.
-    pub fn tick<T: Transport>(
+    pub fn tick(
         &mut self,
         state: &mut ControllerState,
         cache: &mut CacheWriter,
-        transport: &Arc<T>,
+        transport: &Arc<dyn Transport>,
         now: Timestamp,
     ) {
         for (name, result) in Job::take_all(&mut self.jobs) {
@@ -173,8 +173,8 @@ fn scripts(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timesta
     scripts
 }
 
-async fn check<T: Transport>(
-    transport: Arc<T>,
+async fn check(
+    transport: Arc<dyn Transport>,
     server: Server,
     scripts: Vec<Script>,
     at: Timestamp,

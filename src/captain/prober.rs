@@ -131,8 +131,8 @@ impl ProbeCondition {
 }
 
 /// Schedules samples and probes, at most one per server at a time.
-pub struct Prober<T> {
-    transport: Arc<T>,
+pub struct Prober {
+    transport: Arc<dyn Transport>,
     sender: mpsc::Sender<ControllerInput>,
     tasks: JoinSet<()>,
     clock: Clock,
@@ -155,8 +155,12 @@ pub struct Prober<T> {
     idle_window: Option<(Revision, Range<Timestamp>)>,
 }
 
-impl<T: Transport> Prober<T> {
-    pub fn new(transport: Arc<T>, sender: mpsc::Sender<ControllerInput>, clock: Clock) -> Self {
+impl Prober {
+    pub fn new(
+        transport: Arc<dyn Transport>,
+        sender: mpsc::Sender<ControllerInput>,
+        clock: Clock,
+    ) -> Self {
         Self {
             transport,
             sender,
@@ -510,7 +514,7 @@ async fn with_timeout<R>(
 }
 
 async fn run_probe(
-    transport: &impl Transport,
+    transport: &dyn Transport,
     server: &Server,
     preflight: Option<Script>,
     discovery: Option<Script>,
@@ -550,7 +554,7 @@ async fn run_probe(
 }
 
 async fn discover(
-    transport: &impl Transport,
+    transport: &dyn Transport,
     server: &Server,
     script: &Script,
 ) -> Result<DiscoveredCluster, String> {

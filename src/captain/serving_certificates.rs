@@ -25,10 +25,10 @@ pub struct ServingCertificates(BTreeMap<PoolName, (Timestamp, Option<Job<()>>)>)
 
 impl ServingCertificates {
     /// Starts an approval for each pool that has valid pending requests.
-    pub fn tick<T: Transport>(
+    pub fn tick(
         &mut self,
         state: &ControllerState,
-        transport: &Arc<T>,
+        transport: &Arc<dyn Transport>,
         holder: &str,
         now: Timestamp,
     ) {

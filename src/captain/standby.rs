@@ -151,7 +151,7 @@ pub fn reserve_member_host(
 /// Returns only if the store fails.
 pub async fn check_periodically(
     store: &dyn Store,
-    transport: &Arc<impl Transport>,
+    transport: &Arc<dyn Transport>,
     options: &ControllerOptions,
 ) -> Result<Infallible, StoreError> {
     if store.replicated().is_none() {
@@ -191,7 +191,7 @@ pub async fn check_periodically(
 
 async fn check(
     store: &dyn Store,
-    transport: &impl Transport,
+    transport: &dyn Transport,
     options: &ControllerOptions,
 ) -> Result<StandbyCheck, StoreError> {
     let mut check = StandbyCheck {
@@ -254,7 +254,7 @@ async fn read_inventory(source: &InventoryProvider) -> Result<Servers, Vec<Strin
 }
 
 /// Logs in to every enabled server. Reports one problem per kind of failure.
-async fn probe_all(transport: &impl Transport, servers: &Servers, check: &mut StandbyCheck) {
+async fn probe_all(transport: &dyn Transport, servers: &Servers, check: &mut StandbyCheck) {
     let mut probes = Vec::new();
     for server in servers.values().filter(|server| server.enabled) {
         transport.update_access(server);

@@ -20,10 +20,10 @@ pub struct StateUploads {
 
 impl StateUploads {
     /// Collects finished uploads and starts those that are due.
-    pub fn tick<T: Transport>(
+    pub fn tick(
         &mut self,
         state: &ControllerState,
-        transport: &Arc<T>,
+        transport: &Arc<dyn Transport>,
         options: &ControllerOptions,
         now: Timestamp,
     ) {

@@ -74,8 +74,8 @@ const MIN_FOLLOW_TIME: Duration = Duration::from_secs(10);
 
 /// One attempt to apply or undo a step. It owns its data, so it runs independently of the event
 /// loop.
-pub struct StepTask<T> {
-    pub transport: Arc<T>,
+pub struct StepTask {
+    pub transport: Arc<dyn Transport>,
     pub reporter: StepReporter,
     pub job: Job,
     pub step: Step,
@@ -129,7 +129,7 @@ enum CheckOutcome {
     Unsatisfied(String),
 }
 
-impl<T: Transport> StepTask<T> {
+impl StepTask {
     /// Runs the attempt and journals its outcome.
     pub async fn run(mut self) {
         let done = match self.job.verb {
@@ -921,7 +921,7 @@ impl<T: Transport> StepTask<T> {
     }
 }
 
-impl<T> StepTask<T> {
+impl StepTask {
     pub fn secret_script_for(step: &Step, verb: ScriptVerb, env: &RunEnv) -> Option<Script> {
         if verb == ScriptVerb::Undo {
             None

@@ -35,8 +35,8 @@ pub fn holder(state: &ControllerState, location: &BackupLocation) -> Option<Hold
 }
 
 /// Fetches and verifies the backup at `location`.
-pub async fn open<T: Transport>(
-    transport: &T,
+pub async fn open(
+    transport: &dyn Transport,
     location: &BackupLocation,
     identity: Option<&Path>,
     holder: Option<&Holder>,
@@ -54,8 +54,8 @@ pub async fn open<T: Transport>(
 
 /// Performs the transfer with the `fetch` verb of `script`, and gives `script` what it needs to
 /// finish the step. Returns a line for the step's log.
-pub async fn run<T: Transport>(
-    (transport, downloader): (&T, &dyn Downloader),
+pub async fn run(
+    (transport, downloader): (&dyn Transport, &dyn Downloader),
     (transfer, holder): (&Transfer, Option<&Holder>),
     (server, script): (&Server, &mut Script),
     (pool, now): (&PoolName, Timestamp),

@@ -65,9 +65,9 @@ struct Driver {
 }
 
 /// The Proxmox tasks of one epoch.
-pub struct VmControl<T> {
+pub struct VmControl {
     connector: Arc<dyn ProxmoxConnector>,
-    transport: Arc<T>,
+    transport: Arc<dyn Transport>,
     pub status: Option<ProxmoxStatus>,
     poll: Option<Job<Catalog>>,
     /// When the last poll started, and with which settings.
@@ -77,8 +77,8 @@ pub struct VmControl<T> {
     drivers: BTreeMap<ServerName, Driver>,
 }
 
-impl<T: Transport> VmControl<T> {
-    pub fn new(connector: Arc<dyn ProxmoxConnector>, transport: Arc<T>) -> Self {
+impl VmControl {
+    pub fn new(connector: Arc<dyn ProxmoxConnector>, transport: Arc<dyn Transport>) -> Self {
         Self {
             connector,
             transport,

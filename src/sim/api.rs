@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use secrecy::{ExposeSecret, SecretString};
 
 use super::{
@@ -22,6 +23,7 @@ use crate::{
 /// Time until a watch notices that the API server is gone.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
+#[async_trait]
 impl ClusterApi for Simulator {
     async fn watch(
         &self,

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use secrecy::SecretString;
 
 use super::{
@@ -99,6 +100,7 @@ struct UnitUpdate {
     more: tokio::sync::watch::Receiver<u64>,
 }
 
+#[async_trait]
 impl Transport for Simulator {
     async fn check(
         &self,

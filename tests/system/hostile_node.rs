@@ -13,6 +13,7 @@ use std::{
     thread,
 };
 
+use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     captain::{ControllerOptions, InventoryProvider, captain},
@@ -78,6 +79,7 @@ struct Rack {
 
 type Response<T> = Result<T, TransportError>;
 
+#[async_trait]
 impl Transport for Rack {
     async fn check(&self, server: &Server, script: &Script) -> Response<ScriptOutput> {
         self.sim.check(server, script).await
@@ -125,6 +127,7 @@ impl Transport for Rack {
     }
 }
 
+#[async_trait]
 impl ClusterApi for Rack {
     async fn watch(
         &self,

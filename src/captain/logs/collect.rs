@@ -102,7 +102,7 @@ impl Collection {
     }
 
     /// Returns the manifest and the archive. A log that cannot be read is not an error.
-    pub async fn run(self, transport: &impl Transport) -> io::Result<(LogManifest, Vec<u8>)> {
+    pub async fn run(self, transport: &dyn Transport) -> io::Result<(LogManifest, Vec<u8>)> {
         let deadline = Instant::now() + DEADLINE;
         let mut archive = ArchiveBuilder::new(self.manifest)?;
         let mut servers = stream::iter(self.targets)
@@ -138,7 +138,7 @@ fn sources(pool: &Pool, member: &ServerName) -> Vec<LogSource> {
 }
 
 async fn read_events(
-    transport: &impl Transport,
+    transport: &dyn Transport,
     control_planes: &[Target],
     deadline: Instant,
 ) -> Result<Vec<u8>, Diagnostic> {
@@ -159,7 +159,7 @@ async fn read_events(
 impl Target {
     async fn read_all(
         self,
-        transport: &impl Transport,
+        transport: &dyn Transport,
         sources: Vec<LogSource>,
         deadline: Instant,
     ) -> (ServerName, Vec<(LogSource, Result<Vec<u8>, Diagnostic>)>) {
@@ -179,7 +179,7 @@ impl Target {
 
     async fn read(
         &self,
-        transport: &impl Transport,
+        transport: &dyn Transport,
         source: LogSource,
         deadline: Instant,
     ) -> Result<Vec<u8>, Failure> {

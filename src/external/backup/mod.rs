@@ -57,8 +57,8 @@ impl Receipt {
 ///
 /// # Errors
 /// If any part fails. The destination then has no new backup.
-pub async fn take<T: Transport>(
-    transport: &T,
+pub async fn take(
+    transport: &dyn Transport,
     server: &Server,
     script: &Script,
     target: &BackupTarget,
@@ -92,7 +92,7 @@ impl Archive {
     ///
     /// # Errors
     /// `InvalidInput` if it is truncated or corrupt or the identity does not decrypt it.
-    pub async fn open<T: Transport>(transport: &T, source: Source<'_>) -> Result<Self, Diagnostic> {
+    pub async fn open(transport: &dyn Transport, source: Source<'_>) -> Result<Self, Diagnostic> {
         let file = match source {
             Source::Server(server, script) => download(transport, server, script, &[]).await?,
             Source::Stored(location, identity) => {
@@ -105,9 +105,9 @@ impl Archive {
     }
 
     /// Sends the unencrypted archive to the standard input of `script`.
-    pub async fn upload<T: Transport>(
+    pub async fn upload(
         &self,
-        transport: &T,
+        transport: &dyn Transport,
         server: &Server,
         script: &Script,
     ) -> Result<(), Diagnostic> {
@@ -116,8 +116,8 @@ impl Archive {
     }
 }
 
-async fn download<T: Transport>(
-    transport: &T,
+async fn download(
+    transport: &dyn Transport,
     server: &Server,
     script: &Script,
     recipients: &[Recipient],
@@ -173,8 +173,8 @@ impl<W: io::Write> io::Write for SpaceGuard<'_, W> {
 }
 
 /// Runs a script that sends or receives data, and turns its failure into an error.
-pub(crate) async fn transfer<T: Transport>(
-    transport: &T,
+pub(crate) async fn transfer(
+    transport: &dyn Transport,
     server: &Server,
     script: &Script,
     stream: Stream<'_>,

@@ -21,6 +21,7 @@ mod watch_cache;
 
 use std::{fmt, future::Future};
 
+use async_trait::async_trait;
 use secrecy::SecretString;
 
 use crate::model::{ClusterStatus, Pool, Server};
@@ -41,14 +42,15 @@ impl fmt::Display for WatchError {
 }
 
 /// A source of cluster snapshots: the real API through an SSH tunnel, or the simulator.
+#[async_trait]
 pub trait ClusterApi: Send + Sync + 'static {
     /// Watches `pool` through `control_plane` and passes a full snapshot to `on_update` after each
     /// change, at most once a second. Completes only on failure.
-    fn watch(
+    async fn watch(
         &self,
         pool: &Pool,
         control_plane: &Server,
         kubeconfig: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
-    ) -> impl Future<Output = WatchError> + Send;
+    ) -> WatchError;
 }

@@ -8,6 +8,7 @@ use ::kube::{
     config::{KubeConfigOptions, Kubeconfig, KubeconfigError},
     runtime::{WatchStreamExt, watcher},
 };
+use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -68,6 +69,7 @@ impl KubeApi {
     }
 }
 
+#[async_trait]
 impl ClusterApi for KubeApi {
     async fn watch(
         &self,

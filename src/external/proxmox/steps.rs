@@ -51,7 +51,7 @@ pub async fn free_vmid(api: &dyn ProxmoxApi, recorded: &BTreeSet<u32>) -> Result
 /// Performs the next step of the VM's phase. After an error, the caller should retry.
 pub async fn advance(
     api: &dyn ProxmoxApi,
-    transport: &impl Transport,
+    transport: &dyn Transport,
     settings: &ProxmoxSettings,
     vm: &Vm,
 ) -> Result<Progress, Diagnostic> {
@@ -82,7 +82,7 @@ pub async fn advance(
 /// Reads the address and host key of a ready VM again, and logs in with them.
 pub async fn reconnect(
     api: &dyn ProxmoxApi,
-    transport: &impl Transport,
+    transport: &dyn Transport,
     settings: &ProxmoxSettings,
     vm: &Vm,
 ) -> Result<VmConnection, Diagnostic> {
@@ -185,7 +185,7 @@ async fn start(
 /// the template's host key.
 async fn connect(
     api: &dyn ProxmoxApi,
-    transport: &impl Transport,
+    transport: &dyn Transport,
     settings: &ProxmoxSettings,
     vm: &Vm,
     guest: &Guest,

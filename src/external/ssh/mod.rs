@@ -28,6 +28,7 @@ pub(crate) mod upload;
 
 use std::{fmt, future::Future, io};
 
+use async_trait::async_trait;
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
@@ -93,97 +94,80 @@ pub enum Stream<'a> {
 }
 
 /// Runs scripts on servers. Implemented by [`openssh::OpenSsh`] and the simulator.
+#[async_trait]
 pub trait Transport: Send + Sync + 'static {
     /// Runs a read-only script and waits for it to exit.
-    fn check(
-        &self,
-        server: &Server,
-        script: &Script,
-    ) -> impl Future<Output = Result<ScriptOutput, TransportError>> + Send;
+    async fn check(&self, server: &Server, script: &Script)
+    -> Result<ScriptOutput, TransportError>;
 
     /// Runs a script that prints a secret. A non-zero exit is an `InvalidResponse` error that
     /// quotes only stderr.
-    fn fetch(
-        &self,
-        server: &Server,
-        script: &Script,
-    ) -> impl Future<Output = Result<SecretString, TransportError>> + Send;
+    async fn fetch(&self, server: &Server, script: &Script)
+    -> Result<SecretString, TransportError>;
 
     /// Runs a script that sends or receives secret data of any size, for up to an hour. The
     /// returned output is its stderr.
-    fn transfer(
+    async fn transfer(
         &self,
         server: &Server,
         script: &Script,
         stream: Stream<'_>,
-    ) -> impl Future<Output = Result<ScriptOutput, TransportError>> + Send;
+    ) -> Result<ScriptOutput, TransportError>;
 
     /// Starts a unit that survives the loss of the connection. Does nothing if the unit already
     /// exists.
-    fn start(
+    async fn start(
         &self,
         server: &Server,
         unit: &UnitName,
         script: &Script,
-    ) -> impl Future<Output = Result<(), TransportError>> + Send;
+    ) -> Result<(), TransportError>;
 
     /// Streams a unit's output from line `from` (0-based) until it exits or is found absent.
-    fn follow(
+    async fn follow(
         &self,
         server: &Server,
         unit: &UnitName,
         from: u64,
         on_line: &mut (dyn FnMut(String) + Send),
-    ) -> impl Future<Output = Result<UnitState, TransportError>> + Send;
+    ) -> Result<UnitState, TransportError>;
 
     /// Combines [`Self::start`] and [`Self::follow`], in one round trip if possible.
     ///
     /// The start must already be in the journal. After a crash, use `follow` for a unit that may
     /// have run.
-    fn run(
+    async fn run(
         &self,
         server: &Server,
         unit: &UnitName,
         script: &Script,
         on_line: &mut (dyn FnMut(String) + Send),
-    ) -> impl Future<Output = Result<UnitState, TransportError>> + Send {
-        async move {
-            self.start(server, unit, script).await?;
-            self.follow(server, unit, 0, on_line).await
-        }
+    ) -> Result<UnitState, TransportError> {
+        self.start(server, unit, script).await?;
+        self.follow(server, unit, 0, on_line).await
     }
 
     /// Stops units and deletes their files, ignoring missing ones. Call it once their results are
     /// in the journal or they have timed out.
-    fn remove_units(
-        &self,
-        server: &Server,
-        units: &[UnitName],
-    ) -> impl Future<Output = Result<(), TransportError>> + Send;
+    async fn remove_units(&self, server: &Server, units: &[UnitName])
+    -> Result<(), TransportError>;
 
     /// Measures CPU and memory usage without privileges. Parse the output with
     /// [`probe::parse_sample`].
     ///
     /// The fingerprint in it may be 20 seconds old unless `refresh` is set.
-    fn sample(
-        &self,
-        server: &Server,
-        refresh: bool,
-    ) -> impl Future<Output = Result<String, TransportError>> + Send;
+    async fn sample(&self, server: &Server, refresh: bool) -> Result<String, TransportError>;
 
     /// Runs the probe script. Parse the output with [`probe::parse`].
-    fn probe(
-        &self,
-        server: &Server,
-    ) -> impl Future<Output = Result<ProbeOutput, TransportError>> + Send;
+    async fn probe(&self, server: &Server) -> Result<ProbeOutput, TransportError>;
 
     /// Like [`Self::check`], for the preflight script that accompanies a probe outside a run.
-    fn preflight(
+    async fn preflight(
         &self,
         server: &Server,
         script: &Script,
-    ) -> impl Future<Output = Result<ScriptOutput, TransportError>> + Send {
-        self.check(server, script)
+    ) -> Result<ScriptOutput, TransportError> {
+        self.check(server, script).await
     }
 
     /// Applies new connection settings, including for steps that are retrying with an older copy of

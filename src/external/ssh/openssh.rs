@@ -2,6 +2,7 @@
 
 use std::{env, ffi::OsString, io, path::PathBuf, time::Duration};
 
+use async_trait::async_trait;
 use secrecy::{ExposeSecret, SecretString};
 use tokio::time::{sleep, timeout};
 
@@ -275,6 +276,7 @@ impl OpenSsh {
     }
 }
 
+#[async_trait]
 impl Transport for OpenSsh {
     async fn check(
         &self,

@@ -17,8 +17,8 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_mins(5);
 ///
 /// # Errors
 /// A transport error, or `Unreachable` on timeout.
-pub async fn run_upload<T: Transport>(
-    transport: &T,
+pub async fn run_upload(
+    transport: &dyn Transport,
     server: &Server,
     unit: &UnitName,
     script: &Script,

@@ -41,8 +41,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 ///
 /// # Errors
 /// Fails if no single fleet can be identified.
-pub async fn collect_evidence<T: Transport>(
-    transport: &T,
+pub async fn collect_evidence(
+    transport: &dyn Transport,
     inventory: &BTreeMap<ServerName, Server>,
     fleet_prefix: Option<&str>,
     use_backup: bool,
@@ -86,8 +86,8 @@ pub async fn collect_evidence<T: Transport>(
     Ok(evidence)
 }
 
-async fn query_host<T: Transport>(
-    transport: &T,
+async fn query_host(
+    transport: &dyn Transport,
     server: &Server,
     now: &(impl Fn() -> Timestamp + Sync),
 ) -> Result<(Facts, HostHistory), String> {
@@ -119,7 +119,7 @@ async fn query_host<T: Transport>(
 }
 
 /// Loads each pool's newest usable backup, and records why others were rejected.
-async fn load_backups<T: Transport>(transport: &T, evidence: &mut Evidence) {
+async fn load_backups(transport: &dyn Transport, evidence: &mut Evidence) {
     let mut pools: BTreeMap<PoolName, Vec<ClaimedHost<'_>>> = BTreeMap::new();
     for host in evidence.claimed() {
         pools.entry(host.pool.clone()).or_default().push(host);
@@ -142,8 +142,8 @@ async fn load_backups<T: Transport>(transport: &T, evidence: &mut Evidence) {
 ///
 /// A server of another pool can rewrite its own claim. A holder must therefore be a node of the
 /// pool's cluster or, if that is unreachable, a member according to every backup of the pool.
-async fn load_pool_backup<T: Transport>(
-    transport: &T,
+async fn load_pool_backup(
+    transport: &dyn Transport,
     evidence: &Evidence,
     hosts: &[ClaimedHost<'_>],
 ) -> (Option<FetchedBackup>, Vec<(ServerName, String)>) {
@@ -196,8 +196,8 @@ async fn load_pool_backup<T: Transport>(
 }
 
 /// Downloads a backup in chunks. Each chunk is a `FLEET REVISION SIZE` line followed by base64.
-async fn download_backup<T: Transport>(
-    transport: &T,
+async fn download_backup(
+    transport: &dyn Transport,
     evidence: &Evidence,
     host: &HostEvidence,
 ) -> Result<Vec<u8>, String> {
@@ -252,8 +252,8 @@ fn open_backup(bytes: &[u8], fleet: &FleetId, pool: &PoolName) -> Result<BackupF
 }
 
 /// Queries the API server on each host that is claimed as a control plane.
-async fn describe_pools<T: Transport>(
-    transport: &T,
+async fn describe_pools(
+    transport: &dyn Transport,
     evidence: &Evidence,
 ) -> BTreeMap<ServerName, Result<ClusterDescription, String>> {
     let mut queries = Vec::new();

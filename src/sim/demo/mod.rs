@@ -145,7 +145,7 @@ async fn run_captain(fleet: SimFleet, store: Arc<dyn Store>) -> Result<ExitReaso
             false,
         )
     };
-    captain(store, Arc::clone(&sim), sim, options).await
+    captain(store, sim.clone(), sim, options).await
 }
 
 /// Marks an empty store as a demo store, or returns the options saved in an existing one.

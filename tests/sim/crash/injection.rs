@@ -11,6 +11,7 @@ use std::{
     task::Poll,
 };
 
+use async_trait::async_trait;
 use pooldeck::{
     captain::captain,
     external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
@@ -91,7 +92,7 @@ impl CrashSequence {
                 }
                 let dyn_store: Arc<dyn Store> = store.clone();
                 let api = Arc::new(sim.clone());
-                let controller = captain(dyn_store, Arc::clone(&crashing), api, options.clone());
+                let controller = captain(dyn_store, crashing.clone(), api, options.clone());
                 let exit = Box::pin(crashing.run_until_killed(controller)).await;
                 shared.injected.fetch_add(1, Ordering::SeqCst);
                 let by_store = store.crashed.swap(false, Ordering::SeqCst);
@@ -176,6 +177,7 @@ impl CrashingTransport {
     }
 }
 
+#[async_trait]
 impl Transport for CrashingTransport {
     async fn check(
         &self,

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use pooldeck::{
     captain::{ExitReason, captain},
     external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
@@ -67,6 +68,7 @@ impl SuspendingTransport {
     }
 }
 
+#[async_trait]
 impl Transport for SuspendingTransport {
     async fn check(
         &self,

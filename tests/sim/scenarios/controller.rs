@@ -261,7 +261,7 @@ async fn probes_continue_after_clock_is_set_back() {
     options.clock =
         Arc::new(move || real_clock() + SignedDuration::from_secs(offset.load(Ordering::SeqCst)));
     let sim = Arc::new(site.sim.clone());
-    let controller = tokio::spawn(captain(site.store.clone(), Arc::clone(&sim), sim, options));
+    let controller = tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
     // The release is recorded with a timestamp 50 seconds in the future.
     let run = site.start(remove_worker(&site, "web")).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);

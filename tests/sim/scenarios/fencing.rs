@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use pooldeck::{
     captain::{ExitReason, captain},
     external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
@@ -30,6 +31,7 @@ struct DelayingTransport {
     release: Option<watch::Sender<bool>>,
 }
 
+#[async_trait]
 impl Transport for DelayingTransport {
     async fn check(
         &self,

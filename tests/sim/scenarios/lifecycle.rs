@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use async_trait::async_trait;
 use pooldeck::{
     captain::captain,
     external::k8s::{ClusterApi, WatchError},
@@ -141,6 +142,7 @@ struct CountingApi {
     watches: Mutex<BTreeMap<PoolName, usize>>,
 }
 
+#[async_trait]
 impl ClusterApi for CountingApi {
     async fn watch(
         &self,
@@ -170,7 +172,7 @@ async fn watch_is_not_restarted_by_resizes() {
     });
     let store: Arc<dyn Store> = site.store.clone();
     let sim = Arc::new(site.sim.clone());
-    let captain = tokio::spawn(captain(store, sim, Arc::clone(&counted), site.options()));
+    let captain = tokio::spawn(captain(store, sim, counted.clone(), site.options()));
     for request in [resize("batch", "+4"), remove_worker(&site, "batch")] {
         let run = site.start(request).await;
         let outcome = site.wait_for_outcome(run).await;

@@ -24,7 +24,7 @@ fn spawn_controller(
         forwarded_agent,
         ..site.options()
     };
-    tokio::spawn(captain(store, Arc::clone(&sim), sim, options))
+    tokio::spawn(captain(store, sim.clone(), sim, options))
 }
 
 /// Plans with the controller's published host details, as the CLI and dashboard do.

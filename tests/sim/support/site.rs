@@ -122,9 +122,9 @@ impl TestSite {
         self.captain_with_transport(Arc::new(CheckedTransport::new(&self.sim, &self.store)))
     }
 
-    pub fn captain_with_transport<T: Transport>(
+    pub fn captain_with_transport(
         &self,
-        transport: Arc<T>,
+        transport: Arc<dyn Transport>,
     ) -> JoinHandle<Result<ExitReason, StoreError>> {
         let store: Arc<dyn Store> = self.store.clone();
         tokio::spawn(captain(
@@ -143,13 +143,7 @@ impl TestSite {
         tokio::spawn(async move {
             loop {
                 let shared: Arc<dyn Store> = store.clone();
-                let exit = captain(
-                    shared,
-                    Arc::clone(&transport),
-                    Arc::clone(&sim),
-                    options.clone(),
-                )
-                .await;
+                let exit = captain(shared, transport.clone(), sim.clone(), options.clone()).await;
                 let killed = store.crashed.swap(false, Ordering::SeqCst);
                 store.require(Invariant::NoUnexpectedExit, killed, || {
                     format!("a captain ended by itself: {exit:?}")

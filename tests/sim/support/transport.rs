@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
+use async_trait::async_trait;
 use pooldeck::{
     external::ssh::{ProbeOutput, ScriptOutput, Transport, TransportError, UnitName, UnitState},
     model::{Script, Server},
@@ -46,6 +47,7 @@ impl CheckedTransport {
     }
 }
 
+#[async_trait]
 impl Transport for CheckedTransport {
     async fn check(
         &self,

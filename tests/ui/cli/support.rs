@@ -90,7 +90,7 @@ impl CliFleet {
             ..options
         };
         let world = Arc::new(rack.clone());
-        runtime.spawn(captain(store, Arc::clone(&world), world, options));
+        runtime.spawn(captain(store, world.clone(), world, options));
         Self {
             dir,
             runtime: Some(runtime),
