@@ -1,8 +1,7 @@
 # shellcheck shell=sh disable=SC2154
 # Runs one step of a manual procedure the way the captain does: check, apply or undo, check again.
-# src/run/manual.rs appends manual_libraries, the step_ID, token_ID and source_NAME functions and the call to
-# manual_main.
-# step_ID and token_ID export the script's variables and set step_script, step_hosts, step_machines and step_reversible.
+# src/run/manual.rs appends the step_ID, token_ID and source_NAME functions and the call to manual_main. step_ID and
+# token_ID export the script's variables and set step_sources, step_hosts, step_machines and step_reversible.
 
 manual_exit() {
     printf '%s\n' "$2" >&2
@@ -11,7 +10,7 @@ manual_exit() {
 
 # Never call this in a condition: that would disable `set -e` inside the step.
 manual_run() (
-    eval "$(for name in $manual_libraries "$step_script"; do "source_$name"; done)"
+    eval "$(for name in $step_sources; do "source_$name"; done)"
     main "$1"
 )
 

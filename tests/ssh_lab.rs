@@ -30,7 +30,6 @@ use secrecy::SecretString;
 fn steps(name: &str) -> Option<&'static str> {
     Some(match name {
         "lib" => "main() { \"$1\"; }",
-        library if library.ends_with("-lib") => "",
         "true" => "check() { :; }\napply() { :; }",
         "who" => "check() { id -un; }\napply() { id -un; cat; exit 75; }",
         "slow" => "apply() { echo begun; sleep 3; echo done; }",
@@ -38,7 +37,7 @@ fn steps(name: &str) -> Option<&'static str> {
         "crowd" => {
             "check() { mkdir -p /run/crowd; : >/run/crowd/$$; set -- /run/crowd/*; echo $#; sleep 0.3; rm /run/crowd/$$; }"
         }
-        "probe" => scripts::file("probe")?,
+        "probe" | "probe-smart.awk" => scripts::file(name)?,
         _ => return None,
     })
 }

@@ -3,6 +3,7 @@
 # Neither verb changes Kubernetes, a package or a service.
 # POOLDECK_CA: the fingerprint of the cluster's CA. POOLDECK_API: its endpoint, as HOST:PORT.
 # POOLDECK_EXTERNAL_ETCD: set if etcd is not a static pod of the control planes.
+# include: certificates-lib
 may_run_unclaimed() { true; }
 
 check() {

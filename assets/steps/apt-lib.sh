@@ -3,6 +3,7 @@
 # Facts: apt rejects all sources if one is malformed, or if two name the same repository with different keys. It applies
 # the first pin that names a package (apt_preferences(5)). It exits with 100 for every error, so a failure is classified
 # by the phase that fails.
+# include: packages-lib signing-key-lib
 # include: split-apt-sources.awk
 apt_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/null | sed -n 's/^.i //p'; }
 apt_owns() { dpkg-query -S "$1" >/dev/null 2>&1; }

@@ -3,6 +3,7 @@
 # has lines of `NAMESPACE TYPE/NAME CONDITION` for `kubectl wait`.
 # Each attempt is short, so that the run can be paused or cancelled. The step fails POOLDECK_DEADLINE seconds after the
 # first.
+# include: addon-lib rollout-lib
 # include: addon-rollout.awk
 started=/run/pooldeck/await-addon-$POOLDECK_RUN-$POOLDECK_STEP
 

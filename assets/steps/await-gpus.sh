@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Waits until a node advertises at least POOLDECK_GPUS GPUs. MIG instances and shared GPUs count too. Runs on a control
 # plane.
+# include: startup-lib
 # include: node-allocatable.gotmpl
 check() {
     resources=$(k get node "$POOLDECK_NODE" -o go-template="$NODE_ALLOCATABLE_GOTMPL" 2>&1) || inconclusive "$resources"

@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Waits until a cordoned node runs no pod that matches a label selector in POOLDECK_WAIT_FOR (one per line), or until
 # the step's time is up. Runs on a control plane. POOLDECK_FORCED=1: an operator has ended the wait.
+# include: rollout-lib
 check() {
     [ -z "${POOLDECK_FORCED:-}" ] || { say 'the operator has ended the wait'; return 0; }
     pods=$(running_pods)

@@ -4,6 +4,7 @@
 # With POOLDECK_AWAITS_CNI=1 no node can be Ready yet, so one that lacks only its network is accepted.
 # The annotation `pooldeck/joined` tells recovery that kubeadm has finished.
 # Facts: `kubectl wait --for=create` exists since 1.31.
+# include: labels-lib startup-lib
 # include: node-summary.gotmpl
 check() {
     if [ "${POOLDECK_UNDONE:-0}" = 1 ] && pool_is_destroyed; then

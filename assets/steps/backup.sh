@@ -5,6 +5,7 @@
 # variable, `apply` keeps the archive on this server instead, replacing the previous one.
 # Facts: kubeadm's etcd image has no shell, but its static etcdctl also runs on the host. etcdctl opens FILE.part and
 # renames it, so a symlink to a descriptor works. A snapshot ends with its own SHA-256.
+# include: etcd-lib
 latest=$STATE/backup/latest.tar.gz
 
 check() {

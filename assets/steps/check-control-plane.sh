@@ -7,6 +7,7 @@
 # that a later run finishes a cancelled one.
 # Facts: an API server keeps `apiserver_requested_deprecated_apis` at 1 until it restarts.
 # See https://kubernetes.io/docs/reference/using-api/deprecation-policy/.
+# include: etcd-lib rollout-lib
 # include: removed-apis.awk
 work=/run/pooldeck/check-control-plane
 components='kube-apiserver kube-controller-manager kube-scheduler'

@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Verifies that etcd consists of exactly the healthy members in POOLDECK_ETCD, immediately before another one joins.
 # A new control plane is built from kubeadm-config, so that must have any flag without which it cannot read Secrets.
+# include: etcd-lib
 has_unrecorded_encryption() {
     [ -n "$(encryption_config /etc/kubernetes/manifests/kube-apiserver.yaml)" ] &&
         ! cluster_configuration | grep -q encryption-provider-config

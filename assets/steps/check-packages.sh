@@ -3,6 +3,7 @@
 # private copies of the package lists, so it changes nothing and takes no lock of the package manager.
 # POOLDECK_CHECK lists the parts: `kubernetes` and `containerd` read the pool's repositories, and `updates` the server's
 # own.
+# include: packages-lib sources-lib
 export PACKAGE_DIR="$PACKAGE_CHECK_DIR/packages" PACKAGE_LOG="$PACKAGE_CHECK_DIR/log"
 
 needs_proxy() { true; }

@@ -2,6 +2,7 @@
 # Claims this server for a pool by writing /var/lib/pooldeck/claim. Undo removes the claim.
 # Never claims another fleet's server or moves a server between pools.
 # Facts: before apply, `main` holds the lock and has rejected a foreign or newer claim (exit 78, 79).
+# include: cleanup-lib
 may_run_unclaimed() { true; }
 
 check() {

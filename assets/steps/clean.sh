@@ -2,6 +2,7 @@
 # Removes a pool's files from this server and restores the settings that prepare changed. Packages stay installed.
 # Irreversible, idempotent and safe to rerun after an interruption. The functions are in cleanup-lib.sh.
 # Never flushes a firewall, removes etcd data that pooldeck did not create, or acts on another cluster's node.
+# include: cleanup-lib
 apply() {
     remove_kubernetes
     undo_prepare

@@ -1,9 +1,10 @@
 # shellcheck shell=sh
-# Cleanup functions shared by reset, clean, verify-clean and the undo verbs. Sent after lib.sh with every step.
+# Cleanup functions shared by reset, clean, verify-clean and the undo verbs.
 # They remove only what pooldeck or its cluster created, never flush a firewall, and refuse to touch a node
 # of another cluster.
 # Facts: `kubeadm reset` leaves /etc/cni/net.d, cni0, routes, about 130 iptables rules, /etc/kubernetes/pki,
 # kubelet mounts and CNI state behind.
+# include: containerd-lib firewall-lib packages-lib
 # include: remove-chains.awk
 
 # Runs `kubeadm reset` without its etcd phase, which wipes the data even if removing the member fails. Members
@@ -293,12 +294,6 @@ remove_chains() {
             { rm -f "/run/pooldeck/chains.$tool"; retry_later "$tool: failed to remove chains"; }
         rm -f "/run/pooldeck/chains.$tool"
     done
-}
-
-# Removes the store backup and the manual procedure. Fleet data must not outlive the claim.
-remove_state_copies() {
-    rm -f "$STATE"/copy.json "$STATE"/copy.of "$STATE"/copy.new "$STATE"/manual.sh "$STATE"/manual.sh.new \
-        "$STATE"/cleaned
 }
 
 # Prints one line per remaining pooldeck or Kubernetes artifact. Fails if the list may be incomplete.

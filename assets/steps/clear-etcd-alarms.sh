@@ -3,6 +3,7 @@
 # A CORRUPT alarm is never cleared, because the members' data would still differ.
 # POOLDECK_ETCD: the members whose databases must be below POOLDECK_PERCENT of POOLDECK_QUOTA (bytes).
 # Facts: granting a lease is a write that the quota applies to, and the lease expires by itself.
+# include: etcd-lib
 marker=etcd-writable-$POOLDECK_RUN
 
 # Prints `MEMBER_ID ALARM` for each alarm.

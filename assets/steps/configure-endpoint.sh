@@ -2,6 +2,7 @@
 # Points this node at the API endpoint POOLDECK_API: /etc/hosts, the proxy exemptions and the kubeconfigs. A kubeconfig
 # is changed only after the endpoint has answered. Pods keep running while the kubelet restarts.
 # Facts: on a control plane, every component but the admin kubeconfigs may use the local API server, and keeps doing so.
+# include: sources-lib
 needs_proxy() { true; }
 
 server_of() { sed -n 's/^ *server: *//p' "$1"; }

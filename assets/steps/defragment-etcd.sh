@@ -3,6 +3,7 @@
 # Facts: compaction applies to all members, and fails if the revision is already compacted. Defragmentation blocks the
 # member, and writes a copy of its database. Both work during a NOSPACE alarm. See "Maintenance" in the etcd
 # documentation.
+# include: etcd-lib
 marker=defragmented-$POOLDECK_RUN
 
 check() {

@@ -3,6 +3,7 @@
 # output.
 # Facts: kubeadm annotates the static pods of the API server and etcd with their advertised addresses, and mirror pods
 # have the same annotations.
+# include: certificates-lib
 # include: discover-nodes.gotmpl
 may_run_unclaimed() { true; }
 

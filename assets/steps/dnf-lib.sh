@@ -2,6 +2,7 @@
 # The package interface (packages-lib.sh) for the RHEL family, with dnf 4. Nothing in /etc/yum.repos.d is changed.
 # Facts: rpm depends on curl. dnf accepts a package signed by any key in the rpm database.
 # The versionlock plugin is not installed by default, so holds use `excludepkgs` (dnf.conf(5)).
+# include: packages-lib signing-key-lib
 dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
 dnf_owns() { rpm -qf "$1" >/dev/null 2>&1; }
 dnf_lock_files() { rpm --eval '%{_dbpath}/.rpm.lock'; }

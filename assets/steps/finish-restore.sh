@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Removes the loaded backup. With POOLDECK_RESTORED, which is set only after the restored pool was verified, also
 # removes the data that stop-control-plane.sh kept.
+# include: cleanup-lib etcd-lib
 old_data() {
     [ -n "${POOLDECK_RESTORED:-}" ] || return 0
     for copy in "$(etcd_data_dir)"/before-restore-*; do [ ! -e "$copy" ] || say "$copy"; done

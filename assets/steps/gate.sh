@@ -10,6 +10,7 @@
 #
 # The result is stored in a ConfigMap, because the next gate may run on another control plane. It counts for a minute,
 # so that a run that is resumed later checks again.
+# include: rollout-lib
 # include: gate-degraded-workloads.awk
 work=/run/pooldeck/gate-$POOLDECK_RUN
 stored() { k -n kube-system get configmap pooldeck-gate --ignore-not-found -o "jsonpath={.data.$1}"; }

@@ -3,6 +3,7 @@
 # Never reinitializes a finished control plane: if it does not respond, the check result is unknown.
 # Facts: POOLDECK_KUBEADM holds JSON documents that refer to /etc/kubernetes/patches; kubeadm starts kubelet itself,
 # so it is only enabled here; `kubeadm init` creates a default bootstrap token, which is deleted unused.
+# include: cleanup-lib rollout-lib
 work=/run/pooldeck/init
 manifests='etcd kube-apiserver kube-controller-manager kube-scheduler'
 

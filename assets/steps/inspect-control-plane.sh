@@ -4,6 +4,7 @@
 # src/model/control_plane.rs parses the output.
 # Facts: a member list that is not linearizable needs no quorum. Concurrent writes of up to 4096 bytes to a pipe do not
 # mix.
+# include: certificates-lib
 
 # record SUBJECT COMMAND...: prints `SUBJECT ok|failed OUTPUT` as one line. Of an error, it keeps the innermost cause.
 record() {

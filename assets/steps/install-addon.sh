@@ -4,6 +4,7 @@
 # POOLDECK_TEMPLATE: further objects. POOLDECK_PATCHES: kustomize patches, as JSON.
 # POOLDECK_CONFIGURE: objects that await-addon.sh applies. They are recorded here, so that one list has everything.
 # Objects are recorded before they are applied, so an interrupted installation can be removed completely.
+# include: addon-lib
 # include: addon-without.awk addon-foreign-objects.awk
 
 fetch() { receive_addon_file; }

@@ -1,5 +1,6 @@
 # shellcheck shell=sh
 # Installs the packages of a node. The repositories are contacted only if a package is missing.
+# include: cleanup-lib containerd-lib packages-lib sources-lib
 node_version=${POOLDECK_VERSION:-v0}
 node_version=${node_version#v}
 

@@ -7,6 +7,7 @@
 # the TLS bootstrap; kubelet.conf exists before a join succeeds, so the check requires kubelet's client certificate.
 # POOLDECK_ETCD lists the etcd members after a control-plane join, with this server last.
 # POOLDECK_REJOIN=1: the server is a member that was reset, so its Node may still exist.
+# include: cleanup-lib
 work=/run/pooldeck/join
 
 check() {

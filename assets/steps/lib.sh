@@ -2,10 +2,11 @@
 # Shared by all step scripts: the entry point `main`, result records, claim and epoch checks, the host lock, atomic
 # file updates and polling. Secrets never go to output, argv or disk. See docs/protocol.md.
 #
-# Facts: a host receives the environment, this file, every *-lib.sh, the step's script and `main VERB`, and runs them as
-# root. flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
+# A host receives the environment, this file, the step's includes (src/steps/include.rs), its script and `main VERB`,
+# and runs them as root.
+#
+# Facts: flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
 # Without a flag, the Rust coreutils' sync ignores its operands and flushes every file system, so always pass -d or -f.
-# To lint a step: cat lib.sh *-lib.sh STEP.sh | shellcheck -s sh -
 # include: host-paths.awk hosts-without-block.awk
 set -u
 umask 022
@@ -70,6 +71,11 @@ $1}"
     rm -f "$STATE/cleaned"
     sync -d "$STATE/claim" "$STATE/epoch"
     update_motd
+}
+# Removes the store backup and the manual procedure. Fleet data must not outlive the claim.
+remove_state_copies() {
+    rm -f "$STATE"/copy.json "$STATE"/copy.of "$STATE"/copy.new "$STATE"/manual.sh "$STATE"/manual.sh.new \
+        "$STATE"/cleaned
 }
 # Overridden by steps that can run without a claim.
 may_run_unclaimed() { false; }

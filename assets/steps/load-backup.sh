@@ -6,6 +6,7 @@
 # restore-control-plane.sh.
 # Facts: the tools come from the etcd image that kubeadm would run, never from the archive. `ctr run` gives a container
 # its own network namespace. See "Disaster recovery" in the etcd documentation.
+# include: cleanup-lib
 archive=$STATE/restore.tar.gz
 container=pooldeck-restore
 

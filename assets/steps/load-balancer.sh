@@ -7,6 +7,7 @@
 # forwards to all healthy API servers, so the address need not follow them. Under the RHEL family's SELinux policy,
 # keepalived may run systemctl only from a script in /usr/libexec/keepalived, and HAProxy needs a boolean to connect to
 # port 6443.
+# include: cleanup-lib firewall-lib packages-lib sources-lib
 needs_proxy() { true; }
 
 interface=$(ip -o addr show to "$POOLDECK_NODE_IP" | awk '{ print $2; exit }')

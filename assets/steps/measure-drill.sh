@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Summarizes the load generator's log after the reboot, and reports the summary from its check. Runs on a control plane.
 # The summary is saved on the namespace, so that a repeated check reports the same figures.
+# include: drill-lib
 # include: drill-report.awk
 check() {
     summary=$(k get namespace "$(drill_namespace)" --ignore-not-found \

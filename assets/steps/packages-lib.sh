@@ -17,6 +17,7 @@
 #   upgrade_named NAME...         upgrades from the added repositories and the host's sources
 #
 # Repositories exist only in PACKAGE_DIR while a step runs, so they cannot conflict with the host's own.
+# include: apt-lib containerd-lib dnf-lib signing-key-lib
 PACKAGE_DIR=/var/cache/pooldeck
 export PACKAGE_CHECK_DIR=/var/cache/pooldeck-check
 PACKAGE_LOG=/run/pooldeck/packages.log

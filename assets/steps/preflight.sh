@@ -3,6 +3,7 @@
 # The captain also runs `check` outside a run, without a claim, pool or role. Requirements that follow from the probe
 # (root, OS, clock, disk and listeners) are checked in src/model/preflight.rs.
 # Facts: every supported system has bash and util-linux, but may lack curl. tests/lab/hosts.py cites bug reports.
+# include: cleanup-lib containerd-lib firewall-lib install-lib packages-lib signing-key-lib sources-lib
 needs_proxy() { true; }
 
 # blocker|warning ID MESSAGE REMEDY. The IDs are stable and listed in docs/guides/servers.md.

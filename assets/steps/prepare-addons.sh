@@ -5,6 +5,7 @@
 # approves it.
 # POOLDECK_NFS_EXPORTS: `SERVER:/PATH` words that this node must be able to write to.
 # POOLDECK_REMOVE_POLICY_RULES=1: removes the rules that kube-router leaves behind, which would keep blocking traffic.
+# include: cleanup-lib firewall-lib install-lib packages-lib rollout-lib sources-lib
 needs_proxy() { true; }
 done_marker="addons-$POOLDECK_RUN"
 

@@ -3,6 +3,7 @@
 # The images are those of the cluster's own ClusterConfiguration, which may differ from the pool's sources if it was
 # adopted. POOLDECK_KEEPS_KUBERNETES=1 skips that.
 # With POOLDECK_CONTAINERD, it checks that the repository has that version. It also pulls POOLDECK_FLANNEL_IMAGES.
+# include: containerd-lib packages-lib rollout-lib sources-lib upgrade-lib
 needs_proxy() { true; }
 work=/run/pooldeck/prepare-upgrade
 

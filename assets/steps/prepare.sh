@@ -4,6 +4,7 @@
 # only if it or its configuration changed.
 # Facts: a kubelet enabled before its configuration exists waits out RestartSec=10, so it is kept disabled.
 # `ctr` ships with containerd, but `crictl` may be missing.
+# include: cleanup-lib containerd-lib firewall-lib install-lib packages-lib sources-lib
 needs_proxy() { true; }
 
 work=/run/pooldeck/prepare

@@ -3,6 +3,7 @@
 # If it does not start, the drop-in is restored.
 # A node that pooldeck joined gets POOLDECK_KUBELET_PATCH, which includes its reservations. An adopted node gets only
 # POOLDECK_KUBELET_OVERRIDES, which is empty if there are none.
+# include: rollout-lib
 previous=$STATE/kept/kubelet-drop-in
 
 # Sets drop_in and wanted.

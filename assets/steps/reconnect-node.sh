@@ -2,6 +2,7 @@
 # Restarts a worker's kubelet after a restore, and waits until it reports to the restored cluster. Pods keep running.
 # Facts: a restored Node still has the status of the backup, so only a renewed Lease proves that its kubelet is
 # connected. The kubelet sets the Lease's time from its own clock.
+# include: cleanup-lib
 own() { kubectl --kubeconfig /etc/kubernetes/kubelet.conf --request-timeout=5s "$@"; }
 
 check() {

@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC2154 # addon-lib.sh sets addon_dir and addon_record
 # Deletes what an add-on's record lists, except namespaces, CRDs, bound claims and volumes. Helm deletes a chart's
 # claims too, so their volumes are first set to Retain. The record goes last.
+# include: addon-lib rollout-lib
 
 fetch() { receive_addon_file; }
 

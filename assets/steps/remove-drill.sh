@@ -1,5 +1,6 @@
 # shellcheck shell=sh
 # Deletes a drill's namespace and waits until it is gone. Runs on a control plane.
+# include: drill-lib
 check() {
     found=$(find_drill_namespace 2>&1) || inconclusive "$found"
     [ -z "$found" ] || unsatisfied "namespace $(drill_namespace) exists"

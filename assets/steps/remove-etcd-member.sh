@@ -3,6 +3,7 @@
 # Runs on another control plane.
 # POOLDECK_LOST=1: the member was down at the preview and its node is not drained, so it is kept if it has recovered.
 # Facts: a removed member stops, and its peers reject it from then on, so it cannot cause split brain.
+# include: etcd-lib
 member_id() { say "$members" | awk -v address="$1" '$1 == address { print $3 }'; }
 
 check() {

@@ -5,6 +5,7 @@
 # POOLDECK_KUBEADM: the ClusterConfiguration to use if the cluster's own cannot be read.
 # Facts: `kubeadm certs renew` copies the subject and SANs from the old certificate, exits 0 if it lacks the CA's key,
 # and leaves the kubelet's certificate alone. The kubelet ignores manifests whose name starts with a dot.
+# include: certificates-lib
 work=/run/pooldeck/renew-certs
 
 check() { renewed_pods_exist; }

@@ -3,6 +3,7 @@
 # The bootstrap token arrives on stdin as for join.sh, and exists only in a 0600 file on tmpfs.
 # Facts: the kubelet rotates its certificate only while that is valid. If it has expired at startup, the kubelet uses
 # bootstrap-kubelet.conf, and replaces kubelet.conf with one for the same server. Containers outlive the kubelet.
+# include: certificates-lib
 work=/run/pooldeck/renew-kubelet-cert
 bootstrap=/etc/kubernetes/bootstrap-kubelet.conf
 

@@ -2,6 +2,7 @@
 # Runs `kubeadm reset`: stops pods and kubelet and empties /etc/kubernetes. Irreversible.
 # Never runs on another cluster's node. The clean step removes etcd data.
 # Facts: `kubeadm reset` exits 0 even if it could not remove everything.
+# include: cleanup-lib
 check() {
     ! is_running kubelet || { unsatisfied 'kubelet is running'; return; }
     for file in /etc/kubernetes/manifests/* /etc/kubernetes/*.conf; do

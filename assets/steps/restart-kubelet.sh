@@ -5,6 +5,7 @@
 # POOLDECK_AWAITS_NETWORK=1: a later step restores the pod network, so the Node only has to exist.
 # POOLDECK_ALWAYS=1: also restarts them on a healthy node, once per run.
 # Facts: containers outlive both services. A kubelet registers its Node only at startup, and forgets restart backoffs.
+# include: rollout-lib
 failed=/run/pooldeck/restart-failed
 role=node-role.kubernetes.io/control-plane
 

@@ -5,6 +5,7 @@
 # Facts: a kubelet's credentials can list and delete the pods of its node. When a pod's sandbox exits, the kubelet stops
 # its containers gracefully and starts them in a new one.
 # host-local stores each address in a file that names the sandbox.
+# include: cleanup-lib rollout-lib
 marker=network-restarted-$POOLDECK_RUN
 
 # Prints `NAMESPACE NAME READY COMPONENT` for each CNI and kube-proxy pod of this node that is not terminating.

@@ -3,6 +3,7 @@
 # quorum, so all control planes run this at the same time. Never replaces etcd data that it did not put there.
 # Only the CAs and the service account key are reused. kubeadm issues all other certificates, because those in the
 # backup name another server and may have expired.
+# include: etcd-lib
 work=/run/pooldeck/init
 
 check() {

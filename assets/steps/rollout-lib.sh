@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Shared by the steps of `pool upgrade` and `pool reconfigure`. They also run on adopted nodes, so they assume only
 # kubeadm's own files. POOLDECK_ETCD lists the addresses of all control planes, and is unset on workers.
+# include: etcd-lib
 MANIFESTS=/etc/kubernetes/manifests
 PATCHES=/etc/kubernetes/patches
 
@@ -67,44 +68,6 @@ kubeadm_upgrade() {
         find /etc/kubernetes/tmp -maxdepth 1 -name 'kubeadm-backup-etcd-*' -newer "$upgrade_dir/started" \
             -exec rm -rf {} +
     return "$upgrade_status"
-}
-
-# outdated_packages NAME...: prints those that are not at POOLDECK_VERSION.
-outdated_packages() {
-    for name; do
-        case $(packages_version "$name") in "${POOLDECK_VERSION#v}-"*) ;; *) say "$name" ;; esac
-    done
-}
-open_kubernetes_repository() {
-    mkdir -p "$STATE/kept"
-    packages_begin
-    packages_add_repository packages
-}
-# upgrade_packages NAME...: installs POOLDECK_VERSION from the open repository.
-upgrade_packages() {
-    specs=
-    for package in $(outdated_packages "$@"); do
-        packages_select "$package" "${POOLDECK_VERSION#v}-"
-        specs="$specs ${selected_spec:?}"
-    done
-    # shellcheck disable=SC2086 # one word per package
-    [ -z "$specs" ] || packages install $specs
-    packages hold
-    packages_end
-}
-
-# Sets selected_spec to the containerd.io package of an upgrade. POOLDECK_CONTAINERD is `default`, or a version with an
-# optional package revision. The Kubernetes repository must be open.
-select_containerd_upgrade() {
-    packages owns "$(command -v containerd)" ||
-        fail 'containerd was not installed by a package' 'upgrade it the way that it was installed'
-    case $POOLDECK_CONTAINERD in
-        default) select_containerd_package ;;
-        *-*) select_containerd_package "$POOLDECK_CONTAINERD" ;;
-        *) select_containerd_package "$POOLDECK_CONTAINERD-" ;;
-    esac
-    printf '%s\n' "$(containerd_version)" "${selected_version:?}" | sort -CV ||
-        fail "containerd $(containerd_version) is newer than ${selected_version:?}" 'create a new plan'
 }
 
 kubelet_pid() { systemctl show -p MainPID --value kubelet; }

@@ -3,6 +3,7 @@
 # Facts: extending a key adds a newer self-signature and keeps the fingerprint. pkgs.k8s.io has one copy of its key for
 # each minor version, which changes only when that version gets a release. gpgv rejects an expired key, but sqv accepts
 # the signatures that predate the expiry, so only the package manager can tell whether a repository is still usable.
+# include: packages-lib
 # include: pgp-keys.awk
 KEY_NOTICE_DAYS=30
 

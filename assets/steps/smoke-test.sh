@@ -3,6 +3,7 @@
 # The pod on another node is a CoreDNS replica, so the test starts nothing on existing nodes.
 # The result is an annotation on the Node. It is written last, so an interrupted test is repeated and its pod removed.
 # Failed traffic is a permanent failure. A pod that does not start is a timeout, because waiting may still help.
+# include: startup-lib
 # include: smoke-test-traffic.sh
 pod=pooldeck-smoke-$POOLDECK_NODE
 test_pod=--field-selector=metadata.namespace=kube-system,metadata.name=$pod

@@ -1,5 +1,6 @@
 # shellcheck shell=sh disable=SC2154 # the step sets `work`
 # Gives a server access to the pool's sources: repository URLs, proxy, CA certificates and image pulls.
+# include: containerd-lib packages-lib signing-key-lib
 
 # Resolves the pool's sources for this server. See src/plan/repos.rs and src/external/ssh/secrets.rs.
 load_sources() {

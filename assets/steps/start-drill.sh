@@ -10,6 +10,7 @@
 # Facts: the official httpd image has `httpd` and `ab` in PATH and its files in /usr/local/apache2.
 # With `nodeTaintsPolicy: Honor`, a cordoned node does not count as a topology domain.
 # `matchFields` accepts one value per term.
+# include: drill-lib startup-lib
 # include: drill-load.sh
 check() {
     if [ "${POOLDECK_UNDONE:-0}" = 1 ]; then

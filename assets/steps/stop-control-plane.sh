@@ -3,6 +3,7 @@
 # etcd's data and a copy of /etc/kubernetes are kept in etcd's directory, under before-restore-RUN. With
 # POOLDECK_LEAVING, the server also gives up the virtual IP.
 # Facts: etcd and the API server survive SIGKILL. The kubelet would take minutes to stop an API server without etcd.
+# include: cleanup-lib etcd-lib
 components='etcd kube-apiserver kube-controller-manager kube-scheduler'
 kept_copy() { say "$(etcd_data_dir)/before-restore-$POOLDECK_RUN"; }
 

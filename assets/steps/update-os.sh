@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Upgrades a drained node's OS packages, except Kubernetes and containerd. Keeps modified configuration files. A
 # rollback leaves the upgrades installed.
+# include: packages-lib sources-lib
 refreshed=/run/pooldeck/update-os/refreshed
 
 needs_proxy() { true; }

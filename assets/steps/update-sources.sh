@@ -3,6 +3,7 @@
 # missing images.
 # Facts: containers survive a restart of containerd. A check receives no registry passwords, so it relies on a record of
 # the run that wrote them.
+# include: containerd-lib firewall-lib sources-lib
 needs_proxy() { true; }
 work=/run/pooldeck/prepare
 

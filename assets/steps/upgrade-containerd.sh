@@ -2,6 +2,7 @@
 # Upgrades containerd on a drained node to the containerd.io package that select_containerd_package chooses, which
 # includes runc. Keeps the configuration. Irreversible.
 # Facts: containers outlive the service, so static pods and DaemonSet pods keep running.
+# include: containerd-lib packages-lib rollout-lib sources-lib upgrade-lib
 needs_proxy() { true; }
 work=/run/pooldeck/upgrade-containerd
 saved=$STATE/kept/containerd-before-upgrade.toml

@@ -3,6 +3,7 @@
 # Facts: the first control plane runs `kubeadm upgrade apply`, which ends by updating kubeadm-config, and the others run
 # `upgrade node`. Both can be repeated, renew the certificates, and restore the old manifests if a pod does not restart.
 # The last one also upgrades CoreDNS and kube-proxy.
+# include: rollout-lib
 work=/run/pooldeck/upgrade
 
 is_upgraded() {

@@ -3,6 +3,7 @@
 # network.sh has updated the DaemonSet with the OnDelete strategy.
 # Facts: flanneld leaves its VXLAN device and routes in place when it stops, so pod traffic continues. It has no
 # readiness probe, so a pod counts only after it has run for ten seconds.
+# include: rollout-lib
 on_node=--field-selector=spec.nodeName=$POOLDECK_NODE
 # Prints `IMAGES|READY|STARTED|DELETED`.
 pod_state() {

@@ -2,6 +2,7 @@
 # Upgrades the kubelet and kubectl of a drained node to POOLDECK_VERSION. Irreversible.
 # Facts: `kubeadm upgrade node` rewrites /var/lib/kubelet/config.yaml from the kubelet-config ConfigMap, but keeps the
 # kubelet's flags and drop-ins. It is skipped on adopted nodes, whose file may have been edited.
+# include: rollout-lib sources-lib upgrade-lib
 needs_proxy() { true; }
 work=/run/pooldeck/upgrade
 

@@ -3,6 +3,7 @@
 # services to their new programs. Irreversible.
 # Facts: on SIGUSR2, HAProxy's master executes the new program and lets open connections finish. keepalived hands the
 # address to another server when it stops. The link /proc/PID/exe of a replaced program ends in ` (deleted)`.
+# include: packages-lib rollout-lib sources-lib
 needs_proxy() { true; }
 marker=packages-upgraded-$POOLDECK_RUN-$POOLDECK_STEP
 

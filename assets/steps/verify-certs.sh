@@ -2,6 +2,7 @@
 # Waits until a control plane serves its renewed certificates and is healthy. Changes nothing.
 # Facts: Go accepts a leaf certificate as a trust root, so passing the file on disk as the only CA proves that the
 # server presents exactly that certificate.
+# include: certificates-lib
 pki=/etc/kubernetes/pki
 
 check() {

@@ -2,6 +2,7 @@
 # Verifies that the cluster has exactly the nodes in POOLDECK_NODES, that those in POOLDECK_ADDED are Ready at the
 # pool's version, and that CoreDNS is available. With POOLDECK_AWAITS_CNI=1, nothing has to be Ready. Apply only waits.
 # Nodes in POOLDECK_NODES_LOST are ignored: a force-removed server may register again before it is cleaned.
+# include: rollout-lib startup-lib
 # include: verify-pool-summary.gotmpl verify-pool-problems.awk
 check() { verify 1; }
 # verify MIN_DNS_REPLICAS

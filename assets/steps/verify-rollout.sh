@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
 # Verifies that every API server and the nodes in POOLDECK_NODES are healthy at POOLDECK_VERSION, and that kube-proxy
 # and CoreDNS have rolled out, if the cluster has them. Runs on a control plane. Apply only waits.
+# include: rollout-lib
 add_ons='k8s-app in (kube-proxy, kube-dns)'
 
 check() { nodes_are_healthy && add_ons_are_rolled_out; }

@@ -293,9 +293,7 @@ impl<'a> ManualProcedure<'a> {
         let (plan, env) = (self.source.plan(), self.source.env(&self.fleet.id));
         let selected = self.steps().filter(|step| step.is_selected(only));
         let selected: BTreeMap<_, _> = selected.map(|step| (&step.id, &step.step)).collect();
-        let mut sources = BTreeSet::from(steps::LIBRARIES);
-        let libraries = steps::LIBRARIES.map(identifier).join(" ");
-        parts.push(format!("manual_libraries='{libraries}'"));
+        let mut sources = BTreeMap::new();
         for (id, step) in selected {
             let call =
                 script::script(step, ScriptVerb::Apply, &env, plan).with("POOLDECK_STEP", id);
@@ -307,7 +305,7 @@ impl<'a> ManualProcedure<'a> {
                 step.action.spec().description
             ));
             parts.push(self.define(&format!("step_{id}"), &call, self.hosts(step), reversible));
-            sources.insert(call.name);
+            sources.extend(script_parts(&call));
             if let Some(token) = script::secret(step, &env) {
                 parts.push(self.define(
                     &format!("token_{id}"),
@@ -315,14 +313,11 @@ impl<'a> ManualProcedure<'a> {
                     &plan.control_planes,
                     false,
                 ));
-                sources.insert(token.name);
+                sources.extend(script_parts(&token));
             }
         }
-        parts.extend(sources.into_iter().filter_map(|name| {
-            let (source, name) = (steps::source(name)?, identifier(name));
-            Some(format!(
-                "source_{name}() {{\n    cat <<'POOLDECK_EOF'\n{source}POOLDECK_EOF\n}}\n"
-            ))
+        parts.extend(sources.into_iter().map(|(name, code)| {
+            format!("source_{name}() {{\n    cat <<'POOLDECK_EOF'\n{code}POOLDECK_EOF\n}}\n")
         }));
         parts.push("manual_main \"$@\"\n".to_owned());
         parts.join("\n")
@@ -342,8 +337,8 @@ impl<'a> ManualProcedure<'a> {
             planned.or_else(|| self.fleet.machines.get(host))
         });
         let mut lines = vec![format!(
-            "step_script={} step_reversible={reversible} step_hosts={} step_machines={}",
-            identifier(call.name),
+            "step_sources={} step_reversible={reversible} step_hosts={} step_machines={}",
+            quoted(&join(script_parts(call).map(|(name, _)| name), " ")),
             quoted(&join(hosts, " or ")),
             quoted(&join(machines, " ")),
         )];
@@ -413,9 +408,10 @@ fn cancelled(run: &Run) -> Option<Run> {
     Some(cancelled)
 }
 
-/// POSIX function names cannot contain hyphens.
-fn identifier(script: &str) -> String {
-    script.replace('-', "_")
+/// Returns the code of a script and its includes, each with a name that is valid in a POSIX function name.
+fn script_parts(call: &Script) -> impl Iterator<Item = (String, String)> {
+    let parts = steps::parts(steps::source, call.name).into_iter().flatten();
+    parts.map(|part| (part.name.replace(['-', '.'], "_"), part.code))
 }
 
 fn join(items: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {

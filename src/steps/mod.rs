@@ -18,7 +18,9 @@ mod backup;
 mod certificates;
 mod control_plane;
 mod drill;
+mod files;
 mod host;
+mod include;
 mod node;
 mod provision;
 mod repair;
@@ -30,6 +32,8 @@ mod teardown;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    files::source,
+    include::{PROBE, Part, Sources, includes, parts},
     node::DRAIN_SECONDS,
     spec::{AppliesTo, NodeEffect, Outage, Phase, RunsOn, ScriptFile, StepSpec, Undo},
 };
@@ -133,64 +137,6 @@ registry! {
     RemoveAddon => addon::REMOVE_ADDON,
 }
 
-/// Names of the shell libraries that precede every script except the probe, in order.
-pub const LIBRARIES: [&str; 17] = [
-    "lib",
-    "etcd-lib",
-    "packages-lib",
-    "signing-key-lib",
-    "apt-lib",
-    "dnf-lib",
-    "firewall-lib",
-    "containerd-lib",
-    "sources-lib",
-    "install-lib",
-    "certificates-lib",
-    "rollout-lib",
-    "addon-lib",
-    "startup-lib",
-    "labels-lib",
-    "drill-lib",
-    "cleanup-lib",
-];
-
-/// Libraries, and scripts that run outside plans.
-const SUPPORT_SCRIPTS: &[ScriptFile] = &[
-    script!("addon-lib"),
-    script!("approve-certificates"),
-    script!("fetch-backup"),
-    script!("check-packages"),
-    script!("collect-logs"),
-    script!("describe-pool"),
-    script!("discover-cluster"),
-    script!("fence"),
-    script!("fetch-state"),
-    script!("upload-manual"),
-    script!("upload-state"),
-    script!("inspect-control-plane"),
-    script!("kubeconfig"),
-    script!("access"),
-    script!("cleanup-lib"),
-    script!("lib"),
-    script!("etcd-lib"),
-    script!("packages-lib"),
-    script!("signing-key-lib"),
-    script!("apt-lib"),
-    script!("dnf-lib"),
-    script!("firewall-lib"),
-    script!("containerd-lib"),
-    script!("sources-lib"),
-    script!("install-lib"),
-    script!("certificates-lib"),
-    script!("rollout-lib"),
-    script!("startup-lib"),
-    script!("labels-lib"),
-    script!("drill-lib"),
-    script!("probe"),
-    script!("token"),
-    script!("host-history"),
-];
-
 impl Action {
     /// Returns the name used in messages and JSON, such as `stop-kubelet`.
     pub fn name(self) -> &'static str {
@@ -218,13 +164,6 @@ impl Action {
     pub const fn phase(self) -> Phase {
         self.spec().phase
     }
-}
-
-/// Returns the text of `assets/steps/NAME.sh`.
-pub fn source(name: &str) -> Option<&'static str> {
-    let steps = Action::ALL.iter().map(|action| &action.spec().script);
-    let mut scripts = steps.chain(SUPPORT_SCRIPTS);
-    Some(scripts.find(|script| script.name == name)?.source)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ contains() { "${@:2}" >actual 2>&1 && grep -qE -- "$1" actual || { tail -n 30 ac
 # expect CODE STEP VERB [PATTERN]
 expect() {
     local code=0 started=$SECONDS
-    cat steps/lib.sh steps/*-lib.sh "steps/$2.sh" - <<<'main "$1"' >script
+    { ./render steps "$2" && echo 'main "$1"'; } >script
     sh script "$3" <<<"${credentials:-}" >output 2>&1 || code=$?
     cat output >>all-output
     echo "$2 $3: exit $code after $((SECONDS - started))s"

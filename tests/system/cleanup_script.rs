@@ -26,17 +26,17 @@ const RESET: &str = "
 /// Returns the exit code, and whether the mounted file and the kubelet's file remain.
 fn clean_up(layout: &str, target: &str, commands: &str) -> (Option<i32>, [bool; 2]) {
     let root = tempfile::tempdir().unwrap();
-    let libraries = ["lib", "cleanup-lib"].map(|name| pooldeck::steps::source(name).unwrap());
+    let parts = pooldeck::steps::parts(pooldeck::steps::source, "cleanup-lib").unwrap();
+    let libraries: String = parts.into_iter().map(|part| part.code).collect();
     let script = format!(
-        "{}
+        "{libraries}
         set -e
         {layout}
         mkdir -p /data/pv /var/lib/kubelet/ {target}
         touch /data/pv/db /var/lib/kubelet/config.yaml
         mount --bind /data/pv {target}
         trap '[ ! -e /var/lib/kubelet/config.yaml ] || touch /kubelet-file-remains' EXIT
-        {commands}",
-        libraries.join("\n")
+        {commands}"
     );
     fs::write(root.path().join("test.sh"), script).unwrap();
     let mut unshare = Command::new("unshare");

@@ -55,7 +55,6 @@ const IS_MEASURED: &str = "POOLDECK_TEST_MEASURED";
 fn scripts(name: &str) -> Option<&'static str> {
     Some(match name {
         "lib" => "main() { \"$1\"; }",
-        library if library.ends_with("-lib") => "",
         // The pause keeps the unit's output file from filling the disk.
         "flood" => {
             r#"apply() { while [ -d "$HOME" ]; do printf '::error:: %016000d\n' 0 0 0; sleep 0.02; done; }"#

@@ -274,7 +274,7 @@ pub(super) fn workload_name(kind: &str, name: &str, hash: Option<&String>) -> St
     }
 }
 
-/// Escapes like Go's `urlquery`, which `drain.sh` uses. Kubernetes does not validate an owner's
+/// Escapes like Go's `urlquery`, which `drain-pods.gotmpl` uses. Kubernetes does not validate an owner's
 /// kind or name, and both are passed to scripts.
 fn url_escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());

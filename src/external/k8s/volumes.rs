@@ -146,7 +146,7 @@ pub(super) fn unused<'a>(
     unused.flat_map(on_nodes).collect()
 }
 
-/// Host paths that exist on every node and hold no pod data. Keep in sync with `drain.sh`.
+/// Host paths that exist on every node and hold no pod data. Keep in sync with `drain-pods.gotmpl`.
 const SYSTEM_HOST_PATHS: [&str; 7] = [
     "/dev",
     "/etc/localtime",

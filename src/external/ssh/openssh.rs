@@ -17,6 +17,7 @@ use super::{
 use crate::model::{
     BootId, ConnectErrorKind, Script, ScriptVerb, Server, ServerName, script::exit, script_output,
 };
+use crate::steps::Sources;
 
 /// Server-side timeout for a check, fetch or probe.
 const SCRIPT_TIMEOUT_SECS: u64 = 30;
@@ -36,7 +37,7 @@ pub struct OpenSsh {
     config: Option<PathBuf>,
     untrusted_keys: UntrustedHostKeys,
     unit_dir: String,
-    scripts: fn(&str) -> Option<&'static str>,
+    scripts: Sources,
 }
 
 impl OpenSsh {
@@ -449,7 +450,7 @@ pub struct SshOptions {
     /// Directory for unit files on the server. Should be a tmpfs.
     pub unit_dir: String,
     /// Looks up a script's source by name.
-    pub scripts: fn(&str) -> Option<&'static str>,
+    pub scripts: Sources,
 }
 
 impl SshOptions {

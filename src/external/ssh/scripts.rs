@@ -1,23 +1,22 @@
-//! Assembles a script from `assets/steps/` with its variables and shared libraries.
+//! Assembles a script from `assets/steps/` with its variables and includes.
 
 use super::shell;
 pub use crate::steps::source as file;
 use crate::{
     model::{Script, SshAccess},
-    steps::LIBRARIES,
+    steps::{self, Sources},
 };
 
-/// Returns the complete script text, or `None` for an unknown script. The probe omits the libraries
-/// because it also runs on unclaimed servers.
-pub fn render(file: fn(&str) -> Option<&'static str>, script: &Script) -> Option<String> {
-    let step = file(script.name)?;
-    let exports = shell::exports(&script.env);
-    if script.name == "probe" {
-        return Some(format!("{exports}{step}"));
+/// Returns the complete script text, or `None` if the script or one of its includes is unknown.
+pub fn render(sources: Sources, script: &Script) -> Option<String> {
+    let mut text = shell::exports(&script.env);
+    for part in steps::parts(sources, script.name)? {
+        text.push_str(&part.code);
     }
-    let libraries: Option<Vec<_>> = LIBRARIES.into_iter().map(file).collect();
-    let libraries = libraries?.join("\n");
-    Some(format!("{exports}{libraries}\n{step}\nmain \"$1\"\n"))
+    if script.name != steps::PROBE {
+        text.push_str("main \"$1\"\n");
+    }
+    Some(text)
 }
 
 /// Returns the remote command line and stdin for running the shell code `text` as root with a plain
@@ -46,17 +45,6 @@ mod tests {
     }
 
     #[test]
-    fn every_script_file_is_embedded() {
-        for entry in std::fs::read_dir("assets/steps").unwrap() {
-            let path = entry.unwrap().path();
-            let name = path.file_stem().unwrap().to_str().unwrap();
-            if path.extension().is_some_and(|end| end == "sh") {
-                assert!(file(name).is_some(), "{name}");
-            }
-        }
-    }
-
-    #[test]
     fn script_starts_with_exports_and_ends_with_main() {
         let script = Script::new("release", ScriptVerb::Apply).with("POOLDECK_RUN", &"it's 7");
         let text = render(file, &script).unwrap();
@@ -67,6 +55,7 @@ mod tests {
     #[test]
     fn probe_omits_libraries() {
         let text = render(file, &Script::new("probe", ScriptVerb::Check)).unwrap();
-        assert_eq!(Some(text.as_str()), file("probe"));
+        assert!(text.ends_with(file("probe").unwrap()));
+        assert!(!text.contains("require_claim"));
     }
 }

@@ -65,10 +65,9 @@ fn expand(script: &Script, os_release: &str, text: &str) -> String {
     let secret = script.secret.as_ref().map_or("", |it| it.expose_secret());
     fs::write(dir.path().join("stdin"), secret).unwrap();
     fs::write(dir.path().join("os-release"), os_release).unwrap();
-    let library = ["lib", "sources-lib"]
-        .map(|name| steps::source(name).unwrap())
-        .concat()
-        .replace("/etc/os-release", "./os-release");
+    let parts = steps::parts(steps::source, "sources-lib").unwrap();
+    let library: String = parts.into_iter().map(|part| part.code).collect();
+    let library = library.replace("/etc/os-release", "./os-release");
     let output = Command::new("/bin/sh")
         .arg("-c")
         .arg(format!(

@@ -243,8 +243,10 @@ fn every_step_gets_its_real_script_and_variables() {
         let env = advance(plan.clone(), 0).run.env(&web().fleet.id);
         let (mut commands, mut expected) = (Vec::new(), String::new());
         for step in &plan.steps {
-            commands.push(format!("step_{}; source_$step_script", step.id.0));
-            expected.push_str(step.action.spec().script.source);
+            let print = "for name in $step_sources; do source_$name; done";
+            commands.push(format!("step_{}; {print}", step.id.0));
+            let parts = pooldeck::steps::parts(pooldeck::steps::source, step.action.script());
+            expected.extend(parts.unwrap().into_iter().map(|part| part.code));
             for (name, value) in script::script(step, ScriptVerb::Apply, &env, &plan).env {
                 commands.push(format!("printf %s \"${name}\""));
                 expected.push_str(&value);

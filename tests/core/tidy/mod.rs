@@ -1,6 +1,7 @@
 //! Structural checks on the source tree. Each rule is also run on a sample that violates it.
 
 mod rules;
+mod shell;
 
 use pooldeck::{external::ssh::scripts, plan::Action};
 
@@ -109,7 +110,7 @@ fn every_script_is_embedded_and_every_action_has_one() {
     assert_eq!(stale, ["assets/steps/join.sh: is not embedded"]);
 
     assert_none(&embedded(
-        &read("assets/steps", &["sh"]),
+        &read("assets/steps", &shell::EXTENSIONS),
         scripts::file,
         &Action::ALL,
     ));

@@ -189,12 +189,14 @@ pub fn embedded(
     actions: &[Action],
 ) -> Vec<String> {
     let name = |path: &str| {
-        Path::new(path)
-            .file_stem()
-            .unwrap()
-            .to_str()
-            .unwrap()
-            .to_owned()
+        let file = path.rsplit('/').next().unwrap();
+        let is_program = path.contains("/programs/");
+        (if is_program {
+            file
+        } else {
+            file.trim_end_matches(".sh")
+        })
+        .to_owned()
     };
     let missing = files
         .iter()

@@ -20,7 +20,6 @@ use self::sshd::{TestSshd, wait_until};
 fn scripts(name: &str) -> Option<&'static str> {
     Some(match name {
         "lib" => "main() { \"$1\"; }",
-        library if library.ends_with("-lib") => "",
         "code" => {
             "check() { echo \"to $POOLDECK_WHO\"; echo to stderr >&2; exit \"$POOLDECK_CODE\"; }"
         }
