@@ -1,0 +1,130 @@
+//! `apt-get`, `apt-cache`, `dpkg` and `dpkg-query`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::System;
+use crate::harness::{Call, Reply, Root};
+
+const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
+/// The configuration in Docker's `containerd.io` package.
+const PACKAGED_CONTAINERD_CONFIG: &str = "disabled_plugins = [\"cri\"]\n";
+const PACKAGED_CONTAINERD_CONFIG_MD5: &str = "40a16883b1e6ffff0af15b8d1a0b429a";
+
+/// The package database and the repositories. Versions include the revision, as in `1.37.3-1.1`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Packages {
+    pub installed: BTreeMap<String, String>,
+    pub held: BTreeSet<String>,
+    /// The name and version of each package in the repositories.
+    pub available: Vec<(String, String)>,
+}
+
+impl Packages {
+    /// Returns Kubernetes 1.36.8 and containerd 2.2.1, with 1.37.3 and 2.3.7 available.
+    pub(super) fn of_node() -> Self {
+        let packages = |kubernetes: &str, containerd: &str| {
+            let tools = ["kubeadm", "kubectl", "kubelet"].map(|name| (name, kubernetes));
+            let all = tools.into_iter().chain([("containerd.io", containerd)]);
+            all.map(|(name, version)| (name.to_owned(), version.to_owned()))
+                .collect::<Vec<_>>()
+        };
+        let installed = packages("1.36.8-1.1", "2.2.1-1");
+        Self {
+            held: installed.iter().map(|(name, _)| name.clone()).collect(),
+            available: [installed.clone(), packages("1.37.3-1.1", "2.3.7-1")].concat(),
+            installed: installed.into_iter().collect(),
+        }
+    }
+
+    /// Returns the version of the package that provides a program, without its revision.
+    pub fn upstream_version(&self, program: &str) -> Option<&str> {
+        let version = self.installed.get(self.owner(program)?)?;
+        version.split('-').next()
+    }
+
+    fn owner(&self, program: &str) -> Option<&String> {
+        let mut names = self.installed.keys();
+        names.find(|name| name.trim_end_matches(".io") == program)
+    }
+}
+
+pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
+    let packages = &mut system.packages;
+    let operands = call.operands(&["-o", "-c", "-f"]);
+    Some(match (call.program.as_str(), &operands[..]) {
+        ("dpkg-query", [file]) if call.has("-S") => {
+            Reply::status(packages.owner(file.rsplit('/').next()?).is_some())
+        }
+        ("dpkg-query", []) if call.matches("${Conffiles}") => Reply::lines([format!(
+            " {CONTAINERD_CONFIG} {PACKAGED_CONTAINERD_CONFIG_MD5}"
+        )]),
+        ("dpkg-query", names) => query(call.option("-f")?, names, packages),
+        ("dpkg", []) if call.has("--set-selections") => {
+            for (name, wanted) in call.stdin.lines().filter_map(|line| line.split_once(' ')) {
+                packages.held.remove(name);
+                packages
+                    .held
+                    .extend((wanted == "hold").then(|| name.to_owned()));
+            }
+            Reply::ok()
+        }
+        ("apt-cache", ["madison", wanted]) => {
+            let offered = packages.available.iter().filter(|(name, _)| name == wanted);
+            Reply::lines(offered.map(|(name, version)| format!("{name} | {version} | Packages")))
+        }
+        ("apt-get", ["update" | "indextargets"]) => Reply::ok(),
+        ("apt-get", ["install", specs @ ..]) => {
+            if !call.has("--simulate") && !call.has("--download-only") {
+                for spec in specs {
+                    install(spec, packages, root)?;
+                }
+            }
+            Reply::ok()
+        }
+        _ => return None,
+    })
+}
+
+/// Installs `NAME=VERSION`, or removes `NAME-`. Like apt, this drops the package's hold.
+fn install(spec: &str, packages: &mut Packages, root: &Root) -> Option<()> {
+    if let Some(name) = spec.strip_suffix('-') {
+        packages.installed.remove(name);
+        packages.held.remove(name);
+        return Some(());
+    }
+    let (name, version) = spec.split_once('=')?;
+    let previous = (packages.installed).insert(name.to_owned(), version.to_owned());
+    packages.held.remove(name);
+    // dpkg replaces a configuration file that the operator has not changed. This assumes the worst.
+    if name == "containerd.io" && previous.as_deref() != Some(version) {
+        root.write(CONTAINERD_CONFIG, PACKAGED_CONTAINERD_CONFIG);
+    }
+    Some(())
+}
+
+/// Implements `dpkg-query -W -f FORMAT NAME...`, which fails if a name is unknown.
+fn query(format: &str, names: &[&str], packages: &Packages) -> Reply {
+    let installed = packages.installed.iter();
+    let found = installed.filter(|(name, _)| names.is_empty() || names.contains(&name.as_str()));
+    let lines = found.map(|(name, version)| {
+        let is_held = packages.held.contains(name);
+        [
+            ("${Package}", name.as_str()),
+            ("${binary:Package}", name),
+            ("${Version}", version),
+            ("${db:Status-Abbrev}", if is_held { "hi " } else { "ii " }),
+            (
+                "${db:Status-Want}",
+                if is_held { "hold" } else { "install" },
+            ),
+            ("${db:Status-Status}", "installed"),
+            ("\\n", "\n"),
+        ]
+        .into_iter()
+        .fold(format.to_owned(), |line, (field, value)| {
+            line.replace(field, value)
+        })
+    });
+    let lines: Vec<_> = lines.collect();
+    Reply::exit(u8::from(lines.len() < names.len()), lines.concat())
+}

@@ -1,0 +1,19 @@
+//! `containerd`, `ctr` and `runc`.
+
+use super::System;
+use crate::harness::{Call, Reply};
+
+pub(super) fn reply(call: &Call, system: &mut System) -> Option<Reply> {
+    let version = system.packages.upstream_version("containerd")?;
+    Some(match call.program.as_str() {
+        "runc" => Reply::lines(["runc version 1.3.0"]),
+        "containerd" if call.has("--version") => {
+            Reply::lines([format!("containerd containerd.io v{version} 0000000")])
+        }
+        "ctr" if !system.systemd.is_active("containerd") => {
+            Reply::error("ctr: cannot access socket /run/containerd/containerd.sock")
+        }
+        "ctr" if call.matches("plugins ls") => Reply::lines(["io.containerd.grpc.v1 cri - ok"]),
+        _ => return None,
+    })
+}

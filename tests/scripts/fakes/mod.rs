@@ -1,0 +1,103 @@
+//! The commands that scripts call, and the state behind them.
+//!
+//! Each fake implements only what the scripts use. It returns `None` for anything else, which fails
+//! the test.
+
+mod apt;
+mod clock;
+mod containerd;
+mod jsonpath;
+mod kubectl;
+mod systemd;
+
+use serde_json::json;
+
+pub use self::{apt::Packages, clock::Clock, kubectl::Cluster, systemd::Systemd};
+use crate::harness::{Call, Reply, Root};
+
+pub const FLEET: &str = "91c2aabbccddeeff";
+/// The host's server and node name.
+pub const NODE: &str = "s01";
+pub const ADDRESS: &str = "192.0.2.11";
+pub const MACHINE_ID: &str = "0123456789abcdef0123456789abcdef";
+const BOOT_ID: &str = "b007";
+
+/// The commands in `/usr/bin` of a new host.
+const COMMANDS: &str = "apt-cache apt-get containerd cp ctr date dpkg dpkg-query install journalctl kubectl mv \
+    runc sleep sync systemctl tar uname";
+
+/// Everything about a host and its cluster that is not in a file.
+#[derive(Debug, Clone, PartialEq)]
+pub struct System {
+    pub clock: Clock,
+    pub cluster: Cluster,
+    pub systemd: Systemd,
+    pub packages: Packages,
+}
+
+impl System {
+    /// Sets up a Debian 12 server that is claimed for the pool `web`, and runs a Ready node.
+    pub fn install(root: &Root) -> Self {
+        for command in COMMANDS.split_whitespace() {
+            root.install_command(&format!("/usr/bin/{command}"));
+        }
+        for directory in [
+            "/tmp",
+            "/run",
+            "/var/lib/pooldeck/kept",
+            "/var/lib/dpkg/updates",
+        ] {
+            root.create_dir(directory);
+        }
+        let claim = format!("fleet={FLEET}\nepoch=3\npool=web\nrun=1\nserver={NODE}\n");
+        root.write("/var/lib/pooldeck/claim", &claim);
+        root.write("/etc/machine-id", &format!("{MACHINE_ID}\n"));
+        root.write("/proc/sys/kernel/random/boot_id", &format!("{BOOT_ID}\n"));
+        let os_release = "ID=debian\nVERSION_ID=12\nVERSION_CODENAME=bookworm\n";
+        root.write("/etc/os-release", os_release);
+        let kubeconfig = "    server: https://web.pooldeck.internal:6443\n";
+        root.write("/etc/kubernetes/kubelet.conf", kubeconfig);
+
+        let mut system = Self {
+            clock: Clock::start(root),
+            cluster: Cluster::default(),
+            systemd: Systemd::default(),
+            packages: Packages::of_node(),
+        };
+        system.cluster.add(json!({
+            "kind": "Node",
+            "metadata": {"name": NODE},
+            "status": {
+                "conditions": [{"type": "Ready", "status": "True"}],
+                "nodeInfo": {"machineID": MACHINE_ID, "bootID": BOOT_ID},
+            },
+        }));
+        for unit in ["containerd", "kubelet"] {
+            system.systemd.enabled.insert(unit.to_owned());
+            systemd::start(unit, &mut system);
+        }
+        system
+    }
+}
+
+/// Returns the reply of the standard fakes, or `None` if they do not implement the call.
+pub fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
+    match call.program.as_str() {
+        "apt-cache" | "apt-get" | "dpkg" | "dpkg-query" => apt::reply(call, system, root),
+        "containerd" | "ctr" | "runc" => containerd::reply(call, system),
+        "date" | "sleep" => system.clock.reply(call, root),
+        "journalctl" | "systemctl" => systemd::reply(call, system),
+        "kubectl" => kubectl::reply(call, system, root),
+        // These are fakes only so that they can fail, as on a full disk.
+        "cp" | "install" | "mv" | "tar" => Some(Reply::RunReal),
+        "sync" => Some(Reply::ok()),
+        "uname" if call.has("-m") => Some(Reply::lines(["x86_64"])),
+        "uname" if call.has("-r") => Some(Reply::lines(["6.1.0-40-amd64"])),
+        _ => None,
+    }
+}
+
+/// Whether a fault search fails this call.
+pub fn can_fail(call: &Call) -> bool {
+    !["date", "sleep", "uname"].contains(&call.program.as_str())
+}

@@ -1,0 +1,199 @@
+//! A fake server that executes steps as the captain does.
+
+use std::rc::Rc;
+
+use pooldeck::model::{ScriptVerb, script::exit};
+
+use super::{
+    Call, Reply, Root, Step,
+    root::Files,
+    shell::{Output, Sandbox},
+    step::{Outcome, Status},
+};
+use crate::fakes::{self, System};
+
+/// How often [`Host::execute`] tries a step that asks to be retried.
+const MAX_ATTEMPTS: usize = 4;
+
+/// Ends a script that polls without a time limit.
+const MAX_CALLS: usize = 2000;
+
+/// The loops that `lib.sh` runs beside a slow program. With virtual time, they would spin.
+const BACKGROUND_LOOPS: [&str; 2] = ["while sleep 20 ", "while sleep 1;"];
+
+type Fake = dyn Fn(&Call, &mut System, &Root) -> Option<Reply>;
+
+/// Sees each call before the fakes do, and may reply instead of them.
+pub(super) type Interceptor<'a> = dyn FnMut(&Call, &System, &Root) -> Option<Reply> + 'a;
+
+/// A claimed Debian server in a Kubernetes cluster; see [`System::install`].
+pub struct Host {
+    sandbox: Sandbox,
+    /// The state behind the fake commands.
+    pub system: System,
+    /// The calls of the latest `execute`, `attempt`, `run` or `shell`.
+    pub calls: Vec<Call>,
+    /// Whether to keep the [`BACKGROUND_LOOPS`]. Use it with [`Reply::Hang`].
+    pub runs_background_loops: bool,
+    fakes: Vec<Rc<Fake>>,
+}
+
+/// A copy of a host's files and system.
+#[derive(Clone)]
+pub(super) struct Snapshot {
+    pub files: Files,
+    pub system: System,
+}
+
+impl Host {
+    pub fn new() -> Self {
+        let sandbox = Sandbox::new();
+        Self {
+            system: System::install(&sandbox.root),
+            sandbox,
+            calls: Vec::new(),
+            runs_background_loops: false,
+            fakes: Vec::new(),
+        }
+    }
+
+    pub fn root(&self) -> &Root {
+        &self.sandbox.root
+    }
+
+    /// Adds a handler that sees every call before older handlers and [`crate::fakes`] do. It passes a
+    /// call on by returning `None`, and must keep its state in the system or in files.
+    pub fn fake(&mut self, fake: impl Fn(&Call, &mut System, &Root) -> Option<Reply> + 'static) {
+        self.fakes.push(Rc::new(fake));
+    }
+
+    /// Gives a fixed reply to the calls that [match](Call::matches) `words`.
+    pub fn reply(&mut self, words: &'static str, reply: Reply) {
+        self.fake(move |call, _, _| call.matches(words).then(|| reply.clone()));
+    }
+
+    /// Whether one of the latest [`Self::calls`] [matches](Call::matches) `words`.
+    pub fn called(&self, words: &str) -> bool {
+        self.calls.iter().any(|call| call.matches(words))
+    }
+
+    /// Attempts a step until it is done or has failed, at most [`MAX_ATTEMPTS`] times.
+    pub fn execute(&mut self, step: &Step) -> Outcome {
+        self.calls.clear();
+        self.execute_with(step, &mut |_, _, _| None, || false)
+    }
+
+    /// Runs `check` and, if the step is not done, `apply` and `check` again.
+    pub fn attempt(&mut self, step: &Step) -> Outcome {
+        self.calls.clear();
+        self.attempt_with(step, &mut |_, _, _| None)
+    }
+
+    /// Runs one verb of a step.
+    pub fn run(&mut self, step: &Step, verb: ScriptVerb) -> Output {
+        self.calls.clear();
+        self.run_with(
+            &step.render(),
+            verb.as_str(),
+            &step.stdin,
+            &mut |_, _, _| None,
+        )
+    }
+
+    /// Runs `commands` instead of `main`, to test a single function of a step or its libraries.
+    pub fn shell(&mut self, step: &Step, commands: &str) -> Output {
+        self.calls.clear();
+        let script = step.render();
+        let functions = script.strip_suffix("main \"$1\"\n").unwrap();
+        let code = format!("{functions}{commands}\n");
+        self.run_with(&code, "", &step.stdin, &mut |_, _, _| None)
+    }
+
+    /// Like [`Self::execute`], but also ends after an attempt if `stop` returns true.
+    pub(super) fn execute_with(
+        &mut self,
+        step: &Step,
+        interceptor: &mut Interceptor,
+        stop: impl Fn() -> bool,
+    ) -> Outcome {
+        let mut outcome = self.attempt_with(step, interceptor);
+        for _ in 1..MAX_ATTEMPTS {
+            if outcome.status != Status::Retry || stop() {
+                break;
+            }
+            let next = self.attempt_with(step, interceptor);
+            outcome.status = next.status;
+            outcome.output += &next.output;
+        }
+        outcome
+    }
+
+    fn attempt_with(&mut self, step: &Step, interceptor: &mut Interceptor) -> Outcome {
+        let code = step.render();
+        let mut output = String::new();
+        let mut run = |verb: ScriptVerb| {
+            let result = self.run_with(&code, verb.as_str(), &step.stdin, interceptor);
+            let (name, verb) = (step.name(), verb.as_str());
+            output += &format!("{}[{name} {verb} exited {}]\n", result.text, result.code);
+            result.code
+        };
+        let status = match run(ScriptVerb::Check) {
+            exit::OK => Status::Done,
+            exit::UNSATISFIED => match (run(ScriptVerb::Apply), run(ScriptVerb::Check)) {
+                (_, exit::OK) => Status::Done,
+                (applied, exit::UNSATISFIED) if applied != exit::RETRY => Status::Failed,
+                _ => Status::Retry,
+            },
+            _ => Status::Retry,
+        };
+        Outcome { status, output }
+    }
+
+    fn run_with(
+        &mut self,
+        code: &str,
+        argument: &str,
+        stdin: &[u8],
+        interceptor: &mut Interceptor,
+    ) -> Output {
+        let mut code = code.to_owned();
+        if !self.runs_background_loops {
+            for header in BACKGROUND_LOOPS {
+                code = code.replace(header, &header.replace("sleep", "false"));
+            }
+        }
+        self.system.clock.start_script();
+        let Self {
+            sandbox,
+            system,
+            calls,
+            fakes,
+            ..
+        } = self;
+        let root = &sandbox.root;
+        sandbox.run(&code, argument, stdin, |call| {
+            assert!(calls.len() < MAX_CALLS, "the script keeps calling `{call}`");
+            let reply = interceptor(&call, system, root)
+                .or_else(|| (fakes.iter().rev()).find_map(|fake| fake(&call, system, root)))
+                .or_else(|| fakes::reply(&call, system, root))
+                .unwrap_or_else(|| panic!("no fake implements `{call}`"));
+            calls.push(call);
+            reply
+        })
+    }
+
+    pub(super) fn restore(&mut self, snapshot: &Snapshot) {
+        self.root().restore(&snapshot.files);
+        self.system = snapshot.system.clone();
+        self.calls.clear();
+    }
+}
+
+impl Snapshot {
+    pub fn take(system: &System, root: &Root) -> Self {
+        Self {
+            files: root.save(),
+            system: system.clone(),
+        }
+    }
+}

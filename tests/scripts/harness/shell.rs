@@ -1,0 +1,214 @@
+//! Runs shell code, and serves its calls of fake commands.
+//!
+//! Each fake command is a link to `shim.sh`, which saves its arguments, writes its process ID to a FIFO
+//! and waits for a reply. Besides them, `PATH` has only [`TOOLS`], so a script cannot reach this
+//! machine's `systemctl`, `ip` or `umount`.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{BufRead, BufReader, Write},
+    os::unix::{fs::symlink, process::CommandExt},
+    path::{Path, PathBuf},
+    process::Command,
+    thread,
+};
+
+use rustix::{
+    fs::{CWD, FileType, Mode, mknodat},
+    process::{Pid, Signal, kill_process_group},
+};
+use tempfile::TempDir;
+
+use super::{
+    Call, Reply, Root,
+    root::{give_to_script, unprivileged_id},
+};
+
+/// The real programs that scripts can use. They only compute, or act on the paths that they are given.
+const TOOLS: &str = "awk base64 basename cat chmod cksum cmp comm cp cut date diff dirname du echo env find \
+    flock grep gzip head install ln ls md5sum mkdir mkfifo mktemp mv od paste printenv readlink realpath rm rmdir sed seq \
+    sh sha256sum sort stat tail tar tee touch tr uniq wc xargs";
+
+/// Precedes every script. A real timeout could expire on a busy machine.
+const PRELUDE: &str = r#"id() { echo 0; }
+timeout() {
+    [ "$1" != -k ] || shift 2
+    shift
+    command "$@"
+}
+"#;
+
+/// The exit code of a script, and its standard output and error as one text.
+#[derive(Debug, Clone)]
+pub struct Output {
+    pub code: i32,
+    pub text: String,
+}
+
+/// A temporary directory with a [`Root`], the shim and the real tools.
+pub(super) struct Sandbox {
+    directory: TempDir,
+    pub root: Root,
+}
+
+impl Sandbox {
+    pub fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        give_to_script(directory.path());
+        let tools = directory.path().join("tools");
+        fs::create_dir(&tools).unwrap();
+        for name in TOOLS.split_whitespace() {
+            if let Some(program) = find_program(name) {
+                symlink(program, tools.join(name)).unwrap();
+            }
+        }
+        // If this process wrote the file, a child of another test could inherit the descriptor, and
+        // executing the file would fail with ETXTBSY.
+        let shim = directory.path().join("shim");
+        let source = shim.with_extension("sh");
+        fs::write(&source, include_str!("shim.sh")).unwrap();
+        let mut install = Command::new("install");
+        assert!(install.arg(source).arg(shim).status().unwrap().success());
+
+        let root = Root::create(&directory.path().join("root"));
+        root.link("/bin", tools);
+        Self { directory, root }
+    }
+
+    /// Runs `code` with `sh` until it exits, and then kills its background jobs.
+    ///
+    /// # Panics
+    ///
+    /// If `code` runs a command that does not exist, which a script could otherwise hide.
+    pub fn run(
+        &self,
+        code: &str,
+        argument: &str,
+        stdin: &[u8],
+        mut serve: impl FnMut(Call) -> Reply,
+    ) -> Output {
+        let calls = tempfile::tempdir_in(self.directory.path()).unwrap();
+        give_to_script(calls.path());
+        let file = |name: &str| calls.path().join(name);
+        let script = format!("{PRELUDE}{}", self.root.add_prefix(code));
+        fs::write(file("script"), script).unwrap();
+        fs::write(file("stdin"), stdin).unwrap();
+        mknodat(CWD, file("requests"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+        let requests = open_fifo(&file("requests"));
+        let mut output = OpenOptions::new();
+        let output = output.append(true).create(true).open(file("output"));
+        let output = output.unwrap();
+        for name in ["script", "stdin", "requests", "output"] {
+            give_to_script(&file(name));
+        }
+
+        let mut shell = Command::new("/bin/sh");
+        shell
+            .arg(file("script"))
+            .arg(argument)
+            .current_dir(self.root.real_path(""))
+            .env_clear()
+            .env("PATH", self.root.add_prefix("/usr/bin:/bin"))
+            .env("TMPDIR", self.root.real_path("/tmp"))
+            .env("HARNESS_CALLS", calls.path())
+            .env("HARNESS_TOOLS", self.directory.path().join("tools"))
+            .stdin(File::open(file("stdin")).unwrap())
+            .stdout(output.try_clone().unwrap())
+            .stderr(output)
+            .process_group(0);
+        if let Some(id) = unprivileged_id() {
+            shell.uid(id).gid(id);
+        }
+        let mut shell = shell.spawn().unwrap();
+        let group = ProcessGroup(Pid::from_child(&shell));
+        let status = thread::scope(|scope| {
+            let waiter = scope.spawn(|| {
+                let status = shell.wait().unwrap();
+                (&requests).write_all(b"exited\n").unwrap();
+                status
+            });
+            // Dropped here, so that a panic in a fake also ends the waiter.
+            let _group = group;
+            let lines = BufReader::new(&requests).lines().map(Result::unwrap);
+            for shim in lines.take_while(|line| line != "exited") {
+                self.answer(&file(&shim), &mut serve);
+            }
+            waiter.join().unwrap()
+        });
+
+        let text = fs::read(file("output")).unwrap();
+        let text = self.root.strip_prefix(&String::from_utf8_lossy(&text));
+        assert!(
+            !text.lines().any(is_missing_command),
+            "the script needs another tool or fake:\n{text}"
+        );
+        let code = status.code().unwrap_or(-1);
+        Output { code, text }
+    }
+
+    /// Serves the shim whose files are named `call` with an extension.
+    fn answer(&self, call: &Path, serve: impl FnOnce(Call) -> Reply) {
+        let read = |extension| {
+            let content = fs::read(call.with_extension(extension)).unwrap_or_default();
+            self.root.strip_prefix(&String::from_utf8_lossy(&content))
+        };
+        let args = read("args");
+        let mut args = args.split_terminator('\0').map(str::to_owned);
+        let reply = serve(Call {
+            program: args.next().unwrap(),
+            args: args.collect(),
+            stdin: read("stdin"),
+        });
+        let quote = |text: &str| self.root.add_prefix(text).replace('\'', r"'\''");
+        let code = match reply {
+            Reply::Exit {
+                code,
+                stdout,
+                stderr,
+            } => format!(
+                "printf %s '{}'; printf %s '{}' >&2; exit {code}",
+                quote(&stdout),
+                quote(&stderr)
+            ),
+            Reply::RunReal => r#"exec "$HARNESS_TOOLS/${0##*/}" "$@""#.to_owned(),
+            Reply::Hang => return,
+        };
+        fs::write(call.with_extension("reply"), code).unwrap();
+        give_to_script(&call.with_extension("reply"));
+        let mut ready = open_fifo(&call.with_extension("ready"));
+        // The kernel can give the process ID to another shim.
+        fs::remove_file(call.with_extension("ready")).unwrap();
+        fs::write(call.with_extension("stdin"), "").unwrap();
+        give_to_script(&call.with_extension("stdin"));
+        ready.write_all(b"\n").unwrap();
+    }
+}
+
+/// Kills a process group when dropped.
+struct ProcessGroup(Pid);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        // This fails if the script left no process behind.
+        kill_process_group(self.0, Signal::KILL).ok();
+    }
+}
+
+/// Opens both ends of a FIFO, which does not block on Linux (fifo(7)).
+fn open_fifo(path: &Path) -> File {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).open(path).unwrap()
+}
+
+fn find_program(name: &str) -> Option<PathBuf> {
+    let system = ["/usr/bin", "/bin"].map(PathBuf::from);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = system.into_iter().chain(std::env::split_paths(&path));
+    let mut programs = directories.map(|directory| directory.join(name));
+    programs.find(|program| program.exists())
+}
+
+/// Whether `line` is the error of dash or Bash for an unknown command.
+fn is_missing_command(line: &str) -> bool {
+    line.contains("/script: ") && line.ends_with(" not found")
+}
