@@ -77,26 +77,29 @@ each_gate() {
         [ "$kind" != "$1" ] || "$2" </dev/null
     done
 }
-# Prints the objects that do not have the gate's value. A missing field never passes, because it may be a misspelt path.
+# Prints the objects that do not pass the gate. A mistake in the gate must not open it, so it passes only if it selects
+# an object, and its path leads to a single plain value in each.
 object_state() {
     if [ "$namespace" = - ]; then set -- -A; else set -- -n "$namespace"; fi
     [ "$name" = - ] || set -- "$@" "--field-selector=metadata.name=$name"
     [ "$selector" = - ] || set -- "$@" "--selector=$selector"
-    k get "$type" "$@" -o "jsonpath={range .items[*]}{.metadata.name} $path{\"\\n\"}{end}" \
-        >"$work/objects" 2>"$work/error" || {
+    # kubectl joins values with spaces, which a single value can also contain, so this prints a dot for each.
+    fields="{.metadata.name} ={range ${path#?}.{end} $path"
+    k get "$type" "$@" -o "jsonpath={range .items[*]}$fields{\"\\n\"}{end}" >"$work/objects" 2>"$work/error" || {
         say "$type ($(tail -n 1 "$work/error"))"
         return 0
     }
-    if [ ! -s "$work/objects" ]; then
-        [ "$kind $name" = 'not -' ] || say "$type/${name#-} (not found)" | sed 's|/ | |'
-        return 0
-    fi
-    while read -r object actual; do
-        case $kind:$actual in
-            *:) say "$type/$object ($path is not set)" ;;
-            "is:$value") ;;
-            is:*) say "$type/$object ($actual, not $value)" ;;
-            "not:$value") say "$type/$object ($actual)" ;;
+    [ -s "$work/objects" ] || say "$type/${name#-} (not found)" | sed 's|/ | |'
+    while read -r object dots actual; do
+        case $dots:$kind:$actual in
+            "=:$kind:" | "=.:$kind:") say "$type/$object ($path is not set)" ;;
+            =..*) say "$type/$object ($path has $((${#dots} - 1)) values, not one)" ;;
+            "=.:$kind:["* | "=.:$kind:{"*) say "$type/$object ($path is a list or an object)" ;;
+            "=.:is:$value") ;;
+            =.:is:*) say "$type/$object ($actual, not $value)" ;;
+            "=.:not:$value") say "$type/$object ($actual)" ;;
+            =.:not:*) ;;
+            *) say "$type ($path has several lines)" ;;
         esac
     done <"$work/objects"
 }

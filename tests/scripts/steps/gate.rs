@@ -1,0 +1,178 @@
+//! `gate.sh`: the conditions that hold back the next batch of a run.
+
+use pooldeck::model::gate::Gate;
+use serde_json::{Value, json};
+
+use crate::{
+    fakes::System,
+    harness::{FaultSearch, Host, Reply, Step},
+};
+
+const LONGHORN: &str =
+    "volumes.longhorn.io -n longhorn-system --for jsonpath={.status.robustness}!=degraded";
+
+fn gate(gates: &[&str]) -> Step {
+    let records = gates.iter().map(|text| {
+        let gate: Gate = text.parse().unwrap();
+        gate.record().to_owned()
+    });
+    Step::new("gate")
+        .with("GATES", &records.collect::<Vec<_>>().join("\n"))
+        .with("WORKLOAD_GATE", "1")
+        .with("BATCH", "s02")
+        .with("LIMIT", "60")
+}
+
+fn volume(name: &str, status: &Value) -> Value {
+    let metadata = json!({"namespace": "longhorn-system", "name": name, "labels": {"tier": "db"}});
+    json!({"kind": "Volume", "metadata": metadata, "status": status})
+}
+
+fn pod(name: &str, ready: &[bool]) -> Value {
+    let containers: Vec<_> = ready.iter().map(|ready| json!({"ready": ready})).collect();
+    let metadata = json!({"namespace": "shop", "name": name});
+    json!({"kind": "Pod", "metadata": metadata, "status": {"containerStatuses": containers}})
+}
+
+fn set_available(system: &mut System, available: u32) {
+    system.cluster.add(json!({
+        "kind": "Deployment",
+        "metadata": {"namespace": "shop", "name": "page"},
+        "spec": {"replicas": 3},
+        "status": {"availableReplicas": available},
+    }));
+}
+
+fn host_with(objects: impl IntoIterator<Item = Value>) -> Host {
+    let mut host = Host::new();
+    host.system.cluster.objects.extend(objects);
+    host
+}
+
+#[test]
+fn opens_when_every_object_passes() {
+    let healthy = volume(
+        "data",
+        &json!({"robustness": "healthy", "reason": "in sync"}),
+    );
+    let mut host = host_with([healthy, pod("page", &[true])]);
+    let step = gate(&[
+        LONGHORN,
+        "volume/data -n longhorn-system --for jsonpath={.status.robustness}=healthy",
+        "volume -l tier=db --for jsonpath={.status.reason}!=rebuilding",
+        "pod --for jsonpath={.status.containerStatuses[*].ready}!=false",
+        "node --for condition=Ready",
+    ]);
+    host.execute(&step).assert_done();
+}
+
+#[test]
+fn stays_closed_while_one_object_fails() {
+    let healthy = volume("a", &json!({"robustness": "healthy"}));
+    for (status, reason) in [
+        (json!({"robustness": "degraded"}), "/b (degraded)"),
+        (json!({}), "/b ({.status.robustness} is not set)"),
+    ] {
+        let mut host = host_with([healthy.clone(), volume("b", &status)]);
+        host.execute(&gate(&[LONGHORN])).assert_stopped(reason);
+    }
+}
+
+#[test]
+fn stays_closed_if_nothing_matches() {
+    let mut host = host_with([volume("data", &json!({"robustness": "degraded"}))]);
+    for selection in ["volume -n longhorn", "volume -l tier=bd", "volume/date"] {
+        for comparison in ["!=degraded", "=healthy"] {
+            let text = format!("{selection} --for jsonpath={{.status.robustness}}{comparison}");
+            host.execute(&gate(&[&text])).assert_stopped("(not found)");
+        }
+    }
+}
+
+#[test]
+fn stays_closed_if_a_path_has_several_values() {
+    for ready in [[false, false], [true, false], [true, true]] {
+        let mut host = host_with([pod("page", &ready)]);
+        for comparison in ["!=false", "=true"] {
+            let text =
+                format!("pod --for jsonpath={{.status.containerStatuses[*].ready}}{comparison}");
+            host.execute(&gate(&[&text])).assert_stopped("has 2 values");
+        }
+    }
+}
+
+#[test]
+fn stays_closed_if_a_value_is_not_plain() {
+    for (value, reason) in [
+        (json!(["degraded"]), "is a list or an object"),
+        (json!({"state": "degraded"}), "is a list or an object"),
+        (json!("unknown\ndegraded"), "has several lines"),
+    ] {
+        let mut host = host_with([volume("data", &json!({"robustness": value}))]);
+        host.execute(&gate(&[LONGHORN])).assert_stopped(reason);
+    }
+}
+
+#[test]
+fn waits_for_the_pods_that_were_available_at_the_previous_gate() {
+    let mut host = Host::new();
+    set_available(&mut host.system, 2);
+    host.execute(&gate(&[])).assert_done();
+
+    let second = gate(&[]).with("STEP", "2");
+    set_available(&mut host.system, 1);
+    let outcome = host.execute(&second);
+    outcome.assert_stopped("shop/Deployment/page (1 of 2 pods available)");
+    set_available(&mut host.system, 2);
+    host.execute(&second).assert_done();
+}
+
+#[test]
+fn no_failed_call_opens_a_closed_gate() {
+    let degraded = volume("data", &json!({"robustness": "degraded"}));
+    for gates in [&[LONGHORN][..], &[]] {
+        let mut host = Host::new();
+        set_available(&mut host.system, 3);
+        host.execute(&gate(&[])).assert_done();
+        if gates.is_empty() {
+            set_available(&mut host.system, 1);
+        } else {
+            host.system.cluster.add(degraded.clone());
+        }
+        FaultSearch::new(host, [gate(gates).with("STEP", "2").with("LIMIT", "31")]).run_refused();
+    }
+}
+
+#[test]
+fn records_the_available_pods_after_any_fault() {
+    let mut host = host_with([volume("data", &json!({"robustness": "healthy"}))]);
+    set_available(&mut host.system, 3);
+    FaultSearch::new(host, [gate(&[LONGHORN])])
+        .when_done(|host| {
+            let record = host.system.cluster.get("ConfigMap", "pooldeck-gate");
+            let available = &record.unwrap()["data"]["available"];
+            assert_eq!(available, "shop/Deployment/page 3\n");
+        })
+        .run();
+}
+
+#[test]
+fn job_gate_opens_only_after_its_job_has_succeeded() {
+    let step = gate(&["job --from cronjob/smoke -n shop"]);
+    for (condition, opens) in [("Complete", true), ("Failed", false), ("Suspended", false)] {
+        let mut host = Host::new();
+        host.fake(move |call, system, _| {
+            let position = call.args.iter().position(|arg| arg == "job");
+            let name = &call.args[position.filter(|_| call.has("create"))? + 1];
+            let since = system.clock.now();
+            system.cluster.add(json!({
+                "kind": "Job",
+                "metadata": {"namespace": "shop", "name": name},
+                "status": {"conditions": [{"type": condition, "status": "True", "lastTransitionTime": since}]},
+            }));
+            Some(Reply::ok())
+        });
+        let outcome = host.execute(&step);
+        assert_eq!(outcome.is_done(), opens, "{}", outcome.output);
+    }
+}
