@@ -7,6 +7,10 @@
 # include: split-apt-sources.awk
 apt_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/null | sed -n 's/^.i //p'; }
 apt_owns() { dpkg-query -S "$1" >/dev/null 2>&1; }
+apt_ships() {
+    digests=$(dpkg-query -W -f '${Conffiles}\n') || retry_later 'cannot read the package database'
+    say "$digests" | grep -qF " $1 $(md5sum <"$1" | cut -d ' ' -f 1)"
+}
 apt_lock_files() {
     say /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock /var/lib/apt/lists/lock /var/cache/apt/archives/lock
 }

@@ -5,6 +5,10 @@
 # include: packages-lib signing-key-lib
 dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
 dnf_owns() { rpm -qf "$1" >/dev/null 2>&1; }
+dnf_ships() {
+    digests=$(rpm -qa --qf '[%{FILENAMES} %{FILEDIGESTS}\n]') || retry_later 'cannot read the package database'
+    say "$digests" | grep -qxF "$1 $(sha256sum <"$1" | cut -d ' ' -f 1)"
+}
 dnf_lock_files() { rpm --eval '%{_dbpath}/.rpm.lock'; }
 dnf_download() {
     run_logged "$DOWNLOAD_TIMEOUT" "downloading $1" "$PACKAGE_LOG" curl -fsSL --connect-timeout 20 -o "$2" "$1"

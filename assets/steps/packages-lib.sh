@@ -3,6 +3,7 @@
 #
 #   version NAME                  prints the installed version, if any
 #   owns FILE                     whether a package installed the file
+#   ships FILE                    whether a configuration file has the content that its package ships
 #   lock_files                    prints the files that a running transaction locks
 #   download URL FILE
 #   add_repository ID SOURCE KEY  fetches the package list; KEY is an armored key file, or empty if unsigned

@@ -35,21 +35,15 @@ upgrade() {
     mkdir -p "$work"
     open_kubernetes_repository
     select_containerd_upgrade
-    # Replacing the distribution's package can replace the configuration too.
     config=$(containerd_file)
-    has_marker containerd-upgrade || {
-        [ ! -e "$config" ] || cp -a "$config" "$saved"
-        set_marker containerd-upgrade
-        sync -f "$STATE"
-    }
+    ! has_marker containerd-upgrade || recover_config
+    save_config
+    trap restore_config EXIT
     packages install "$selected_spec"
+    trap - EXIT
+    restore_config
     packages hold
     packages_end
-    if [ -e "$saved" ]; then cp -a "$saved" "$config"; else rm -f "$config"; fi
-    # A later attempt must keep what the operator changes if containerd rejects the file.
-    sync -f "$config" 2>/dev/null || :
-    clear_marker containerd-upgrade
-    rm -f "$saved"
     systemctl daemon-reload
     set_marker containerd-restart
     containerd_start "$work"
@@ -60,4 +54,28 @@ upgrade() {
     clear_marker 'containerd-upgraded-.*'
     set_marker "containerd-upgraded-$POOLDECK_RUN"
     rm -rf "$work"
+}
+
+# Installing the package can replace the configuration. While the marker is set, the saved copy is the valid one.
+save_config() {
+    rm -f "$saved"
+    [ ! -e "$config" ] || cp -a "$config" "$saved"
+    sync -f "$STATE"
+    set_marker containerd-upgrade
+    sync -f "$STATE"
+}
+restore_config() {
+    if [ ! -e "$saved" ]; then
+        rm -f "$config"
+    elif ! cmp -s "$saved" "$config"; then
+        cp -a "$saved" "$config.pooldeck-new" && sync -f "${config%/*}" && mv -f "$config.pooldeck-new" "$config" &&
+            sync -f "${config%/*}" || fail "cannot restore $config from $saved" 'free up disk space on this server'
+    fi
+    clear_marker containerd-upgrade
+    sync -f "$STATE"
+    rm -f "$saved"
+}
+# An attempt was killed, perhaps long ago. A file that is not the package's own may have been edited since, so it stays.
+recover_config() {
+    if [ ! -e "$config" ] || packages ships "$config"; then restore_config; else clear_marker containerd-upgrade; fi
 }

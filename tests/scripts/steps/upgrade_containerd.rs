@@ -1,0 +1,78 @@
+//! `upgrade-containerd.sh`: replacing the package while keeping the site's configuration.
+
+use crate::{
+    fakes::System,
+    harness::{FaultSearch, Host, Reply, Step},
+};
+
+const CONFIG: &str = "/etc/containerd/config.toml";
+/// A copy of what the operator last wrote to [`CONFIG`].
+const OPERATOR_COPY: &str = "/root/config.toml";
+
+fn upgrade() -> Step {
+    Step::new("upgrade-containerd")
+        .with("CONTAINERD", "2.3.7")
+        .with("PACKAGES", "http://mirror.example/kubernetes")
+        .with("CONTAINERD_PACKAGES", "http://mirror.example/kubernetes")
+        .with("ALLOW_UNSIGNED", "1")
+}
+
+fn configure(host: &Host, mirror: &str) {
+    for path in [CONFIG, OPERATOR_COPY] {
+        host.root().write(path, &format!("mirror = '{mirror}'\n"));
+    }
+}
+
+fn assert_upgraded(host: &Host) {
+    let System {
+        systemd, packages, ..
+    } = &host.system;
+    assert_eq!(host.root().read(CONFIG), host.root().read(OPERATOR_COPY));
+    assert_eq!(systemd.active["containerd"], "2.3.7");
+    assert!(systemd.is_active("kubelet"));
+    assert!(packages.held.contains("containerd.io"));
+}
+
+#[test]
+fn keeps_an_edit_made_after_a_failed_download() {
+    let mut host = Host::new();
+    configure(&host, "old");
+    host.root().write("/run/offline", "");
+    host.fake(|call, _, root| {
+        let downloads = call.matches("apt-get install") && !call.has("--simulate");
+        (downloads && root.exists("/run/offline")).then(|| Reply::error("E: Failed to fetch"))
+    });
+    host.attempt(&upgrade())
+        .assert_stopped("failed to download");
+
+    host.root().remove("/run/offline");
+    configure(&host, "new");
+    host.execute(&upgrade().in_new_run()).assert_done();
+    assert_upgraded(&host);
+}
+
+#[test]
+fn restores_the_configuration_after_any_fault() {
+    let host = Host::new();
+    configure(&host, "old");
+    FaultSearch::new(host, [upgrade()])
+        .when_done(assert_upgraded)
+        .run();
+}
+
+#[test]
+fn keeps_an_edit_made_after_any_fault() {
+    let host = Host::new();
+    configure(&host, "old");
+    FaultSearch::new(host, [upgrade()])
+        .before_repeat(|host| configure(host, "new"))
+        .when_done(assert_upgraded)
+        .run();
+}
+
+#[test]
+fn leaves_no_configuration_if_there_was_none() {
+    let mut host = Host::new();
+    host.execute(&upgrade()).assert_done();
+    assert_upgraded(&host);
+}
