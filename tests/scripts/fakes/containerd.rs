@@ -1,9 +1,9 @@
 //! `containerd`, `ctr` and `runc`.
 
 use super::System;
-use crate::harness::{Call, Reply};
+use crate::harness::{Call, Reply, Root};
 
-pub(super) fn reply(call: &Call, system: &mut System) -> Option<Reply> {
+pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
     let version = system.packages.upstream_version("containerd")?;
     Some(match call.program.as_str() {
         "runc" => Reply::lines(["runc version 1.3.0"]),
@@ -14,6 +14,7 @@ pub(super) fn reply(call: &Call, system: &mut System) -> Option<Reply> {
             Reply::error("ctr: cannot access socket /run/containerd/containerd.sock")
         }
         "ctr" if call.matches("plugins ls") => Reply::lines(["io.containerd.grpc.v1 cri - ok"]),
+        "ctr" => system.runtime.reply(call, root)?,
         _ => return None,
     })
 }

@@ -6,13 +6,20 @@
 mod apt;
 mod clock;
 mod containerd;
+mod ctr;
+mod iptables;
 mod jsonpath;
 mod kubectl;
+pub mod mounts;
+mod network;
 mod systemd;
 
 use serde_json::json;
 
-pub use self::{apt::Packages, clock::Clock, kubectl::Cluster, systemd::Systemd};
+pub use self::{
+    apt::Packages, clock::Clock, ctr::Runtime, iptables::Iptables, kubectl::Cluster,
+    network::Network, systemd::Systemd,
+};
 use crate::harness::{Call, Reply, Root};
 
 pub const FLEET: &str = "91c2aabbccddeeff";
@@ -23,8 +30,8 @@ pub const MACHINE_ID: &str = "0123456789abcdef0123456789abcdef";
 const BOOT_ID: &str = "b007";
 
 /// The commands in `/usr/bin` of a new host.
-const COMMANDS: &str = "apt-cache apt-get containerd cp ctr date dpkg dpkg-query install journalctl kubectl mv \
-    runc sleep sync systemctl tar uname";
+const COMMANDS: &str = "apt-cache apt-get containerd cp ctr date dpkg dpkg-query install ip iptables-restore \
+    iptables-save journalctl kubectl mv runc sleep sync systemctl tar umount uname";
 
 /// Everything about a host and its cluster that is not in a file.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,6 +40,9 @@ pub struct System {
     pub cluster: Cluster,
     pub systemd: Systemd,
     pub packages: Packages,
+    pub runtime: Runtime,
+    pub network: Network,
+    pub iptables: Iptables,
 }
 
 impl System {
@@ -53,6 +63,7 @@ impl System {
         root.write("/var/lib/pooldeck/claim", &claim);
         root.write("/etc/machine-id", &format!("{MACHINE_ID}\n"));
         root.write("/proc/sys/kernel/random/boot_id", &format!("{BOOT_ID}\n"));
+        root.write(mounts::TABLE, "/dev/vda1 / ext4 rw 0 0\n");
         let os_release = "ID=debian\nVERSION_ID=12\nVERSION_CODENAME=bookworm\n";
         root.write("/etc/os-release", os_release);
         let kubeconfig = "    server: https://web.pooldeck.internal:6443\n";
@@ -63,6 +74,9 @@ impl System {
             cluster: Cluster::default(),
             systemd: Systemd::default(),
             packages: Packages::of_node(),
+            runtime: Runtime::default(),
+            network: Network::install(root),
+            iptables: Iptables::default(),
         };
         system.cluster.add(json!({
             "kind": "Node",
@@ -84,13 +98,16 @@ impl System {
 pub fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
     match call.program.as_str() {
         "apt-cache" | "apt-get" | "dpkg" | "dpkg-query" => apt::reply(call, system, root),
-        "containerd" | "ctr" | "runc" => containerd::reply(call, system),
+        "containerd" | "ctr" | "runc" => containerd::reply(call, system, root),
         "date" | "sleep" => system.clock.reply(call, root),
+        "ip" => system.network.reply(call, root),
+        "iptables-restore" | "iptables-save" => system.iptables.reply(call),
         "journalctl" | "systemctl" => systemd::reply(call, system),
         "kubectl" => kubectl::reply(call, system, root),
         // These are fakes only so that they can fail, as on a full disk.
         "cp" | "install" | "mv" | "tar" => Some(Reply::RunReal),
         "sync" => Some(Reply::ok()),
+        "umount" => mounts::reply(call, root),
         "uname" if call.has("-m") => Some(Reply::lines(["x86_64"])),
         "uname" if call.has("-r") => Some(Reply::lines(["6.1.0-40-amd64"])),
         _ => None,

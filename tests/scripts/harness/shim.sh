@@ -3,7 +3,7 @@
 call=$HARNESS_CALLS/$$
 printf '%s\0' "${0##*/}" "$@" >"$call.args"
 case " $* " in
-    *' -f - '* | */dev/stdin* | *' --set-selections '*) "$HARNESS_TOOLS/cat" >"$call.stdin" ;;
+    *' -f - '* | */dev/stdin* | *' --set-selections '* | *' --noflush '*) "$HARNESS_TOOLS/cat" >"$call.stdin" ;;
 esac
 "$HARNESS_TOOLS/mkfifo" "$call.ready"
 exec 8<>"$call.ready"
