@@ -9,6 +9,7 @@ mod containerd;
 mod ctr;
 mod iptables;
 mod jsonpath;
+pub mod kubeadm;
 mod kubectl;
 pub mod mounts;
 mod network;
@@ -31,7 +32,7 @@ const BOOT_ID: &str = "b007";
 
 /// The commands in `/usr/bin` of a new host.
 const COMMANDS: &str = "apt-cache apt-get containerd cp ctr date dpkg dpkg-query install ip iptables-restore \
-    iptables-save journalctl kubectl mv runc sleep sync systemctl tar umount uname";
+    iptables-save journalctl kubeadm kubectl mv runc sleep sync systemctl tar umount uname";
 
 /// Everything about a host and its cluster that is not in a file.
 #[derive(Debug, Clone, PartialEq)]
@@ -103,6 +104,7 @@ pub fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
         "ip" => system.network.reply(call, root),
         "iptables-restore" | "iptables-save" => system.iptables.reply(call),
         "journalctl" | "systemctl" => systemd::reply(call, system),
+        "kubeadm" => kubeadm::reply(call, system, root),
         "kubectl" => kubectl::reply(call, system, root),
         // These are fakes only so that they can fail, as on a full disk.
         "cp" | "install" | "mv" | "tar" => Some(Reply::RunReal),
