@@ -6,7 +6,9 @@
 mod apt;
 mod clock;
 mod containerd;
+mod control_plane;
 mod ctr;
+mod etcd;
 mod iptables;
 mod jsonpath;
 pub mod kubeadm;
@@ -14,12 +16,15 @@ mod kubectl;
 pub mod mounts;
 mod network;
 mod systemd;
+mod tcp;
+
+use std::collections::BTreeSet;
 
 use serde_json::json;
 
 pub use self::{
-    apt::Packages, clock::Clock, ctr::Runtime, iptables::Iptables, kubectl::Cluster,
-    network::Network, systemd::Systemd,
+    apt::Packages, clock::Clock, control_plane::CONTROL_PLANES, ctr::Runtime, etcd::Etcd,
+    iptables::Iptables, kubectl::Cluster, network::Network, systemd::Systemd,
 };
 use crate::harness::{Call, Reply, Root};
 
@@ -31,7 +36,7 @@ pub const MACHINE_ID: &str = "0123456789abcdef0123456789abcdef";
 const BOOT_ID: &str = "b007";
 
 /// The commands in `/usr/bin` of a new host.
-const COMMANDS: &str = "apt-cache apt-get containerd cp ctr date dpkg dpkg-query install ip iptables-restore \
+const COMMANDS: &str = "apt-cache apt-get bash containerd cp ctr date dpkg dpkg-query install ip iptables-restore \
     iptables-save journalctl kubeadm kubectl mv runc sleep sync systemctl tar umount uname";
 
 /// Everything about a host and its cluster that is not in a file.
@@ -39,6 +44,9 @@ const COMMANDS: &str = "apt-cache apt-get containerd cp ctr date dpkg dpkg-query
 pub struct System {
     pub clock: Clock,
     pub cluster: Cluster,
+    pub etcd: Etcd,
+    /// The `ADDRESS:PORT` pairs that accept connections, besides those of running etcd members.
+    pub listening: BTreeSet<String>,
     pub systemd: Systemd,
     pub packages: Packages,
     pub runtime: Runtime,
@@ -73,6 +81,8 @@ impl System {
         let mut system = Self {
             clock: Clock::start(root),
             cluster: Cluster::default(),
+            etcd: Etcd::default(),
+            listening: BTreeSet::new(),
             systemd: Systemd::default(),
             packages: Packages::of_node(),
             runtime: Runtime::default(),
@@ -105,6 +115,8 @@ pub fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
         "iptables-restore" | "iptables-save" => system.iptables.reply(call),
         "journalctl" | "systemctl" => systemd::reply(call, system),
         "kubeadm" => kubeadm::reply(call, system, root),
+        "bash" => tcp::probe(call, system),
+        "kubectl" if Etcd::is_request(call) => system.etcd.reply(call),
         "kubectl" => kubectl::reply(call, system, root),
         // These are fakes only so that they can fail, as on a full disk.
         "cp" | "install" | "mv" | "tar" => Some(Reply::RunReal),
@@ -116,7 +128,7 @@ pub fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
     }
 }
 
-/// Whether a fault search fails this call.
+/// Whether a fault search fails this call. A failed TCP probe is the same as a closed port.
 pub fn can_fail(call: &Call) -> bool {
-    !["date", "sleep", "uname"].contains(&call.program.as_str())
+    !["bash", "date", "sleep", "uname"].contains(&call.program.as_str())
 }
