@@ -75,6 +75,16 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
             cluster.add(object.into());
             Some(Reply::ok())
         }
+        ["patch"] if call.has("--local") => {
+            let Ok(mut object @ Value::Object(_)) = serde_yaml::from_str(&call.stdin) else {
+                return Some(Reply::error("error: no objects passed to patch"));
+            };
+            let Ok(patch) = serde_json::from_str(call.option("-p")?) else {
+                return Some(Reply::error("error: unable to parse the patch"));
+            };
+            merge(&mut object, &patch);
+            print(call, &object)
+        }
         ["create", "configmap", name] if call.has("--dry-run=client") => {
             print(call, &config_map(call, name, root)?)
         }

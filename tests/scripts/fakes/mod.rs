@@ -36,7 +36,7 @@ pub const MACHINE_ID: &str = "0123456789abcdef0123456789abcdef";
 const BOOT_ID: &str = "b007";
 
 /// The commands in `/usr/bin` of a new host.
-const COMMANDS: &str = "apt-cache apt-get bash containerd cp ctr date dpkg dpkg-query install ip iptables-restore \
+const COMMANDS: &str = "apt-cache apt-get bash containerd cp ctr date dpkg dpkg-query getent install ip iptables-restore \
     iptables-save journalctl kubeadm kubectl mv runc sleep sync systemctl tar umount uname";
 
 /// Everything about a host and its cluster that is not in a file.
@@ -111,6 +111,7 @@ pub fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
         "apt-cache" | "apt-get" | "dpkg" | "dpkg-query" => apt::reply(call, system, root),
         "containerd" | "ctr" | "runc" => containerd::reply(call, system, root),
         "date" | "sleep" => system.clock.reply(call, root),
+        "getent" => tcp::look_up(call, root),
         "ip" => system.network.reply(call, root),
         "iptables-restore" | "iptables-save" => system.iptables.reply(call),
         "journalctl" | "systemctl" => systemd::reply(call, system),

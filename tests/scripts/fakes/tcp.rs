@@ -1,7 +1,7 @@
-//! TCP probes with Bash's `/dev/tcp`.
+//! TCP probes with Bash's `/dev/tcp`, and name resolution with `getent`.
 
 use super::{ADDRESS, System};
-use crate::harness::{Call, Reply};
+use crate::harness::{Call, Reply, Root};
 
 /// Returns the host's own address for the loopback address, and any other one unchanged.
 pub(super) fn resolve(address: &str) -> &str {
@@ -24,4 +24,21 @@ pub(super) fn probe(call: &Call, system: &System) -> Option<Reply> {
     } else {
         Reply::error("bash: connect: Connection refused")
     })
+}
+
+/// Implements `getent ahostsv4 NAME` with `/etc/hosts`.
+pub(super) fn look_up(call: &Call, root: &Root) -> Option<Reply> {
+    let ["ahostsv4", name] = call.operands(&[])[..] else {
+        return None;
+    };
+    let hosts = root.read("/etc/hosts").unwrap_or_default();
+    let entries = hosts.lines().filter_map(|line| line.split_once(' '));
+    let found: Vec<_> = entries
+        .filter(|(address, own)| [*address, *own].contains(&name))
+        .map(|(address, _)| format!("{address} STREAM {name}\n"))
+        .collect();
+    Some(Reply::exit(
+        if found.is_empty() { 2 } else { 0 },
+        found.concat(),
+    ))
 }
