@@ -84,6 +84,8 @@ impl Host {
     }
 
     /// Runs `check` and, if the step is not done, `apply` and `check` again.
+    ///
+    /// A [rollback](Step::undo) is done if `undo` succeeds and `check` then does not.
     pub fn attempt(&mut self, step: &Step) -> Outcome {
         self.calls.clear();
         self.attempt_with(step, &mut |_, _, _| None)
@@ -137,6 +139,14 @@ impl Host {
             output += &format!("{}[{name} {verb} exited {}]\n", result.text, result.code);
             result.code
         };
+        if step.is_undo() {
+            let status = match run(ScriptVerb::Undo) {
+                exit::OK if run(ScriptVerb::Check) != exit::OK => Status::Done,
+                exit::OK | exit::RETRY => Status::Retry,
+                _ => Status::Failed,
+            };
+            return Outcome { status, output };
+        }
         let status = match run(ScriptVerb::Check) {
             exit::OK => Status::Done,
             exit::UNSATISFIED => match (run(ScriptVerb::Apply), run(ScriptVerb::Check)) {

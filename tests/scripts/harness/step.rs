@@ -55,6 +55,16 @@ impl Step {
         self
     }
 
+    /// Returns the rollback of this step.
+    pub fn undo(mut self) -> Self {
+        self.script.verb = ScriptVerb::Undo;
+        self.with("UNDONE", "1")
+    }
+
+    pub(super) fn is_undo(&self) -> bool {
+        self.script.verb == ScriptVerb::Undo
+    }
+
     pub(super) fn name(&self) -> &'static str {
         self.script.name
     }
