@@ -126,5 +126,13 @@ fn query(format: &str, names: &[&str], packages: &Packages) -> Reply {
         })
     });
     let lines: Vec<_> = lines.collect();
-    Reply::exit(u8::from(lines.len() < names.len()), lines.concat())
+    let is_unknown = |name: &&&str| !packages.installed.contains_key(**name);
+    let errors = (names.iter().filter(is_unknown))
+        .map(|name| format!("dpkg-query: no packages found matching {name}\n"));
+    let errors: Vec<_> = errors.collect();
+    Reply::Exit {
+        code: u8::from(!errors.is_empty()),
+        stdout: lines.concat(),
+        stderr: errors.concat(),
+    }
 }

@@ -10,6 +10,10 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
         "containerd" if call.has("--version") => {
             Reply::lines([format!("containerd containerd.io v{version} 0000000")])
         }
+        "containerd" if call.matches("config dump") || call.matches("config migrate") => {
+            let file = root.read(call.option("--config")?);
+            Reply::out(file.unwrap_or_else(|| "version = 3\n".to_owned()))
+        }
         "ctr" if !system.systemd.is_active("containerd") => {
             Reply::error("ctr: cannot access socket /run/containerd/containerd.sock")
         }

@@ -116,6 +116,7 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
             write_certificate(name, &from_file()?, root);
             Some(Reply::ok())
         }
+        ["reset"] => Some(reset(call, system, root)),
         ["upgrade", "apply", version] if version != own_version => Some(Reply::error(
             "error: the version is higher than that of kubeadm",
         )),
@@ -126,6 +127,22 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
         ["upgrade", "node", ..] if !call.has("--dry-run") => upgrade_node(call, system, root),
         _ => None,
     }
+}
+
+/// Stops the node and deletes its files. This assumes the worst: it overlooks every mount.
+fn reset(call: &Call, system: &mut System, root: &Root) -> Reply {
+    system.systemd.active.remove("kubelet");
+    for directory in [MANIFESTS, PKI, "/var/lib/kubelet"] {
+        root.remove(directory);
+        root.create_dir(directory);
+    }
+    for name in ["admin", "bootstrap-kubelet", "kubelet", "super-admin"] {
+        root.remove(&format!("/etc/kubernetes/{name}.conf"));
+    }
+    if call.option("--skip-phases") != Some("remove-etcd-member") {
+        root.remove("/var/lib/etcd/member");
+    }
+    Reply::ok()
 }
 
 /// Rewrites the node's files from the cluster's configuration.
