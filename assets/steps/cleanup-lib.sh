@@ -76,7 +76,7 @@ remove_containers() {
 }
 # Prints the PIDs of this containerd's shims in the k8s.io namespace.
 pod_shims() {
-    grep -lsx containerd-shim /proc/[0-9]*/comm | cut -d / -f 3 | while read -r pid; do
+    grep -lsx containerd-shim /proc/[0-9]*/comm | awk -F / '{ print $(NF - 1) }' | while read -r pid; do
         if grep -qsa -e '-namespace.k8s\.io.*-address./run/containerd/containerd\.sock' "/proc/$pid/cmdline"; then
             say "$pid"
         fi

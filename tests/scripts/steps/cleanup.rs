@@ -192,6 +192,21 @@ fn node_of_another_pool_is_untouched() {
 }
 
 #[test]
+fn reset_kills_only_the_shims_of_pods() {
+    let mut host = running_node();
+    host.root().install_command("/usr/bin/kill");
+    host.reply("kill -KILL", Reply::ok());
+    for (pid, namespace) in [(301, "k8s.io"), (302, "moby")] {
+        (host.root()).write(&format!("/proc/{pid}/comm"), "containerd-shim\n");
+        // `Root::write` would prefix the path, which the script's pattern does not expect.
+        let args = format!("-namespace\0{namespace}\0-address\0/run/containerd/containerd.sock");
+        fs::write(host.root().real_path(&format!("/proc/{pid}/cmdline")), args).unwrap();
+    }
+    host.execute(&step("reset")).assert_done();
+    assert!(host.called("kill -KILL 301") && !host.called("kill -KILL 302"));
+}
+
+#[test]
 fn clean_restores_the_site_after_any_fault() {
     let mut host = reset_node();
     let site_network = host.system.network.clone();
