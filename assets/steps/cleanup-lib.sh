@@ -7,13 +7,20 @@
 # include: containerd-lib firewall-lib packages-lib
 # include: remove-chains.awk
 
+# Stops the kubelet, which could otherwise mount a volume while its files are deleted. systemctl also fails if the
+# package is not installed.
+disable_kubelet() {
+    systemctl -q disable --now kubelet 2>/dev/null || ! is_running kubelet ||
+        retry_later 'failed to stop kubelet' 'check `systemctl status kubelet`'
+}
+
 # Runs `kubeadm reset` without its etcd phase, which wipes the data even if removing the member fails. Members
 # are removed through a healthy control plane instead, and `clean` deletes the data. admin.conf is deleted
 # first so that kubeadm does not wait for a dead API server. kubeadm deletes the contents of any mount that it
 # overlooks, such as one with a space in its path, so volumes are unmounted first.
 reset_kubernetes() {
     require_our_cluster
-    systemctl -q disable --now kubelet 2>/dev/null || :
+    disable_kubelet
     volume_mounts | unmount_all
     require_no_mounts
     rm -f /etc/kubernetes/admin.conf /etc/kubernetes/super-admin.conf
@@ -30,7 +37,7 @@ reset_kubernetes() {
 # Removes everything that init or join created. Packages stay installed.
 remove_kubernetes() {
     require_our_cluster
-    systemctl -q disable --now kubelet 2>/dev/null || :
+    disable_kubelet
     remove_containers
     remove_images
     remove_mounts

@@ -161,6 +161,20 @@ fn busy_volume_stops_the_cleanup_after_any_fault() {
     }
 }
 
+#[test]
+fn nothing_is_deleted_while_the_kubelet_can_mount_volumes() {
+    for name in ["reset", "clean"] {
+        let mut host = running_node();
+        host.reply(
+            "disable --now kubelet",
+            Reply::error("Connection timed out"),
+        );
+        host.attempt(&step(name))
+            .assert_stopped("failed to stop kubelet");
+        assert!(mounts::is_mounted(host.root(), VOLUME));
+    }
+}
+
 fn assert_untouched(host: &Host) {
     assert!(host.system.systemd.is_active("kubelet"));
     assert!(host.system.runtime.tasks.contains_key("etcd"));
