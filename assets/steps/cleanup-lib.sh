@@ -291,12 +291,23 @@ iptables_tools() {
         ! has "$tool-save" || say "$tool"
     done
 }
+# iptables_rules TOOL: prints the rules of a variant. A variant that the kernel lacks, or denies to root in a container,
+# has none.
+iptables_rules() {
+    { save_error=$("$1-save" 2>&1 >&3); } 3>&1 && return 0
+    case $save_error in
+        *'not supported'* | *'generation id: Invalid argument'* | *'Permission denied'*) return 0 ;;
+    esac
+    say "$save_error" >&2
+    return 1
+}
 # remove_chains PATTERN [COMMENT]: deletes the matching chains, the rules that jump to them, and the rules whose comment
 # contains COMMENT. Nothing else changes.
 remove_chains() {
     for tool in $(iptables_tools); do
-        "$tool-save" 2>/dev/null |
-            awk -v own="^($1)" -v comment="${2:-}" "$REMOVE_CHAINS_AWK" >"/run/pooldeck/chains.$tool"
+        ruleset=$(iptables_rules "$tool") ||
+            retry_later "cannot read the rules of $tool" "run \`$tool-save\` on the server, and fix its error"
+        say "$ruleset" | awk -v own="^($1)" -v comment="${2:-}" "$REMOVE_CHAINS_AWK" >"/run/pooldeck/chains.$tool"
         [ ! -s "/run/pooldeck/chains.$tool" ] || "$tool-restore" -w 10 --noflush <"/run/pooldeck/chains.$tool" ||
             { rm -f "/run/pooldeck/chains.$tool"; retry_later "$tool: failed to remove chains"; }
         rm -f "/run/pooldeck/chains.$tool"
@@ -329,7 +340,8 @@ list_leftovers() {
         sed 's/.*/& still has pooldeck entries/'
     pod_mounts | sed 's/.*/`&` is mounted/'
     for tool in $(iptables_tools); do
-        count=$("$tool-save" 2>/dev/null | grep -cE '^:(KUBE|CNI|FLANNEL)-' || :)
+        ruleset=$(iptables_rules "$tool") || { say "cannot read the rules of $tool"; return 1; }
+        count=$(say "$ruleset" | grep -cE '^:(KUBE|CNI|FLANNEL)-' || :)
         [ "$count" = 0 ] || say "$tool has $count Kubernetes or CNI chains"
     done
     containers=$(ctr_list containers) || { say 'containerd is not responding and still has images'; return 1; }

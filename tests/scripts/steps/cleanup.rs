@@ -128,6 +128,17 @@ fn save_holds(host: &Host) {
     (host.root()).write("/var/lib/pooldeck/kept/holds", "containerd.io\n");
 }
 
+/// Makes the calls that match `words` fail during one attempt, and then executes the step again.
+fn execute_after_outage(host: &mut Host, step: &Step, words: &'static str) {
+    host.root().write("/run/outage", "");
+    host.fake(move |call, _, root| {
+        (call.matches(words) && root.exists("/run/outage")).then(|| Reply::error("out of memory"))
+    });
+    host.attempt(step);
+    host.root().remove("/run/outage");
+    host.execute(step).assert_done();
+}
+
 fn assert_data_survives(host: &Host) {
     assert!(mounts::survives(host.root(), DATA), "the volume was wiped");
 }
@@ -263,6 +274,41 @@ fn clean_keeps_etcd_data_that_pooldeck_did_not_create() {
     host.attempt(&step("clean"))
         .assert_stopped("/var/lib/etcd contains data");
     assert!(host.root().exists(ETCD_DATA));
+}
+
+#[test]
+fn clean_removes_calico_rules_after_a_failed_listing() {
+    let mut host = reset_node();
+    add_calico_rules(&mut host);
+    execute_after_outage(&mut host, &step("clean"), "iptables-save");
+    assert_eq!(host.system.iptables, site_rules());
+}
+
+#[test]
+fn verification_fails_if_the_rules_cannot_be_read() {
+    let mut host = spare();
+    host.reply("iptables-save", Reply::error("out of memory"));
+    host.attempt(&step("verify-clean"))
+        .assert_stopped("out of memory");
+}
+
+#[test]
+fn clean_ignores_an_iptables_variant_that_the_kernel_lacks() {
+    let mut host = reset_node();
+    for (program, error) in [
+        (
+            "iptables-nft-save",
+            "Could not fetch rule set generation id: Invalid argument",
+        ),
+        (
+            "ip6tables-save",
+            "Cannot initialize: Address family not supported by protocol",
+        ),
+    ] {
+        host.root().install_command(&format!("/usr/bin/{program}"));
+        host.reply(program, Reply::error(error));
+    }
+    host.execute(&step("clean")).assert_done();
 }
 
 #[test]
