@@ -142,7 +142,8 @@ remove_mounts() {
 # routes both end at a reboot.
 remove_direct_routes() {
     network=$(sed -n 's/^FLANNEL_NETWORK=//p' /run/flannel/subnet.env 2>/dev/null) && [ -n "$network" ] || return 0
-    ip -4 route show root "$network" | awk '$2 == "via" { print $1, $2, $3 }' | xargs -r -n 3 ip route delete
+    direct_routes=$(ip -4 route show root "$network") || retry_later "cannot list the routes to $network"
+    say "$direct_routes" | awk '$2 == "via" { print $1, $2, $3 }' | xargs -r -n 3 ip route delete
 }
 remove_interfaces() {
     has ip || return 0

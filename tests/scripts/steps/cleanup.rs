@@ -285,6 +285,15 @@ fn clean_removes_calico_rules_after_a_failed_listing() {
 }
 
 #[test]
+fn clean_removes_direct_routes_after_a_failed_listing() {
+    let mut host = reset_node();
+    let site_network = host.system.network.clone();
+    add_direct_route(&mut host);
+    execute_after_outage(&mut host, &step("clean"), "ip route show");
+    assert_eq!(host.system.network, site_network);
+}
+
+#[test]
 fn verification_fails_if_the_rules_cannot_be_read() {
     let mut host = spare();
     host.reply("iptables-save", Reply::error("out of memory"));
