@@ -1,5 +1,5 @@
 # Prints input for `iptables-restore --noflush` that deletes the matching chains and the rules that jump to them.
-# Tables without a matching chain are omitted.
+# Tables with nothing to delete are omitted.
 # Input: the output of iptables-save.
 # Parameters: `own` is a regular expression for chain names. Rules that contain `comment`, unless it is empty, are
 # deleted too.
@@ -32,7 +32,7 @@
             break
         }
 }
-/^COMMIT/ && n {
+/^COMMIT/ && (n || rules != "") {
     print table
     printf "%s%s%sCOMMIT\n", chains, rules, ends
 }

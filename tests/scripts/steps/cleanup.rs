@@ -294,6 +294,16 @@ fn clean_removes_direct_routes_after_a_failed_listing() {
 }
 
 #[test]
+fn clean_removes_a_calico_rule_from_a_table_without_calico_chains() {
+    let mut host = reset_node();
+    add_calico_rules(&mut host);
+    let rule = r#"-A PREROUTING -m comment --comment "cali:6gwbT8clXdHdC1b1" -j ACCEPT"#;
+    host.system.iptables.add("raw", &[rule]);
+    host.execute(&step("clean")).assert_done();
+    assert_eq!(host.system.iptables, site_rules());
+}
+
+#[test]
 fn verification_fails_if_the_rules_cannot_be_read() {
     let mut host = spare();
     host.reply("iptables-save", Reply::error("out of memory"));
