@@ -167,7 +167,8 @@ remove_ip_sets() {
 # Removes what Calico and Cilium leave on a node. Their pods' interfaces went away with the pods.
 remove_cni_addons() {
     if [ -e /sys/class/net/vxlan.calico ] || [ -d /var/lib/calico ]; then
-        remove_chains cali- cali:
+        # Felix's comments start with `cali:`, and iptables-save quotes them.
+        remove_chains cali- '"cali:'
         remove_ip_sets cali
         # Felix marks its routes with protocol 80.
         ip route flush proto 80

@@ -304,6 +304,17 @@ fn clean_removes_a_calico_rule_from_a_table_without_calico_chains() {
 }
 
 #[test]
+fn clean_keeps_a_site_rule_whose_comment_resembles_calico() {
+    let mut host = reset_node();
+    let rule = r#"-A INPUT -m comment --comment "mexicali: office" -j ACCEPT"#;
+    host.system.iptables.add("filter", &[rule]);
+    let expected = host.system.iptables.clone();
+    add_calico_rules(&mut host);
+    host.execute(&step("clean")).assert_done();
+    assert_eq!(host.system.iptables, expected);
+}
+
+#[test]
 fn verification_fails_if_the_rules_cannot_be_read() {
     let mut host = spare();
     host.reply("iptables-save", Reply::error("out of memory"));
