@@ -135,15 +135,19 @@ $apt_unavailable" 'run `apt-get update` on the server, and fix its sources or pr
 # Prints `NAME install|hold` for each of HELD_PACKAGES that is installed.
 apt_selections() {
     # shellcheck disable=SC2086 # one word per package
-    dpkg-query -W -f '${Package} ${db:Status-Want}\n' $HELD_PACKAGES 2>/dev/null | grep -E ' (install|hold)$' || :
+    queried=$(dpkg-query -W -f '${Package} ${db:Status-Want}\n' $HELD_PACKAGES 2>&1) ||
+        say "$queried" | grep -q 'no packages found matching' || return
+    say "$queried" | grep -E ' (install|hold)$' || :
 }
 apt_save_holds() {
-    [ -e "$STATE/kept/holds" ] ||
-        write_file "$STATE/kept/holds" 644 "$(apt_selections | sed -n 's/ hold$//p' | xargs)"
+    [ ! -e "$STATE/kept/holds" ] || return 0
+    selections=$(apt_selections) || retry_later 'cannot read the package database'
+    write_file "$STATE/kept/holds" 644 "$(say "$selections" | sed -n 's/ hold$//p' | xargs)"
 }
 # apt_set_holds NAMES: holds these, and no others of HELD_PACKAGES.
 apt_set_holds() {
-    selections=$(apt_selections | awk -v held=" $1 " '
+    selections=$(apt_selections) || retry_later 'cannot read the package database'
+    selections=$(printf %s "$selections" | awk -v held=" $1 " '
         { want = index(held, " " $1 " ") ? "hold" : "install" }
         $2 != want { print $1, want }')
     [ -n "$selections" ] || return 0
@@ -151,7 +155,7 @@ apt_set_holds() {
     say "$selections" | dpkg --set-selections
 }
 apt_hold() { apt_save_holds; apt_set_holds "$HELD_PACKAGES"; }
-apt_is_held() { ! apt_selections | grep -q ' install$'; }
+apt_is_held() { selections=$(apt_selections) && ! say "$selections" | grep -q ' install$'; }
 apt_release() { [ ! -e "$STATE/kept/holds" ] || apt_set_holds "$(cat "$STATE/kept/holds")"; }
 
 # The pins are passed per command, so an interruption leaves nothing behind.

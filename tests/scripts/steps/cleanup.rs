@@ -294,6 +294,14 @@ fn clean_removes_direct_routes_after_a_failed_listing() {
 }
 
 #[test]
+fn clean_releases_holds_after_a_failed_query() {
+    let mut host = reset_node();
+    save_holds(&host);
+    execute_after_outage(&mut host, &step("clean"), "dpkg-query");
+    assert!(!host.system.packages.held.contains("kubelet"));
+}
+
+#[test]
 fn clean_removes_a_calico_rule_from_a_table_without_calico_chains() {
     let mut host = reset_node();
     add_calico_rules(&mut host);
