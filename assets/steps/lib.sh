@@ -57,6 +57,7 @@ has_external_etcd() { [ "$(claim_value etcd)" = external ]; }
 # write_claim [LINES]: claims this server for the run's pool.
 # shellcheck disable=SC2120 # only adopt.sh adds lines
 write_claim() {
+    record_epoch
     write_file "$STATE/claim" 644 "fleet=$POOLDECK_FLEET
 epoch=$POOLDECK_EPOCH
 store=$POOLDECK_STORE
@@ -67,7 +68,6 @@ run=$POOLDECK_RUN
 server=$POOLDECK_SERVER
 at=$POOLDECK_AT${1:+
 $1}"
-    record_epoch
     rm -f "$STATE/cleaned"
     sync -d "$STATE/claim" "$STATE/epoch"
     update_motd

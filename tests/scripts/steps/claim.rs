@@ -59,6 +59,23 @@ fn host_with_older_unit(runs_on: &str, limit: u32) -> Host {
 }
 
 #[test]
+fn claim_records_the_pool_and_epoch_after_any_fault() {
+    FaultSearch::new(unclaimed_host(), [claim()])
+        .when_done(|host| {
+            assert!(host.root().read(CLAIM).unwrap().contains("\npool=web\n"));
+            assert_recorded_epoch(host.root(), 3);
+        })
+        .run();
+}
+
+#[test]
+fn claim_is_not_done_without_the_epoch() {
+    let mut host = unclaimed_host();
+    host.reply("mv pooldeck/epoch", Reply::error("No space left on device"));
+    host.attempt(&claim()).assert_stopped("cannot write");
+}
+
+#[test]
 fn claim_of_another_fleet_pool_or_epoch_is_kept() {
     for step in [
         claim().with("POOL", "db"),
