@@ -15,13 +15,15 @@ check() {
     [ "$(claim_value fleet)" = "$POOLDECK_FLEET" ] || { unsatisfied 'claimed by another fleet'; return; }
     [ "$(claim_value epoch)" -ge "$POOLDECK_EPOCH" ] ||
         { unsatisfied "the claim has epoch $(claim_value epoch)"; return; }
-    [ -z "$(older_units '')" ] || unsatisfied "still running: $(older_units '' | tr '\n' ' ')"
+    older=$(older_units '') || inconclusive 'cannot list the running units'
+    [ -z "$older" ] || unsatisfied "still running: $(say "$older" | tr '\n' ' ')"
 }
 
 # older_units ON: this fleet's running units with a lower epoch, filtered by POOLDECK_ON unless ON is empty.
 older_units() {
-    systemctl list-units --type=service --state=running,activating,deactivating --plain --no-legend \
-        "pooldeck-$POOLDECK_FLEET-*" 2>/dev/null |
+    listed_units=$(systemctl list-units --type=service --state=running,activating,deactivating --plain --no-legend \
+        "pooldeck-$POOLDECK_FLEET-*" 2>/dev/null) || return
+    say "$listed_units" | grep . |
         while read -r unit _; do
             epoch=$(unit_var "$unit" EPOCH)
             [ "${epoch:-$POOLDECK_EPOCH}" -lt "$POOLDECK_EPOCH" ] || continue
@@ -29,7 +31,7 @@ older_units() {
             has_exited "$unit" || printf '%s\n' "$unit"
         done
 }
-none_older() { [ -z "$(older_units '')" ]; }
+none_older() { older=$(older_units '') && [ -z "$older" ]; }
 # unit_var UNIT NAME: the value of POOLDECK_NAME in the unit's script.
 unit_var() {
     sed -n "s/^export POOLDECK_$2='\([a-z0-9-]*\)'.*/\1/p" "/run/pooldeck/${1%.service}"/* 2>/dev/null | head -n 1
@@ -57,7 +59,8 @@ before_lock() {
     none_older && return 0
     say "waiting for $(older_units '' | tr '\n' ' ')of an older captain"
     wait_until 60 none_older && return 0
-    for unit in $(older_units ''); do
+    older=$(older_units '') || retry_later 'cannot list the running units' 'check `systemctl list-units` on the server'
+    for unit in $older; do
         overdue "$unit" || retry_later "$unit of an older captain is still running"
         say "stopping $unit: timed out"
         kill_unit "$unit"

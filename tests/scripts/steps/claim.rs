@@ -153,3 +153,10 @@ fn fence_stops_an_older_host_step_that_timed_out() {
     host.attempt(&fence()).assert_done();
     assert!(!host.root().exists(OLDER_PROCESS));
 }
+
+#[test]
+fn fence_is_not_done_if_units_cannot_be_listed() {
+    let mut host = host_with_older_unit("control-plane", 600);
+    host.reply("list-units", Reply::error("Connection timed out"));
+    host.attempt(&fence()).assert_stopped("cannot list");
+}
