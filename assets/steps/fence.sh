@@ -40,7 +40,8 @@ unit_var() {
 has_exited() { ! grep -qsF "/$1" /proc/[0-9]*/cgroup; }
 # Whether the unit has exceeded its step's timeout.
 overdue() {
-    since=$(systemctl show -P ExecMainStartTimestampMonotonic "$1") limit=$(unit_var "$1" LIMIT)
+    since=$(systemctl show -p ExecMainStartTimestampMonotonic --value "$1") || return
+    limit=$(unit_var "$1" LIMIT)
     [ $(($(uptime_seconds) - ${since:-0} / 1000000)) -gt "${limit:-60}" ]
 }
 

@@ -160,3 +160,11 @@ fn fence_is_not_done_if_units_cannot_be_listed() {
     host.reply("list-units", Reply::error("Connection timed out"));
     host.attempt(&fence()).assert_stopped("cannot list");
 }
+
+#[test]
+fn fence_does_not_stop_a_step_whose_start_time_is_unknown() {
+    let mut host = host_with_older_unit("target", 600);
+    host.reply("systemctl show", Reply::error("Connection timed out"));
+    host.attempt(&fence()).assert_stopped("still running");
+    assert!(host.root().exists(OLDER_PROCESS));
+}
