@@ -40,7 +40,7 @@ fn split_at_end(text: &str) -> (&str, &str) {
     (&text[..at], &text[at + end.len()..])
 }
 
-/// Evaluates a path of `.KEY`, `[INDEX]`, `[*]` and `[?(@PATH=="TEXT")]`.
+/// Evaluates a path of `.KEY`, `[INDEX]`, `[-1:]`, `[*]` and `[?(@PATH=="TEXT")]`.
 fn select<'a>(path: &str, value: &'a Value) -> Vec<&'a Value> {
     let (children, rest): (Vec<_>, _) = if let Some(tail) = path.strip_prefix("[?(@") {
         let (filter, rest) = tail.split_once(")]").unwrap();
@@ -49,6 +49,9 @@ fn select<'a>(path: &str, value: &'a Value) -> Vec<&'a Value> {
         let matches = |item: &&Value| select(field, item).into_iter().map(text_of).eq([wanted]);
         let items = value.as_array().into_iter().flatten();
         (items.filter(matches).collect(), rest)
+    } else if let Some(rest) = path.strip_prefix("[-1:]") {
+        let last = value.as_array().and_then(|items| items.last());
+        (last.into_iter().collect(), rest)
     } else if let Some(tail) = path.strip_prefix('[') {
         let (index, rest) = tail.split_once(']').unwrap();
         let items = value.as_array().into_iter().flatten().enumerate();

@@ -168,7 +168,8 @@ fn has_type(object: &Value, resource: &str) -> bool {
     }
 }
 
-/// Whether the object matches the call's namespace, and its selectors of the form `KEY[=VALUE],...`.
+/// Whether the object matches the call's namespace and selectors. A term is `KEY=VALUE`, `LABEL`,
+/// `LABEL in (VALUE)` or `FIELD!=VALUE`.
 fn matches_options(object: &Value, call: &Call) -> bool {
     let terms = |options: &[&str]| {
         let selectors = options.iter().flat_map(|option| call.options(option));
@@ -178,11 +179,15 @@ fn matches_options(object: &Value, call: &Call) -> bool {
     let labels = &object["metadata"]["labels"];
     let has_label = |term: &&str| match term.split_once('=') {
         Some((key, value)) => labels[key] == value,
-        None => labels.get(term).is_some(),
+        None => match term.split_once(" in (") {
+            Some((key, value)) => labels[key] == value.trim_end_matches(')'),
+            None => labels.get(term).is_some(),
+        },
     };
     let has_field = |term: &&str| {
         let (path, value) = term.split_once('=').unwrap();
-        jsonpath::render(&format!("{{.{path}}}"), object) == value
+        let actual = jsonpath::render(&format!("{{.{}}}", path.trim_end_matches('!')), object);
+        (actual == value) != path.ends_with('!')
     };
     let namespace = object["metadata"]["namespace"].as_str();
     (call.has("-A") || namespace.is_none_or(|own| own == call.option("-n").unwrap_or("default")))

@@ -77,6 +77,8 @@ pub enum Reply {
     RunReal,
     /// Runs until the script kills it.
     Hang,
+    /// Prints this text, and then runs until the script kills it.
+    HangAfter(String),
 }
 
 impl Reply {

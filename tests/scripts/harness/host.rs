@@ -106,8 +106,9 @@ impl Host {
     pub fn shell(&mut self, step: &Step, commands: &str) -> Output {
         self.calls.clear();
         let script = step.render();
-        let functions = script.strip_suffix("main \"$1\"\n").unwrap();
-        let code = format!("{functions}{commands}\n");
+        // The last line calls `main`, or `probe`.
+        let (functions, _) = script.trim_end().rsplit_once('\n').unwrap();
+        let code = format!("{functions}\n{commands}\n");
         self.run_with(&code, "", &step.stdin, &mut |_, _, _| None)
     }
 

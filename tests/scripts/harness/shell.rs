@@ -172,6 +172,10 @@ impl Sandbox {
             ),
             Reply::RunReal => r#"exec "$HARNESS_TOOLS/${0##*/}" "$@""#.to_owned(),
             Reply::Hang => return,
+            Reply::HangAfter(stdout) => format!(
+                r#"printf %s '{}'; "$HARNESS_TOOLS/mkfifo" "$call.hang"; : <"$call.hang""#,
+                quote(&stdout)
+            ),
         };
         fs::write(call.with_extension("reply"), code).unwrap();
         give_to_script(&call.with_extension("reply"));

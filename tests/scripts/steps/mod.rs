@@ -2,5 +2,13 @@
 
 mod claim;
 mod cleanup;
+mod collect_logs;
+mod drain;
+mod drill;
 mod gate;
+mod hardware_probe;
+mod kubeadm_errors;
+mod recovery;
+mod removed_apis;
+mod startup;
 mod upgrade_containerd;

@@ -2,10 +2,10 @@
 //!
 //! The samples follow the field names of smartmontools 7; they were not captured from real disks.
 
-use std::process::Command;
-
 use jiff::Timestamp;
 use pooldeck::{external::ssh::probe, model::Facts};
+
+use crate::harness::{Host, Step};
 
 const SATA: &str = r#"json.device.protocol = "ATA";
 json.smart_status.passed = true;
@@ -39,11 +39,8 @@ fn parse(lines: &str) -> Facts {
 fn is_serious(sample: &str, values: &[(&str, &str)]) -> Option<bool> {
     let fill = |text: String, (name, value): &(&str, &str)| text.replace(name, value);
     let output = values.iter().fold(sample.to_owned(), fill);
-    let script = pooldeck::steps::source("probe").unwrap();
-    let functions = script.strip_suffix("probe\n").unwrap();
-    let script = format!("{functions}printf '%s\\n' \"$0\" | smart_summary /dev/sda");
-    let summary = Command::new("sh").args(["-c", &script, &output]).output();
-    let summary = String::from_utf8(summary.unwrap().stdout).unwrap();
+    let step = Step::new("probe").with_stdin(output);
+    let summary = Host::new().shell(&step, "smart_summary /dev/sda").text;
     assert!(summary.starts_with("smart=/dev/sda passed="), "{summary}");
     let faults = parse(&summary).devices.faults;
     faults
