@@ -38,7 +38,7 @@ cordon_time() {
 # Prints `NAMESPACE NAME UID STATE KIND OWNER` for each pod to evict. programs/drain-pods.gotmpl defines the states.
 pods() {
     list=$(all_pods) || { say "$list"; return 1; }
-    printf '%s\n' "$list" | resolve_workloads | without_pods_left_behind
+    printf '%s\n' "$list" | mark_local_volumes | resolve_workloads | without_pods_left_behind
 }
 is_forced() { case " ${POOLDECK_OVERRIDE:-} " in *" $1 "*) ;; *) return 1 ;; esac; }
 without_pods_left_behind() {
@@ -52,6 +52,16 @@ without_pods_left_behind() {
         say "$namespace $name $uid $state $kind $owner"
     done
 }
+# Replaces each pod's claims with the state `volume` if one of them is in `volumes`. That list cannot be passed to the
+# template, because it covers the whole cluster and Linux limits an argument to 128 KiB.
+mark_local_volumes() {
+    while read -r namespace name uid state kind owner hash claims; do
+        for claim in $claims; do
+            case "${volumes:-} " in *" $namespace/$claim "*) state=volume ;; esac
+        done
+        say "$namespace $name $uid $state $kind $owner $hash"
+    done
+}
 # Replaces generated ReplicaSet and Job names with their Deployment or CronJob.
 resolve_workloads() {
     while read -r namespace name uid state kind owner hash; do
@@ -63,13 +73,10 @@ resolve_workloads() {
     done
 }
 all_pods() {
-    # A Go template has no list literals, so the claims replace a placeholder.
-    before_claims=${DRAIN_PODS_GOTMPL%'"LOCAL_CLAIMS"'*}
-    after_claims=${DRAIN_PODS_GOTMPL#"$before_claims"'"LOCAL_CLAIMS"'}
     k get pods -A --field-selector="spec.nodeName=$POOLDECK_NODE" \
-        -o go-template="{{\$cordonedAt := \"$cordoned\"}}$before_claims\"\"${volumes:-}$after_claims"
+        -o go-template="{{\$cordonedAt := \"$cordoned\"}}$DRAIN_PODS_GOTMPL"
 }
-# Prints the quoted PVC names of node-local volumes.
+# Prints the PVC names of node-local volumes.
 local_claims() { k get pv -o go-template="{{\$node := \"$POOLDECK_NODE\"}}$DRAIN_LOCAL_CLAIMS_GOTMPL"; }
 
 apply() {

@@ -21,7 +21,8 @@ fn drain() -> Step {
     Step::new("drain").with("DEADLINE", "900")
 }
 
-/// Parses `NAMESPACE/NAME STATE KIND OWNER [HASH]`; see `drain-pods.gotmpl`.
+/// Parses `NAMESPACE/NAME STATE KIND OWNER [HASH]`; see `drain-pods.gotmpl`. The pod has a claim of the
+/// same name, whose volume is local if the state is `volume`.
 fn pod(line: &str) -> Value {
     let (namespace, rest) = line.split_once('/').unwrap();
     let [name, state, owner] = rest.splitn(3, ' ').collect::<Vec<_>>().try_into().unwrap();
@@ -57,28 +58,28 @@ fn pods(cluster: &Cluster) -> impl Iterator<Item = &Value> {
     (cluster.objects.iter()).filter(|object| object["kind"] == "Pod")
 }
 
-/// Returns the `NAMESPACE/NAME` of a pod's claim, which has the name of the pod.
-fn claim(pod: &Value) -> String {
-    let [namespace, name] = ["/metadata/namespace", "/metadata/name"].map(|field| text(pod, field));
-    format!("{namespace}/{name}")
+fn namespace_and_name(pod: &Value) -> [&str; 2] {
+    ["/metadata/namespace", "/metadata/name"].map(|field| text(pod, field))
+}
+
+/// Returns the line that `drain-pods.gotmpl` prints.
+fn pod_line(pod: &Value) -> String {
+    let [namespace, name] = namespace_and_name(pod);
+    let state = text(pod, "/state").replace("volume", "evict");
+    let owner = text(pod, "/owner").split(' ').chain(["-"]).take(3);
+    let owner = owner.collect::<Vec<_>>().join(" ");
+    format!("{namespace} {name} u1 {state} {owner} {name}")
 }
 
 /// Implements the drain's templates and the calls that remove a pod, which then terminates at once.
 fn api_server(call: &Call, cluster: &mut Cluster) -> Option<Reply> {
     if call.matches("get pv -o go-template=") {
         let local = pods(cluster).filter(|pod| pod["state"] == "volume");
-        let claims: Vec<_> = local.map(|pod| format!(" \"{}\"", claim(pod))).collect();
-        return Some(Reply::out(claims.concat()));
+        let claims = local.map(|pod| format!(" {}", namespace_and_name(pod).join("/")));
+        return Some(Reply::out(claims.collect::<Vec<_>>().concat()));
     }
     if call.matches("get pods -A -o go-template=") {
-        return Some(Reply::lines(pods(cluster).map(|pod| {
-            let (claim, owner) = (claim(pod), text(pod, "/owner"));
-            let state = match text(pod, "/state") {
-                "volume" if !call.matches(&claim) => "evict",
-                state => state,
-            };
-            format!("{} u1 {state} {owner}", claim.replace('/', " "))
-        })));
+        return Some(Reply::lines(pods(cluster).map(pod_line)));
     }
     if call.matches("get pdb -n") {
         return Some(Reply::lines(["pg 1 2 app=pg,", "all 1 2 tier in (db),"]));
@@ -292,4 +293,14 @@ fn stalled_attempt_ends_with_a_report_instead_of_an_error() {
         assert_eq!(diagnose(&text).kind, ErrorKind::InProgress, "{text}");
         assert_eq!(BlockedPod::parse_all(&text).len(), blocked, "{text}");
     }
+}
+
+#[test]
+fn local_volume_is_found_among_thousands() {
+    let mut host = host_with([pg("volume")]);
+    let others = (0..5000).map(|number| format!(" analytics/data-clickhouse-shard-{number}"));
+    let claims = others.collect::<Vec<_>>().concat() + " db/pg-0";
+    host.reply("get pv -o", Reply::out(claims));
+    let blocked = blocked_pods(&mut host, drain());
+    assert!(blocked[0].to_line().ends_with("data-loss volume"));
 }
