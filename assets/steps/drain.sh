@@ -129,7 +129,7 @@ attached() {
     on_this_node="?(@.spec.nodeName==\"$POOLDECK_NODE\")"
     k get volumeattachments -o "jsonpath={range .items[$on_this_node]}{.spec.source.persistentVolumeName} {end}"
 }
-detached() { [ -z "$(attached)" ]; }
+detached() { still_attached=$(attached) && [ -z "$still_attached" ]; }
 
 unconfirmed_pods() {
     while read -r namespace name _ state kind owner; do

@@ -304,3 +304,12 @@ fn local_volume_is_found_among_thousands() {
     let blocked = blocked_pods(&mut host, drain());
     assert!(blocked[0].to_line().ends_with("data-loss volume"));
 }
+
+#[test]
+fn failed_call_does_not_end_the_wait_for_attached_volumes() {
+    let mut host = host_with([pg("evict")]);
+    host.reply("get volumeattachments", Reply::error("connection refused"));
+    let started = host.system.clock.now();
+    host.attempt(&drain()).assert_done();
+    assert!(host.system.clock.now().duration_since(started).as_secs() >= 60);
+}
