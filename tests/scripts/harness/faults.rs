@@ -33,6 +33,7 @@ pub struct FaultSearch<'a> {
     always: Assertion<'a>,
     when_done: Assertion<'a>,
     before_repeat: Box<dyn Fn(&mut Host) + 'a>,
+    repeats_in_new_run: bool,
     /// The states that were already repeated, each with the index of its unfinished step.
     repeated: Vec<(usize, Snapshot)>,
     /// Whether the script made the latest failed call again. If not, failing it every time adds nothing.
@@ -65,6 +66,7 @@ impl<'a> FaultSearch<'a> {
             always: Box::new(|_| ()),
             when_done: Box::new(|_| ()),
             before_repeat: Box::new(|_| ()),
+            repeats_in_new_run: true,
             repeated: Vec::new(),
             call_recurred: false,
             selection: std::env::var("POOLDECK_FAULTS").ok(),
@@ -86,6 +88,12 @@ impl<'a> FaultSearch<'a> {
     /// Sets what an operator or the cluster changes between a fault and the repeat.
     pub fn before_repeat(mut self, change: impl Fn(&mut Host) + 'a) -> Self {
         self.before_repeat = Box::new(change);
+        self
+    }
+
+    /// Omits the repeat in a new run, for steps that act only on what their own run did.
+    pub fn within_one_run(mut self) -> Self {
+        self.repeats_in_new_run = false;
         self
     }
 
@@ -212,7 +220,9 @@ impl<'a> FaultSearch<'a> {
         let same_run = self.steps[unfinished..].to_vec();
         let new_run = self.steps.iter().map(Step::in_new_run).collect();
         let mut repeats = vec![("the same run", same_run), ("a new run", new_run)];
-        if self.selection.is_none() {
+        if !self.repeats_in_new_run {
+            repeats.pop();
+        } else if self.selection.is_none() {
             repeats.remove(self.repeated.len() % 2);
         }
         for (title, steps) in repeats {

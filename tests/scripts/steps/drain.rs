@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     fakes::{Cluster, NODE},
-    harness::{Call, Host, Reply, Step},
+    harness::{Call, FaultSearch, Host, Reply, Step},
 };
 
 const ONE_PDB: &str = "Error from server (TooManyRequests): \
@@ -312,4 +312,48 @@ fn failed_call_does_not_end_the_wait_for_attached_volumes() {
     let started = host.system.clock.now();
     host.attempt(&drain()).assert_done();
     assert!(host.system.clock.now().duration_since(started).as_secs() >= 60);
+}
+
+#[test]
+fn pods_with_data_are_evicted_last_after_any_fault() {
+    let host = host_with([pg("volume"), pod("web/shop-1 evict ReplicaSet shop")]);
+    FaultSearch::new(host, [drain().with("MAY_LOSE", "db/StatefulSet/pg/volume")])
+        .always(|host| {
+            let exists = |name| host.system.cluster.get("Pod", name).is_some();
+            assert!(exists("pg-0") || !exists("shop-1"));
+        })
+        .when_done(|host| assert_eq!(pods(&host.system.cluster).count(), 0))
+        .run();
+}
+
+/// Asserts that the drain neither finishes nor removes a pod, whichever call fails.
+fn assert_keeps_all_pods(host: Host, step: Step) {
+    let count = pods(&host.system.cluster).count();
+    FaultSearch::new(host, [step.with("DEADLINE", "1")])
+        .always(|host| assert_eq!(pods(&host.system.cluster).count(), count))
+        .run_refused();
+}
+
+#[test]
+fn no_failed_call_evicts_a_pod_without_consent() {
+    let host = host_with([pg("volume"), pod("web/shop-1 evict ReplicaSet shop")]);
+    assert_keeps_all_pods(host, drain().with("MAY_LOSE", "db/StatefulSet/pg"));
+}
+
+#[test]
+fn no_failed_call_bypasses_a_disruption_budget() {
+    let protected = refused(ONE_PDB, &json!({"app": "pg"}));
+    let host = host_with([protected, pod("debug/shell bare Pod shell")]);
+    let step = drain().with("MAY_LOSE", "*").with("OVERRIDE", "pdb:db/all");
+    assert_keeps_all_pods(host, step);
+}
+
+#[test]
+fn no_failed_call_drains_an_uncordoned_or_replaced_node() {
+    for field in ["/spec", "/status/nodeInfo"] {
+        let mut host = host_with([pg("evict")]);
+        let node = host.system.cluster.get_mut("Node", NODE).unwrap();
+        *node.pointer_mut(field).unwrap() = json!({"machineID": "other"});
+        assert_keeps_all_pods(host, drain());
+    }
 }

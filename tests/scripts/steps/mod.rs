@@ -8,6 +8,7 @@ mod drill;
 mod gate;
 mod hardware_probe;
 mod kubeadm_errors;
+mod node;
 mod recovery;
 mod removed_apis;
 mod startup;
