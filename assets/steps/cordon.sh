@@ -15,7 +15,10 @@ has_conflict() {
 }
 
 check() {
-    ! pool_is_destroyed || return 0
+    if pool_is_destroyed; then
+        [ "${POOLDECK_UNDONE:-0}" != 1 ] || unsatisfied 'the cluster no longer exists'
+        return
+    fi
     state=$(node_state 2>&1) || inconclusive "$state"
     ! has_conflict "$state" ||
         { unsatisfied "node \`$POOLDECK_NODE\` is cordoned by an operator or another run"; return; }
@@ -45,6 +48,7 @@ apply() {
 }
 
 undo() {
+    ! pool_is_destroyed || { say 'the cluster no longer exists'; return 0; }
     state=$(node_state) || retry_later 'cannot read from the API server'
     case $state in
         */"$POOLDECK_RUN") ;;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     fakes::NODE,
-    harness::{FaultSearch, Host, Step},
+    harness::{FaultSearch, Host, Reply, Step},
 };
 
 fn node(host: &Host) -> &Value {
@@ -77,6 +77,15 @@ fn cordon_of_others_is_neither_taken_over_nor_removed() {
             without_changes(cordoned_by(run), [step]).run_refused();
         }
     }
+}
+
+#[test]
+fn cordon_of_a_destroyed_pool_can_be_undone() {
+    let mut host = Host::new();
+    host.reply("kubectl", Reply::error("stat admin.conf: no such file"));
+    let cordon = Step::new("cordon").with("ENDS", "192.0.2.99");
+    host.execute(&cordon).assert_done();
+    host.execute(&cordon.undo()).assert_done();
 }
 
 #[test]
