@@ -73,7 +73,7 @@ pub enum PodLoss {
     Volume,
     /// The pod itself, which has no controller.
     Bare,
-    /// An emptyDir or a writable hostPath.
+    /// An emptyDir, an ephemeral volume or a writable hostPath.
     Local,
 }
 
@@ -145,7 +145,7 @@ impl fmt::Display for BlockCause {
                 match loss {
                     PodLoss::Volume => "it uses a node-local PersistentVolume",
                     PodLoss::Bare => "it has no controller and would not be recreated",
-                    PodLoss::Local => "it has local data (emptyDir or hostPath)",
+                    PodLoss::Local => "it has local data (emptyDir, ephemeral or hostPath)",
                 }
             ),
             Self::Recreated => {

@@ -92,7 +92,7 @@ pub struct NamedPod {
     /// Its controller, such as `StatefulSet redis`, or `None` for a bare pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// It uses a disk-backed `emptyDir` or a writable `hostPath`.
+    /// It uses a disk-backed `emptyDir`, an ephemeral volume or a writable `hostPath`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_data: bool,
     /// It uses a PersistentVolume that exists only on this node.

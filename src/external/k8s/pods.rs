@@ -46,7 +46,7 @@ pub(super) struct CachedPod {
 pub(super) struct EvictionInfo {
     /// The controlling workload, such as `StatefulSet redis`.
     pub owner: Option<String>,
-    /// Uses a disk-backed emptyDir or a writable hostPath.
+    /// Uses a disk-backed emptyDir, an ephemeral volume or a writable hostPath.
     pub has_local_data: bool,
     /// PVC names, such as `db/data-pg-0`.
     pub claims: Vec<String>,
@@ -412,6 +412,51 @@ mod tests {
                 "a/PersistentVolumeClaim/idle/volume"
             ]
         );
+    }
+
+    /// `tests/steps/drain-rule` checks `drain.sh` against the same file.
+    #[test]
+    fn preview_finds_the_same_losses_as_the_drain() {
+        #[derive(serde::Deserialize)]
+        struct Fixture {
+            pods: Vec<Pod>,
+            persistentvolumes: Vec<k8s_openapi::api::core::v1::PersistentVolume>,
+        }
+
+        let mut yaml: serde_yaml::Value =
+            serde_yaml::from_str(include_str!("testdata/drain-rule.yaml")).unwrap();
+        yaml.apply_merge().unwrap();
+        let fixture: Fixture = serde_yaml::from_value(yaml).unwrap();
+        let volumes = fixture.persistentvolumes.iter().map(|volume| {
+            let name = volume.metadata.name.clone().unwrap();
+            (name, volumes::summarize_volume(volume))
+        });
+        let volumes = volumes.collect();
+        let ready = NodeStatus {
+            ready: true,
+            ..NodeStatus::default()
+        };
+        let nodes = BTreeMap::from([("s01".to_owned(), ready)]);
+
+        for pod in &fixture.pods {
+            let name = pod.metadata.name.as_ref().unwrap();
+            let pods = BTreeMap::from([(name.clone(), summarize_pod(pod))]);
+            let impact = drain_impact(&pods, None, Some(&volumes), &nodes, Timestamp::UNIX_EPOCH);
+            let listed = impact["s01"].named.iter().find(|named| named.name == *name);
+            let loss = listed.map(|named| match (named.local_volume, &named.owner) {
+                (true, _) => "volume",
+                (false, None) => "bare",
+                (false, Some(_)) => "local",
+            });
+
+            let expected = &pod.metadata.annotations.as_ref().unwrap()["expected"];
+            let (state, owner) = expected.split_once(' ').unwrap_or((expected, ""));
+            let loses_data = ["volume", "bare", "local"].contains(&state);
+            assert_eq!(loss, loses_data.then_some(state), "{name}");
+            if !owner.is_empty() {
+                assert_eq!(listed.unwrap().owner.as_deref(), Some(owner), "{name}");
+            }
+        }
     }
 
     #[test]

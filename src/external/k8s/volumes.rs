@@ -1,12 +1,13 @@
 //! Finds data that exists on only one node and is lost when the node is removed.
 //!
 //! A `PersistentVolume` is node-local if it is a `hostPath` or `local` volume, or if its node
-//! affinity has that node's name as its only value. The label key is ignored: local-path,
-//! `TopoLVM`, `OpenEBS` and `DirectPV` each use their own, and network storage also sets affinities
-//! (a zone, an array, `openebs.io/csi-node: mayastor`). A volume that lists several nodes is
-//! replicated.
+//! affinity allows only that node's name or only one hostname label. For a name, the label key is
+//! ignored: local-path, `TopoLVM`, `OpenEBS` and `DirectPV` each use their own, and network storage
+//! also sets affinities (a zone, an array, `openebs.io/csi-node: mayastor`). A volume that lists
+//! several nodes is replicated.
 //!
-//! Keep this rule in sync with `assets/steps/drain.sh`.
+//! Keep this rule in sync with `drain-pods.gotmpl` and `drain-local-claims.gotmpl` in
+//! `assets/steps/programs`. Both sides are tested with `testdata/drain-rule.yaml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +107,7 @@ impl CachedVolume {
 
     /// Whether the data exists only on `node`, given that a pod there mounts the volume.
     pub(super) fn is_local_to(&self, node: &str) -> bool {
-        self.on_host || self.affinity_values.iter().any(|place| place == node)
+        self.on_host || self.is_pinned || self.affinity_values.iter().any(|place| place == node)
     }
 }
 
@@ -146,19 +147,21 @@ pub(super) fn unused<'a>(
     unused.flat_map(on_nodes).collect()
 }
 
-/// Host paths that exist on every node and hold no pod data. Keep in sync with `drain-pods.gotmpl`.
-const SYSTEM_HOST_PATHS: [&str; 7] = [
+/// Host paths that exist on every node and hold no pod data. Keep in sync with `drain-pods.gotmpl`
+/// and `testdata/drain-rule.yaml`.
+const SYSTEM_HOST_PATHS: [&str; 8] = [
     "/dev",
     "/etc/localtime",
     "/proc",
     "/run/containerd/containerd.sock",
     "/run/docker.sock",
+    "/run/xtables.lock",
     "/sys",
     "/var/run/docker.sock",
 ];
 
-/// Whether the pod has a disk-backed emptyDir or a writable hostPath directory. Memory-backed
-/// emptyDirs, read-only mounts, devices and sockets do not count.
+/// Whether the pod has a disk-backed emptyDir, an ephemeral volume, or a writable hostPath directory
+/// or file. Memory-backed emptyDirs, read-only mounts, devices and sockets do not count.
 pub(super) fn has_local_data(spec: &PodSpec) -> bool {
     local_data(spec).next().is_some()
 }
@@ -168,10 +171,11 @@ pub(super) fn local_data(spec: &PodSpec) -> impl Iterator<Item = &str> {
     let local = spec.volumes.iter().flatten().filter(|volume| {
         let empty = volume.empty_dir.as_ref();
         let path = volume.host_path.as_ref();
-        let kinds = [None, Some(""), Some("Directory"), Some("DirectoryOrCreate")];
+        let kinds = ["", "Directory", "DirectoryOrCreate", "File", "FileOrCreate"];
         empty.is_some_and(|empty| empty.medium.as_deref() != Some("Memory"))
+            || volume.ephemeral.is_some()
             || path.is_some_and(|path| {
-                kinds.contains(&path.type_.as_deref())
+                kinds.contains(&path.type_.as_deref().unwrap_or_default())
                     && !SYSTEM_HOST_PATHS.contains(&path.path.as_str())
             }) && is_mounted_writable(spec, &volume.name)
     });
@@ -179,7 +183,10 @@ pub(super) fn local_data(spec: &PodSpec) -> impl Iterator<Item = &str> {
 }
 
 fn is_mounted_writable(spec: &PodSpec, volume: &str) -> bool {
-    let mounts = spec.containers.iter().flat_map(|it| &it.volume_mounts);
+    // Init containers include sidecars.
+    let containers = spec.init_containers.iter().flatten();
+    let containers = containers.chain(&spec.containers);
+    let mounts = containers.flat_map(|container| &container.volume_mounts);
     let mut mounts = mounts.flatten().filter(|mount| mount.name == volume);
     mounts.any(|mount| mount.read_only != Some(true))
 }

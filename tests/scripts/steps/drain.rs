@@ -1,6 +1,7 @@
 //! `drain.sh`: the causes of a blocked drain, forcing them, and consent to data loss.
 //!
 //! The fake does not evaluate Go templates, so each pod here states what the template prints for it.
+//! `tests/steps/drain-rule` tests the templates.
 
 use pooldeck::model::{ErrorKind, ScriptVerb, blocked_pod::BlockedPod, script_output::diagnose};
 use serde_json::{Value, json};
