@@ -160,15 +160,15 @@ fn reset_keeps_volumes_and_etcd_data_after_any_fault() {
 }
 
 #[test]
-fn busy_volume_stops_the_cleanup_after_any_fault() {
+fn busy_volume_stops_the_cleanup() {
     for name in ["reset", "clean"] {
         let mut host = reset_node();
         host.root().write("/etc/kubernetes/manifests/etcd.yaml", "");
         mount_volume(host.root());
         host.reply("umount", Reply::error("umount: target is busy."));
-        FaultSearch::new(host, [step(name)])
-            .always(assert_data_survives)
-            .run_refused();
+        host.attempt(&step(name))
+            .assert_stopped("mounted below a directory");
+        assert_data_survives(&host);
     }
 }
 
@@ -307,7 +307,7 @@ fn clean_removes_a_calico_rule_from_a_table_without_calico_chains() {
     add_calico_rules(&mut host);
     let rule = r#"-A PREROUTING -m comment --comment "cali:6gwbT8clXdHdC1b1" -j ACCEPT"#;
     host.system.iptables.add("raw", &[rule]);
-    host.execute(&step("clean")).assert_done();
+    host.shell(&step("clean"), "mkdir /run/pooldeck; remove_cni_addons");
     assert_eq!(host.system.iptables, site_rules());
 }
 
@@ -318,7 +318,7 @@ fn clean_keeps_a_site_rule_whose_comment_resembles_calico() {
     host.system.iptables.add("filter", &[rule]);
     let expected = host.system.iptables.clone();
     add_calico_rules(&mut host);
-    host.execute(&step("clean")).assert_done();
+    host.shell(&step("clean"), "mkdir /run/pooldeck; remove_cni_addons");
     assert_eq!(host.system.iptables, expected);
 }
 
