@@ -12,7 +12,8 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
         }
         "containerd" if call.matches("config dump") || call.matches("config migrate") => {
             let file = root.read(call.option("--config")?);
-            Reply::out(file.unwrap_or_else(|| "version = 3\n".to_owned()))
+            let lines = file.as_deref().unwrap_or("version = 3").lines();
+            Reply::lines(lines.filter(|line| !line.starts_with('#')))
         }
         "ctr" if !system.systemd.is_active("containerd") => {
             Reply::error("ctr: cannot access socket /run/containerd/containerd.sock")

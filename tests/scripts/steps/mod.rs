@@ -9,6 +9,7 @@ mod gate;
 mod hardware_probe;
 mod kubeadm_errors;
 mod node;
+mod prepare;
 mod recovery;
 mod removed_apis;
 mod startup;
