@@ -19,7 +19,7 @@ mod warnings;
 pub mod watch;
 mod watch_cache;
 
-use std::{fmt, future::Future};
+use std::fmt;
 
 use async_trait::async_trait;
 use secrecy::SecretString;

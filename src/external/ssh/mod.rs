@@ -26,7 +26,7 @@ pub(crate) mod sudo;
 mod sudo_attempts;
 pub(crate) mod upload;
 
-use std::{fmt, future::Future, io};
+use std::{fmt, io};
 
 use async_trait::async_trait;
 use secrecy::SecretString;

@@ -294,7 +294,7 @@ fn backup_script(
 }
 
 impl Upload {
-    pub async fn run(&self, transport: &T) -> Result<(), String> {
+    pub async fn run(&self, transport: &dyn Transport) -> Result<(), String> {
         let mut output = OutputTail::default();
         let mut on_line = |line| output.push(line);
         match run_upload(
