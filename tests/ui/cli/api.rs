@@ -1,8 +1,7 @@
 //! The HTTP API, and the CLI as its client.
 
-use std::{sync::Arc, time::Duration};
+use std::{process::Command, sync::Arc};
 
-use assert_cmd::Command;
 use pooldeck::{
     api::{ApiServer, ServerOptions},
     model::{AutomationMode, PoolUpdate, token::Token},
@@ -12,7 +11,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use super::support::{CliFleet, CliOutput, eventually};
+use super::support::{CliFleet, CliOutput, capture, eventually};
 
 /// Two control planes, four workers and a disabled server.
 const SIZES: [(u32, u64); 7] = [(2, 4), (2, 4), (8, 32), (8, 32), (8, 32), (8, 32), (4, 8)];
@@ -99,22 +98,15 @@ impl Api {
     }
 
     fn cli_at(&self, urls: &str, token: &str, line: &str) -> CliOutput {
-        let output = Command::cargo_bin("pooldeck")
-            .unwrap()
-            .args(["--api", urls])
-            .args(line.split_whitespace())
-            .env("POOLDECK_TOKEN", token)
-            // As on a standby's host. `--api` takes precedence.
-            .env("POOLDECK_STORE", "etcd://unused/pooldeck")
-            .current_dir(self.fleet.dir.path())
-            .timeout(Duration::from_mins(2))
-            .output()
-            .unwrap();
-        CliOutput {
-            code: output.status.code().unwrap_or(-1),
-            stdout: String::from_utf8(output.stdout).unwrap(),
-            stderr: String::from_utf8(output.stderr).unwrap(),
-        }
+        capture(
+            Command::new(env!("CARGO_BIN_EXE_pooldeck"))
+                .args(["--api", urls])
+                .args(line.split_whitespace())
+                .env("POOLDECK_TOKEN", token)
+                // As on a standby's host. `--api` takes precedence.
+                .env("POOLDECK_STORE", "etcd://unused/pooldeck")
+                .current_dir(self.fleet.dir.path()),
+        )
     }
 
     fn snapshot(&self) -> Snapshot {

@@ -4,14 +4,12 @@ use std::{
     collections::BTreeMap,
     io::{BufRead, BufReader},
     path::Path,
-    process,
-    process::Stdio,
-    sync::Arc,
+    process::{self, Command, Stdio},
+    sync::{Arc, mpsc},
     thread,
     time::{Duration, Instant},
 };
 
-use assert_cmd::Command;
 use jiff::Timestamp;
 use pooldeck::{
     captain::{ControllerOptions, InventoryProvider, Retention, captain},
@@ -26,6 +24,7 @@ use pooldeck::{
     },
     store::{Store, snapshot::Snapshot, sqlite::SqliteStore},
 };
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -120,7 +119,7 @@ impl CliFleet {
     /// Runs a command until its stderr contains `wanted`, then kills it and returns the stderr.
     pub fn run_until(&self, line: &str, wanted: &str) -> String {
         let store = format!("sqlite:{}", self.dir.path().join("store.db").display());
-        let mut child = process::Command::new(env!("CARGO_BIN_EXE_pooldeck"))
+        let mut child = Command::new(env!("CARGO_BIN_EXE_pooldeck"))
             .args(line.split_whitespace())
             .args(["--store", &store])
             .env_remove("POOLDECK_INVENTORY")
@@ -183,12 +182,12 @@ impl Drop for CliFleet {
 
 /// Runs the binary with `cwd` as its working and home directory, and `cwd/bin` first in `PATH`.
 pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
-    let mut command = Command::cargo_bin("pooldeck").unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pooldeck"));
     command.args(line.split_whitespace());
     for (flag, value) in flags {
         command.args([flag, value]);
     }
-    let output = command
+    command
         .current_dir(cwd)
         .env("HOME", cwd)
         // The output is ASCII in other locales, such as that of a minimal server.
@@ -200,10 +199,22 @@ pub fn run(line: &str, flags: &[(&str, &str)], cwd: &Path) -> CliOutput {
         .env_remove("POOLDECK_INVENTORY")
         .env_remove("KUBECONFIG")
         .env_remove("XDG_CONFIG_HOME")
-        .env_remove("XDG_STATE_HOME")
-        .timeout(Duration::from_mins(1))
-        .output()
-        .unwrap();
+        .env_remove("XDG_STATE_HOME");
+    capture(&mut command)
+}
+
+/// Runs a command without input. Kills it and panics if it takes two minutes.
+pub fn capture(command: &mut Command) -> CliOutput {
+    command.stdin(Stdio::null());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = command.spawn().unwrap();
+    let pid = Pid::from_child(&child);
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || sender.send(child.wait_with_output().unwrap()));
+    let Ok(output) = receiver.recv_timeout(Duration::from_mins(2)) else {
+        kill_process(pid, Signal::KILL).unwrap();
+        panic!("timed out: {command:?}");
+    };
     CliOutput {
         code: output.status.code().unwrap_or(-1),
         stdout: String::from_utf8(output.stdout).unwrap(),
