@@ -84,6 +84,7 @@ fn main() -> ExitCode {
     println!("{:>67} {:>7}", "measured", "budget");
     let mut report = Report::default();
     first_paint(&mut report);
+    demo_first_paint(&mut report);
     key_latency(&mut report);
     steady_state(&mut report);
     u8::from(report.missed).into()
@@ -120,6 +121,17 @@ fn first_paint(report: &mut Report) {
         50.0,
         "ms",
     );
+}
+
+/// Measures `pooldeck demo`, which first fills a new store and starts a simulated captain.
+fn demo_first_paint(report: &mut Report) {
+    let times = (0..9).map(|_| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut demo = Dashboard::start(dir.path(), &["demo"]);
+        demo.until(OVERVIEW) - demo.started
+    });
+    let median = percentile_ms(times.collect(), 50);
+    report.row("first paint, demo, median", median, 150.0, "ms");
 }
 
 fn key_latency(report: &mut Report) {
