@@ -1,5 +1,7 @@
 //! `upgrade-containerd.sh`: replacing the package while keeping the site's configuration.
 
+use std::cell::Cell;
+
 use crate::{
     fakes::System,
     harness::{FaultSearch, Host, Reply, Step},
@@ -52,20 +54,17 @@ fn keeps_an_edit_made_after_a_failed_download() {
 }
 
 #[test]
-fn restores_the_configuration_after_any_fault() {
+fn keeps_the_current_configuration_after_any_fault() {
     let host = Host::new();
     configure(&host, "old");
+    // Each fault is repeated twice, and the operator edits the file before one of the repeats.
+    let edits = Cell::new(false);
     FaultSearch::new(host, [upgrade()])
-        .when_done(assert_upgraded)
-        .run();
-}
-
-#[test]
-fn keeps_an_edit_made_after_any_fault() {
-    let host = Host::new();
-    configure(&host, "old");
-    FaultSearch::new(host, [upgrade()])
-        .before_repeat(|host| configure(host, "new"))
+        .before_repeat(|host| {
+            if edits.replace(!edits.get()) {
+                configure(host, "new");
+            }
+        })
         .when_done(assert_upgraded)
         .run();
 }
