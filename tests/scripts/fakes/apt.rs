@@ -15,7 +15,9 @@ const PACKAGED_CONTAINERD_CONFIG_MD5: &str = "40a16883b1e6ffff0af15b8d1a0b429a";
 pub struct Packages {
     pub installed: BTreeMap<String, String>,
     pub held: BTreeSet<String>,
-    /// The name and version of each package in the repositories.
+    /// The installed packages that an interrupted dpkg has unpacked, but not configured.
+    pub unpacked: BTreeSet<String>,
+    /// The name and version of each package in the repositories, oldest first.
     pub available: Vec<(String, String)>,
 }
 
@@ -31,6 +33,7 @@ impl Packages {
         let installed = packages("1.36.8-1.1", "2.2.1-1");
         Self {
             held: installed.iter().map(|(name, _)| name.clone()).collect(),
+            unpacked: BTreeSet::new(),
             available: [installed.clone(), packages("1.37.3-1.1", "2.3.7-1")].concat(),
             installed: installed.into_iter().collect(),
         }
@@ -40,6 +43,30 @@ impl Packages {
     pub fn upstream_version(&self, program: &str) -> Option<&str> {
         let version = self.installed.get(self.owner(program)?)?;
         version.split('-').next()
+    }
+
+    /// Installs one version of a package, and offers a newer one.
+    pub fn add_outdated(&mut self, name: &str, installed: &str, newest: &str) {
+        self.installed.insert(name.to_owned(), installed.to_owned());
+        self.available.push((name.to_owned(), newest.to_owned()));
+    }
+
+    fn candidate(&self, wanted: &str) -> Option<&String> {
+        let newest = self.available.iter().rfind(|(name, _)| name == wanted);
+        newest.map(|(_, version)| version)
+    }
+
+    /// Returns the packages that `apt-get upgrade` installs, given the text of apt's preferences.
+    fn upgradable(&self, preferences: &str) -> Vec<String> {
+        let is_upgradable = |(name, version): &(&String, &String)| {
+            let pin = format!("Package: {name}\nPin: version {version}\n");
+            self.candidate(name)
+                .is_some_and(|newest| newest != *version)
+                && !self.held.contains(*name)
+                && !preferences.contains(&pin)
+        };
+        let upgradable = self.installed.iter().filter(is_upgradable);
+        upgradable.map(|(name, _)| name.clone()).collect()
     }
 
     fn owner(&self, program: &str) -> Option<&String> {
@@ -72,6 +99,21 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
             let offered = packages.available.iter().filter(|(name, _)| name == wanted);
             Reply::lines(offered.map(|(name, version)| format!("{name} | {version} | Packages")))
         }
+        ("apt-cache", ["policy", name]) => {
+            let candidate = packages.candidate(name);
+            Reply::lines(candidate.map(|version| format!("  Candidate: {version}")))
+        }
+        ("apt-get", ["upgrade"]) => {
+            let preferences = call.option("Dir::Etc::Preferences");
+            let preferences = preferences.and_then(|path| root.read(path));
+            let names = packages.upgradable(&preferences.unwrap_or_default());
+            if !call.has("--simulate") {
+                for name in &names {
+                    install(name, packages, root)?;
+                }
+            }
+            Reply::lines(names.iter().map(|name| format!("Conf {name}")))
+        }
         ("apt-get", ["update" | "indextargets"]) => Reply::ok(),
         ("apt-get", ["install", specs @ ..]) => {
             if !call.has("--simulate") && !call.has("--download-only") {
@@ -85,18 +127,22 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
     })
 }
 
-/// Installs `NAME=VERSION`, or removes `NAME-`. Like apt, this drops the package's hold.
+/// Installs `NAME[=VERSION]`, or removes `NAME-`. Like apt, this drops the package's hold.
 fn install(spec: &str, packages: &mut Packages, root: &Root) -> Option<()> {
     if let Some(name) = spec.strip_suffix('-') {
         packages.installed.remove(name);
         packages.held.remove(name);
         return Some(());
     }
-    let (name, version) = spec.split_once('=')?;
-    let previous = (packages.installed).insert(name.to_owned(), version.to_owned());
+    let (name, version) = match spec.split_once('=') {
+        Some((name, version)) => (name, version.to_owned()),
+        None => (spec, packages.candidate(spec)?.clone()),
+    };
+    let previous = (packages.installed).insert(name.to_owned(), version.clone());
+    packages.unpacked.remove(name);
     packages.held.remove(name);
     // dpkg replaces a configuration file that the operator has not changed. This assumes the worst.
-    if name == "containerd.io" && previous.as_deref() != Some(version) {
+    if name == "containerd.io" && previous != Some(version) {
         root.write(CONTAINERD_CONFIG, PACKAGED_CONTAINERD_CONFIG);
     }
     Some(())
@@ -108,16 +154,21 @@ fn query(format: &str, names: &[&str], packages: &Packages) -> Reply {
     let found = installed.filter(|(name, _)| names.is_empty() || names.contains(&name.as_str()));
     let lines = found.map(|(name, version)| {
         let is_held = packages.held.contains(name);
+        let want = if is_held { "hold" } else { "install" };
+        let is_unpacked = packages.unpacked.contains(name);
+        let (letter, status) = if is_unpacked {
+            ('U', "unpacked")
+        } else {
+            ('i', "installed")
+        };
+        let abbreviation = format!("{want:.1}{letter} ");
         [
             ("${Package}", name.as_str()),
             ("${binary:Package}", name),
             ("${Version}", version),
-            ("${db:Status-Abbrev}", if is_held { "hi " } else { "ii " }),
-            (
-                "${db:Status-Want}",
-                if is_held { "hold" } else { "install" },
-            ),
-            ("${db:Status-Status}", "installed"),
+            ("${db:Status-Abbrev}", &abbreviation),
+            ("${db:Status-Want}", want),
+            ("${db:Status-Status}", status),
             ("\\n", "\n"),
         ]
         .into_iter()

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{NODE, System};
+use super::System;
 use crate::harness::{Call, Reply, Root};
 
 pub const MANIFESTS: &str = "/etc/kubernetes/manifests";
@@ -15,14 +15,10 @@ pub const COMPONENTS: [&str; 3] = [
 ];
 pub const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 
-/// Stores a `ClusterConfiguration` in kubeadm-config. `api_server` may have `extraArgs` and `certSANs`.
-pub fn configure(system: &mut System, version: &str, api_server: &Value) {
-    let configuration = json!({
-        "kind": "ClusterConfiguration",
-        "kubernetesVersion": version,
-        "certificatesDir": PKI,
-        "apiServer": api_server,
-    });
+/// Sets a top-level field of the `ClusterConfiguration` in kubeadm-config.
+pub fn configure(system: &mut System, field: &str, value: Value) {
+    let mut configuration = configuration(system).unwrap_or_else(|| json!({}));
+    configuration[field] = value;
     system.cluster.add(json!({
         "kind": "ConfigMap",
         "metadata": {"namespace": "kube-system", "name": "kubeadm-config"},
@@ -36,55 +32,44 @@ pub fn configuration(system: &System) -> Option<Value> {
     serde_yaml::from_str(config_map["data"]["ClusterConfiguration"].as_str()?).ok()
 }
 
-/// Makes the host a control plane of v1.36.8, with manifests, a serving certificate and Ready pods.
-pub fn init(system: &mut System, root: &Root) {
-    configure(system, "v1.36.8", &json!({}));
-    let configuration = configuration(system).unwrap();
-    write_manifests(&configuration, root);
-    write_certificate("apiserver", &configuration, root);
-    for component in COMPONENTS {
-        system.cluster.add(json!({
-            "kind": "Pod",
-            "metadata": {"namespace": "kube-system", "name": format!("{component}-{NODE}")},
-            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
-        }));
-    }
+/// Returns the manifest of a static pod.
+pub fn manifest(component: &str, root: &Root) -> Option<String> {
+    root.read(&format!("{MANIFESTS}/{component}.yaml"))
 }
 
-/// Returns the image tag in a static pod's manifest.
-pub fn manifest_version(component: &str, root: &Root) -> Option<String> {
-    let manifest = root.read(&format!("{MANIFESTS}/{component}.yaml"))?;
-    Some(manifest.lines().next()?.rsplit(':').next()?.to_owned())
-}
-
-/// Writes the static pods. Each has its image in the first line, followed by its flags.
-pub fn write_manifests(configuration: &Value, root: &Root) {
+/// Sets the version in the existing manifests, and adds the API server's `extraArgs`.
+pub fn update_manifests(configuration: &Value, root: &Root) {
     let version = configuration["kubernetesVersion"].as_str().unwrap();
-    let etcd = "    image: registry.k8s.io/etcd:3.6.5-0\n";
-    root.write(&format!("{MANIFESTS}/etcd.yaml"), etcd);
     for component in COMPONENTS {
-        let mut lines = vec![format!(
-            "    image: registry.k8s.io/{component}:{version}\n"
-        )];
-        if component == "kube-apiserver" {
-            let flags = configuration["apiServer"]["extraArgs"].as_array();
-            lines.extend(flags.into_iter().flatten().map(|flag| {
-                let [name, value] = ["name", "value"].map(|key| flag[key].as_str().unwrap());
-                format!("    - --{name}={value}\n")
-            }));
-        }
-        root.write(&format!("{MANIFESTS}/{component}.yaml"), &lines.concat());
+        let Some(old) = manifest(component, root) else {
+            continue;
+        };
+        let (before, image) = old.split_once("    image: ").unwrap();
+        let (_, after) = image.split_once('\n').unwrap();
+        let flags = configuration["apiServer"]["extraArgs"].as_array();
+        let flags = flags.into_iter().flatten().map(|flag| {
+            let [name, value] = ["name", "value"].map(|key| flag[key].as_str().unwrap());
+            format!("    - --{name}={value}\n")
+        });
+        let flags: String = flags
+            .filter(|flag| component == "kube-apiserver" && !before.contains(flag))
+            .collect();
+        root.write(
+            &format!("{MANIFESTS}/{component}.yaml"),
+            &format!("{before}{flags}    image: registry.k8s.io/{component}:{version}\n{after}"),
+        );
     }
 }
 
-/// Writes a certificate and its key, unless they exist. Both contain the names, so a pair is equal.
+/// Writes a certificate and its key, unless they exist. Each has its file name and the `certSANs`.
 fn write_certificate(name: &str, configuration: &Value, root: &Root) {
-    let directory = configuration["certificatesDir"].as_str().unwrap();
+    let directory = configuration["certificatesDir"].as_str().unwrap_or(PKI);
     let names = &configuration["apiServer"]["certSANs"];
     for extension in ["key", "crt"] {
-        let path = format!("{directory}/{}.{extension}", name.replace("etcd-", "etcd/"));
+        let file = format!("{}.{extension}", name.replace("etcd-", "etcd/"));
+        let path = format!("{directory}/{file}");
         if !root.exists(&path) {
-            root.write(&path, &format!("{name} {names}\n"));
+            root.write(&path, &format!("{file} {names}\n"));
         }
     }
 }
@@ -95,6 +80,15 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
         let text = root.read(call.option("--config")?)?;
         serde_yaml::from_str::<Value>(text.split("\n---\n").next()?).ok()
     };
+    let images = || {
+        let configuration = from_file().unwrap_or_default();
+        let version = configuration["kubernetesVersion"].as_str();
+        let version = version.or(call.option("--kubernetes-version"))?;
+        let names = COMPONENTS.into_iter().chain(["kube-proxy"]);
+        let images = names.map(|name| format!("registry.k8s.io/{name}:{version}"));
+        let pause = "registry.k8s.io/pause:3.10".to_owned();
+        Some(images.chain([pause]).collect::<Vec<_>>())
+    };
     let with_value = [
         "--config",
         "--image-repository",
@@ -103,14 +97,10 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
     ];
     match call.operands(&with_value)[..] {
         ["version"] => Some(Reply::lines([own_version])),
-        ["config", "images", "list"] => {
-            let configuration = from_file().unwrap_or_default();
-            let version = configuration["kubernetesVersion"].as_str();
-            let version = version.or(call.option("--kubernetes-version"))?;
-            let names = COMPONENTS.into_iter().chain(["kube-proxy"]);
-            let images = names.map(|name| format!("registry.k8s.io/{name}:{version}"));
-            let pause = "registry.k8s.io/pause:3.10".to_owned();
-            Some(Reply::lines(images.chain([pause])))
+        ["config", "images", "list"] => Some(Reply::lines(images()?)),
+        ["config", "images", "pull"] => {
+            system.runtime.images.extend(images()?);
+            Some(Reply::ok())
         }
         ["init", "phase", "certs", name] => {
             write_certificate(name, &from_file()?, root);
@@ -121,7 +111,7 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
             "error: the version is higher than that of kubeadm",
         )),
         ["upgrade", "apply", version] => {
-            configure(system, version, &configuration(system)?["apiServer"]);
+            configure(system, "kubernetesVersion", version.into());
             upgrade_node(call, system, root)
         }
         ["upgrade", "node", ..] if !call.has("--dry-run") => upgrade_node(call, system, root),
@@ -148,9 +138,7 @@ fn reset(call: &Call, system: &mut System, root: &Root) -> Reply {
 /// Rewrites the node's files from the cluster's configuration.
 fn upgrade_node(call: &Call, system: &System, root: &Root) -> Option<Reply> {
     let configuration = configuration(system)?;
-    if manifest_version("kube-apiserver", root).is_some() {
-        write_manifests(&configuration, root);
-    }
+    update_manifests(&configuration, root);
     if !call.has("phase") && call.option("--skip-phases") != Some("kubelet-config") {
         let version = configuration["kubernetesVersion"].as_str()?;
         root.write(KUBELET_CONFIG, &format!("# kubeadm {version}\n"));

@@ -133,3 +133,13 @@ pub fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
 pub fn can_fail(call: &Call) -> bool {
     !["bash", "date", "sleep", "uname"].contains(&call.program.as_str())
 }
+
+/// Returns the reply of a call that fails unexpectedly.
+pub fn failure(call: &Call) -> Reply {
+    Reply::Exit {
+        // dpkg-query(1) exits 1 only if it finds no match.
+        code: if call.program == "dpkg-query" { 2 } else { 1 },
+        stdout: String::new(),
+        stderr: format!("{}: injected failure\n", call.program),
+    }
+}

@@ -17,7 +17,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use super::{Call, Host, Outcome, Reply, Step, host::Snapshot};
+use super::{Call, Host, Outcome, Step, host::Snapshot};
 use crate::fakes;
 
 /// Files that differ after almost every fault, and that no script bases a change on.
@@ -247,7 +247,7 @@ impl<'a> FaultSearch<'a> {
             let occurrence = (*call == point.call).then(|| seen.replace(seen.get() + 1))?;
             let fails = occurrence == point.occurrence
                 || (occurrence > point.occurrence && fault == Fault::KeepsFailing);
-            fails.then(|| Reply::error(format!("{}: injected failure", call.program)))
+            fails.then(|| fakes::failure(call))
         };
         let has_failed = || seen.get() > point.occurrence;
         let outcome = (self.host).execute_with(&self.steps[point.step], &mut fail, has_failed);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::{
-    fakes::{ADDRESS, FLEET, Iptables, Runtime, mounts},
+    fakes::{self, ADDRESS, FLEET, Iptables, Runtime, mounts},
     harness::{FaultSearch, Host, Reply, Root, Step},
 };
 
@@ -132,7 +132,7 @@ fn save_holds(host: &Host) {
 fn execute_after_outage(host: &mut Host, step: &Step, words: &'static str) {
     host.root().write("/run/outage", "");
     host.fake(move |call, _, root| {
-        (call.matches(words) && root.exists("/run/outage")).then(|| Reply::error("out of memory"))
+        (call.matches(words) && root.exists("/run/outage")).then(|| fakes::failure(call))
     });
     host.attempt(step);
     host.root().remove("/run/outage");

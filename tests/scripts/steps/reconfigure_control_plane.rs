@@ -1,0 +1,72 @@
+//! `reconfigure-control-plane.sh`: regenerating static pods and certificates, with a rollback.
+
+use serde_json::json;
+
+use super::rollout::{PEER, api_server_starts, control_plane, control_plane_step, fail_once};
+use crate::{
+    fakes::kubeadm::{self, MANIFESTS, PKI},
+    harness::{FaultSearch, Host, Step},
+};
+
+fn reconfigure() -> Step {
+    control_plane_step("reconfigure-control-plane")
+}
+
+/// Returns a control plane whose kubeadm-config has a new flag and a new name for the API server.
+/// `pending` is what `check-control-plane.sh` has marked for regeneration.
+fn host_with_flag(flag: &str, pending: &[&str]) -> Host {
+    let mut host = control_plane();
+    let flags = json!([{"name": flag, "value": "1"}]);
+    let api_server = json!({"extraArgs": flags, "certSANs": ["api.example"]});
+    kubeadm::configure(&mut host.system, "apiServer", api_server);
+    let markers: Vec<_> = (pending.iter())
+        .map(|name| format!("regenerate-{name}\n"))
+        .collect();
+    host.root()
+        .write("/var/lib/pooldeck/made", &markers.concat());
+    host
+}
+
+fn assert_certificate_regenerated(host: &Host) {
+    let certificate = host.root().read(&format!("{PKI}/apiserver.crt")).unwrap();
+    assert!(certificate.contains("api.example"));
+    assert!(api_server_starts(host.root()));
+}
+
+/// Asserts that a working manifest of the API server is in use, or saved for a rollback.
+fn assert_recoverable(host: &Host) {
+    let saved = "/var/lib/pooldeck/kept/manifests/kube-apiserver.yaml";
+    let saved = host.root().read(saved);
+    assert!(
+        api_server_starts(host.root()) || saved.is_some_and(|text| !text.contains("--invalid"))
+    );
+}
+
+#[test]
+fn loads_the_configuration_after_any_fault() {
+    let host = host_with_flag("v", &["apiserver", "manifests"]);
+    FaultSearch::new(host, [reconfigure()])
+        .when_done(|host| {
+            let manifest = kubeadm::manifest("kube-apiserver", host.root()).unwrap();
+            assert!(manifest.contains("--v=1"));
+            assert_certificate_regenerated(host);
+        })
+        .run();
+}
+
+#[test]
+fn rolls_back_a_control_plane_with_external_etcd() {
+    let mut host = host_with_flag("invalid", &["manifests"]);
+    host.root().remove(&format!("{MANIFESTS}/etcd.yaml"));
+    let outcome = host.execute(&reconfigure());
+    outcome.assert_stopped("restored its previous manifests");
+    assert!(api_server_starts(host.root()));
+}
+
+#[test]
+fn refuses_while_another_control_plane_is_down() {
+    let mut host = host_with_flag("v", &["apiserver", "manifests"]);
+    host.system.etcd.set_running(PEER, false);
+    host.execute(&reconfigure()).assert_stopped("refusing");
+    assert!(!host.called("kubeadm"));
+}

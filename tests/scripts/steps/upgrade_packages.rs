@@ -1,0 +1,73 @@
+//! `upgrade-packages.sh` and `update-os.sh`: upgrading the distribution's packages.
+
+use super::rollout::{fail_once, worker_step};
+use crate::harness::{FaultSearch, Host, Reply, Step};
+
+const SERVICE: &str = "kube-api-haproxy";
+
+fn host_with_outdated(name: &str) -> Host {
+    let mut host = Host::new();
+    host.system.packages.add_outdated(name, "1.0-1", "1.1-1");
+    host
+}
+
+fn upgrade(names: &str) -> Step {
+    worker_step("upgrade-packages").with("UPGRADE", names)
+}
+
+/// Returns a host whose load balancer runs the program that was installed at its last reload.
+fn host_with_haproxy() -> Host {
+    let mut host = host_with_outdated("haproxy");
+    let unit = format!("/etc/systemd/system/{SERVICE}.service");
+    host.root().write(&unit, "");
+    host.root().write("/usr/sbin/haproxy", "");
+    (host.system.systemd.active).insert(SERVICE.to_owned(), "1.0-1".to_owned());
+    host.fake(|call, system, root| {
+        let installed = &system.packages.installed["haproxy"];
+        let running = system.systemd.active.get_mut(SERVICE)?;
+        if call.has("reload-or-restart") {
+            running.clone_from(installed);
+            return Some(Reply::ok());
+        }
+        if call.matches("systemctl show MainPID") {
+            let suffix = if running == installed {
+                ""
+            } else {
+                " (deleted)"
+            };
+            let program = root.real_path(&format!("/usr/sbin/haproxy{suffix}"));
+            root.link("/proc/100/exe", program);
+        }
+        None
+    });
+    host
+}
+
+#[test]
+fn load_balancer_runs_the_new_version_after_any_fault() {
+    FaultSearch::new(host_with_haproxy(), [upgrade("haproxy keepalived")])
+        .always(|host| assert!(!host.system.packages.installed.contains_key("keepalived")))
+        .when_done(|host| assert_eq!(host.system.systemd.active[SERVICE], "1.1-1"))
+        .run();
+}
+
+/// Returns an adopted node, whose packages are not held.
+fn host_without_holds() -> Host {
+    let mut host = host_with_outdated("openssl");
+    host.system.packages.held.clear();
+    host
+}
+
+fn assert_node_packages_unchanged(host: &Host) {
+    let installed = &host.system.packages.installed;
+    assert_eq!(installed["kubelet"], "1.36.8-1.1");
+    assert_eq!(installed["containerd.io"], "2.2.1-1");
+}
+
+#[test]
+fn os_update_spares_kubernetes_after_any_fault() {
+    FaultSearch::new(host_without_holds(), [Step::new("update-os")])
+        .always(assert_node_packages_unchanged)
+        .when_done(|host| assert_eq!(host.system.packages.installed["openssl"], "1.1-1"))
+        .run();
+}
