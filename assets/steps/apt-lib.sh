@@ -6,9 +6,12 @@
 # include: packages-lib signing-key-lib
 # include: split-apt-sources.awk
 apt_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/null | sed -n 's/^.i //p'; }
+# apt_query FORMAT NAME...: fails only if the database is unreadable. dpkg-query exits 1 for an unknown name.
+apt_query() { dpkg-query -W -f "$@" 2>/dev/null || [ $? = 1 ]; }
+apt_unreadable() { retry_later 'cannot read the package database' 'run `dpkg --audit` on the server'; }
 apt_owns() { dpkg-query -S "$1" >/dev/null 2>&1; }
 apt_ships() {
-    digests=$(dpkg-query -W -f '${Conffiles}\n') || retry_later 'cannot read the package database'
+    digests=$(dpkg-query -W -f '${Conffiles}\n') || apt_unreadable
     say "$digests" | grep -qF " $1 $(md5sum <"$1" | cut -d ' ' -f 1)"
 }
 apt_lock_files() {
@@ -135,18 +138,17 @@ $apt_unavailable" 'run `apt-get update` on the server, and fix its sources or pr
 # Prints `NAME install|hold` for each of HELD_PACKAGES that is installed.
 apt_selections() {
     # shellcheck disable=SC2086 # one word per package
-    queried=$(dpkg-query -W -f '${Package} ${db:Status-Want}\n' $HELD_PACKAGES 2>&1) ||
-        say "$queried" | grep -q 'no packages found matching' || return
+    queried=$(apt_query '${Package} ${db:Status-Want}\n' $HELD_PACKAGES) || return
     say "$queried" | grep -E ' (install|hold)$' || :
 }
 apt_save_holds() {
     [ ! -e "$STATE/kept/holds" ] || return 0
-    selections=$(apt_selections) || retry_later 'cannot read the package database'
+    selections=$(apt_selections) || apt_unreadable
     write_file "$STATE/kept/holds" 644 "$(say "$selections" | sed -n 's/ hold$//p' | xargs)"
 }
 # apt_set_holds NAMES: holds these, and no others of HELD_PACKAGES.
 apt_set_holds() {
-    selections=$(apt_selections) || retry_later 'cannot read the package database'
+    selections=$(apt_selections) || apt_unreadable
     selections=$(printf %s "$selections" | awk -v held=" $1 " '
         { want = index(held, " " $1 " ") ? "hold" : "install" }
         $2 != want { print $1, want }')
