@@ -164,10 +164,10 @@ apt_release() { [ ! -e "$STATE/kept/holds" ] || apt_set_holds "$(cat "$STATE/kep
 apt_upgrade_pins=/run/pooldeck/update-os/preferences
 apt_refresh() {
     apt_recover
+    # shellcheck disable=SC2086 # one word per package
+    pinned=$(apt_query '${Package} ${Version}\n' $NOT_UPGRADED) || apt_unreadable
     write_file "$apt_upgrade_pins" 644 "$(
-        # shellcheck disable=SC2086 # one word per package
-        dpkg-query -W -f '${Package} ${Version}\n' $NOT_UPGRADED 2>/dev/null |
-            awk '$2 { printf "Package: %s\nPin: version %s\nPin-Priority: 1001\n\n", $1, $2 }'
+        say "$pinned" | awk '$2 { printf "Package: %s\nPin: version %s\nPin-Priority: 1001\n\n", $1, $2 }'
         [ ! -e /etc/apt/preferences ] || cat /etc/apt/preferences
     )"
     apt_get 300 'fetching the package lists' update -o APT::Update::Error-Mode=any

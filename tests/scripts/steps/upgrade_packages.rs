@@ -71,3 +71,11 @@ fn os_update_spares_kubernetes_after_any_fault() {
         .when_done(|host| assert_eq!(host.system.packages.installed["openssl"], "1.1-1"))
         .run();
 }
+
+#[test]
+fn os_update_spares_kubernetes_if_its_versions_cannot_be_read() {
+    let mut host = host_without_holds();
+    fail_once(&mut host, "dpkg-query kubelet");
+    host.execute(&Step::new("update-os")).assert_done();
+    assert_node_packages_unchanged(&host);
+}
