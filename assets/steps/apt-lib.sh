@@ -9,6 +9,10 @@ apt_version() { dpkg-query -W -f '${db:Status-Abbrev}${Version}' "$1" 2>/dev/nul
 # apt_query FORMAT NAME...: fails only if the database is unreadable. dpkg-query exits 1 for an unknown name.
 apt_query() { dpkg-query -W -f "$@" 2>/dev/null || [ $? = 1 ]; }
 apt_unreadable() { retry_later 'cannot read the package database' 'run `dpkg --audit` on the server'; }
+apt_present() {
+    states=$(apt_query '${Package} ${db:Status-Status}\n' "$@") || return
+    say "$states" | awk 'NF && $2 != "not-installed" && $2 != "config-files" { print $1 }'
+}
 apt_owns() { dpkg-query -S "$1" >/dev/null 2>&1; }
 apt_ships() {
     digests=$(dpkg-query -W -f '${Conffiles}\n') || apt_unreadable

@@ -4,6 +4,7 @@
 # The versionlock plugin is not installed by default, so holds use `excludepkgs` (dnf.conf(5)).
 # include: packages-lib signing-key-lib
 dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
+dnf_present() { for name; do [ -z "$(dnf_version "$name")" ] || say "$name"; done; }
 dnf_owns() { rpm -qf "$1" >/dev/null 2>&1; }
 dnf_ships() {
     digests=$(rpm -qa --qf '[%{FILENAMES} %{FILEDIGESTS}\n]') || retry_later 'cannot read the package database'

@@ -2,6 +2,7 @@
 # The package interface. apt-lib.sh and dnf-lib.sh implement these operations as apt_OPERATION and dnf_OPERATION:
 #
 #   version NAME                  prints the installed version, if any
+#   present NAME...               prints those that are installed, even partially
 #   owns FILE                     whether a package installed the file
 #   ships FILE                    whether a configuration file has the content that its package ships
 #   lock_files                    prints the files that a running transaction locks

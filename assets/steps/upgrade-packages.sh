@@ -7,7 +7,6 @@
 needs_proxy() { true; }
 marker=packages-upgraded-$POOLDECK_RUN-$POOLDECK_STEP
 
-installed() { for name in $POOLDECK_UPGRADE; do [ -z "$(packages_version "$name")" ] || say "$name"; done; }
 services() {
     for name in $POOLDECK_UPGRADE; do
         [ ! -e "/etc/systemd/system/kube-api-$name.service" ] || say "kube-api-$name"
@@ -32,7 +31,8 @@ check() {
 apply() {
     require_our_cluster
     require_other_control_planes
-    names=$(installed)
+    # shellcheck disable=SC2086 # one word per package
+    names=$(packages present $POOLDECK_UPGRADE) || retry_later 'cannot read the package database'
     if [ -n "$names" ] && ! has_marker "$marker"; then
         mkdir -p "$STATE/kept"
         packages_begin_distribution

@@ -51,6 +51,22 @@ fn load_balancer_runs_the_new_version_after_any_fault() {
         .run();
 }
 
+#[test]
+fn finishes_an_interrupted_installation() {
+    let mut host = host_with_outdated("runc");
+    host.system.packages.unpacked.insert("runc".to_owned());
+    host.execute(&upgrade("runc")).assert_done();
+    assert!(host.system.packages.unpacked.is_empty());
+}
+
+#[test]
+fn unreadable_package_database_does_not_skip_the_upgrade() {
+    let mut host = host_with_outdated("runc");
+    fail_once(&mut host, "dpkg-query runc");
+    host.execute(&upgrade("runc")).assert_done();
+    assert_eq!(host.system.packages.installed["runc"], "1.1-1");
+}
+
 /// Returns an adopted node, whose packages are not held.
 fn host_without_holds() -> Host {
     let mut host = host_with_outdated("openssl");
