@@ -36,6 +36,7 @@ select_containerd_upgrade() {
         *-*) select_containerd_package "$POOLDECK_CONTAINERD" ;;
         *) select_containerd_package "$POOLDECK_CONTAINERD-" ;;
     esac
-    printf '%s\n' "$(containerd_version)" "${selected_version:?}" | sort -CV ||
-        fail "containerd $(containerd_version) is newer than ${selected_version:?}" 'create a new plan'
+    current_version=$(containerd_version | grep . || packages_version containerd.io)
+    printf '%s\n' "$current_version" "${selected_version:?}" | sort -CV ||
+        fail "containerd $current_version is newer than ${selected_version:?}" 'create a new plan'
 }

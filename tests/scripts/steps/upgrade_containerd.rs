@@ -75,3 +75,12 @@ fn leaves_no_configuration_if_there_was_none() {
     host.execute(&upgrade()).assert_done();
     assert_upgraded(&host);
 }
+
+#[test]
+fn refuses_a_downgrade_if_the_program_does_not_run() {
+    let mut host = Host::new();
+    let installed = &mut host.system.packages.installed;
+    installed.insert("containerd.io".to_owned(), "2.4.0-1".to_owned());
+    host.reply("containerd --version", Reply::error("Segmentation fault"));
+    host.attempt(&upgrade()).assert_stopped("is newer than");
+}
