@@ -23,7 +23,7 @@ apply() {
             cp -a "$MANIFESTS" "$previous.new" &&
             sync -d "$previous.new"/* &&
             mv "$previous.new" "$previous"
-    }
+    } || fail "cannot copy $MANIFESTS to $previous" 'free up disk space on this server'
     kubeadm_upgrade "$work" node phase control-plane --certificate-renewal=false || roll_back "${kubeadm_errors:?}"
     await 120 local_control_plane_ready || roll_back "$reason"
     rm -rf "$work" "$previous"

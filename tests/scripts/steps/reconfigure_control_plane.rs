@@ -64,6 +64,14 @@ fn rolls_back_a_control_plane_with_external_etcd() {
 }
 
 #[test]
+fn changes_nothing_if_the_manifests_cannot_be_saved() {
+    let mut host = host_with_flag("invalid", &["manifests"]);
+    fail_once(&mut host, "cp -a /etc/kubernetes/manifests");
+    host.execute(&reconfigure()).assert_stopped("");
+    assert!(!host.called("kubeadm upgrade"));
+}
+
+#[test]
 fn refuses_while_another_control_plane_is_down() {
     let mut host = host_with_flag("v", &["apiserver", "manifests"]);
     host.system.etcd.set_running(PEER, false);
