@@ -39,11 +39,17 @@ roll_back() {
             -exec grep -ahE -m 1 ' (Error:|flag provided but not defined)|"command failed"' {} + |
             cut -d ' ' -f 4- | sort -u | head -n 3
     )
+    unrestored=
     for component in etcd kube-apiserver kube-controller-manager kube-scheduler; do
+        # External etcd has no manifest.
+        [ -e "$previous/$component.yaml" ] || continue
         # The kubelet ignores files whose names start with a dot.
         cp -p "$previous/$component.yaml" "$MANIFESTS/.restored" &&
-            mv -f "$MANIFESTS/.restored" "$MANIFESTS/$component.yaml"
+            mv -f "$MANIFESTS/.restored" "$MANIFESTS/$component.yaml" ||
+            unrestored="$unrestored $component.yaml"
     done
+    [ -z "$unrestored" ] || fail "the control plane failed with the new configuration; cannot restore$unrestored
+$cause" "free up disk space and resume the run, or copy the files from $previous to $MANIFESTS"
     rm -rf "$previous"
     await 300 local_control_plane_ready || cause=$(say "$cause"; say "still unhealthy: $reason")
     fail "the control plane failed with the new configuration; restored its previous manifests

@@ -55,6 +55,13 @@ fn loads_the_configuration_after_any_fault() {
 }
 
 #[test]
+fn no_failed_call_loses_the_working_manifests() {
+    FaultSearch::new(host_with_flag("invalid", &["manifests"]), [reconfigure()])
+        .always(assert_recoverable)
+        .run_refused();
+}
+
+#[test]
 fn rolls_back_a_control_plane_with_external_etcd() {
     let mut host = host_with_flag("invalid", &["manifests"]);
     host.root().remove(&format!("{MANIFESTS}/etcd.yaml"));
@@ -69,6 +76,15 @@ fn changes_nothing_if_the_manifests_cannot_be_saved() {
     fail_once(&mut host, "cp -a /etc/kubernetes/manifests");
     host.execute(&reconfigure()).assert_stopped("");
     assert!(!host.called("kubeadm upgrade"));
+}
+
+#[test]
+fn repeats_a_rollback_that_failed() {
+    let mut host = host_with_flag("invalid", &["manifests"]);
+    fail_once(&mut host, "cp kept/manifests/kube-apiserver.yaml");
+    host.execute(&reconfigure()).assert_stopped("");
+    host.execute(&reconfigure()).assert_stopped("restored");
+    assert!(api_server_starts(host.root()));
 }
 
 #[test]
