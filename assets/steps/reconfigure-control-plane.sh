@@ -13,6 +13,7 @@ check() { ! has_marker 'regenerate-.*' || unsatisfied 'the control plane has not
 apply() {
     require_our_cluster
     mkdir -p "$work" "$STATE/kept"
+    for file in apiserver etcd/server etcd/peer; do complete_key_pair "$pki/$file"; done
     require_other_control_planes
     for certificate in apiserver etcd-server etcd-peer; do
         ! has_marker "regenerate-$certificate" || regenerate_certificate "$certificate"
@@ -75,8 +76,18 @@ END
     kubeadm_run "$work" init phase certs "$1" --config "$work/kubeadm.yaml" ||
         fail "failed to generate the certificate $1
 ${kubeadm_errors:?}" "check the names in \`cluster_configuration\`, and that $pki has the keys of the CAs"
+    write_file "$pki/$file.key.staged" 600 "$(cat "$work/pki/$file.key")"
+    write_file "$pki/$file.crt.staged" 644 "$(cat "$work/pki/$file.crt")"
     write_file "$pki/$file.key" 600 "$(cat "$work/pki/$file.key")"
-    write_file "$pki/$file.crt" 644 "$(cat "$work/pki/$file.crt")"
+    complete_key_pair "$pki/$file"
     rm -rf "$work/pki"
     clear_marker "regenerate-$1"
+}
+# complete_key_pair PATH: installs the staged certificate if its key is in use. A server cannot start with half of a
+# pair, and generating another one needs the API server.
+complete_key_pair() {
+    if [ -e "$1.crt.staged" ] && file_equals "$1.key.staged" "$(cat "$1.key")"; then
+        write_file "$1.crt" 644 "$(cat "$1.crt.staged")"
+    fi
+    rm -f "$1.crt.staged" "$1.key.staged"
 }

@@ -88,6 +88,15 @@ fn repeats_a_rollback_that_failed() {
 }
 
 #[test]
+fn completes_a_half_replaced_key_pair_without_the_api_server() {
+    let mut host = host_with_flag("v", &["apiserver"]);
+    fail_once(&mut host, "mv apiserver.crt.pooldeck-new");
+    host.attempt(&reconfigure()).assert_stopped("apiserver.crt");
+    host.execute(&reconfigure()).assert_done();
+    assert_certificate_regenerated(&host);
+}
+
+#[test]
 fn refuses_while_another_control_plane_is_down() {
     let mut host = host_with_flag("v", &["apiserver", "manifests"]);
     host.system.etcd.set_running(PEER, false);
