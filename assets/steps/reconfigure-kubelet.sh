@@ -42,9 +42,12 @@ apply() {
 # roll_back CAUSE
 roll_back() {
     put "$(cat "$previous")"
-    restart_kubelet || set -- "$1
+    if restart_kubelet; then
+        rm -f "$previous"
+    else
+        set -- "$1
 still unhealthy: $reason"
-    rm -f "$previous"
+    fi
     fail "the kubelet failed with the new configuration; restored the previous one
 $1" 'cancel the run, correct `kubelet_configuration` and repeat the command'
 }

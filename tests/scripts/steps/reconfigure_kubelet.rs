@@ -79,3 +79,31 @@ fn adopted_node_loads_only_the_overrides_after_any_fault() {
         .when_done(|host| assert_runs_with(host, "# written by pooldeck\nnew\n"))
         .run();
 }
+
+#[test]
+fn no_failed_call_accepts_an_invalid_setting_or_loses_the_previous_one() {
+    FaultSearch::new(joined_node(), [reconfigure("invalid")])
+        .always(|host| {
+            let saved = host.root().read("/var/lib/pooldeck/kept/kubelet-drop-in");
+            match saved {
+                Some(saved) => assert_eq!(saved, "reserved old\n"),
+                None => assert_runs_with(host, "reserved old\n"),
+            }
+        })
+        .run_refused();
+}
+
+#[test]
+fn restarts_the_kubelet_if_the_rollback_could_not() {
+    let mut host = joined_node();
+    host.fake(|call, system, root| {
+        let is_rollback = call.has("restart") && !system.systemd.is_active("kubelet");
+        (is_rollback && !root.exists("/run/repaired")).then(|| Reply::error("Job failed"))
+    });
+    let outcome = host.execute(&reconfigure("invalid"));
+    outcome.assert_stopped("still unhealthy");
+
+    host.root().write("/run/repaired", "");
+    host.execute(&reconfigure("old").in_new_run()).assert_done();
+    assert_runs_with(&host, "reserved old\n");
+}
