@@ -103,6 +103,8 @@ restart_kubelet() {
             reason=$(say 'the kubelet exited'; kubelet_errors "$restarted")
             return 1
         fi
+        # Without a value to compare with, the previous kubelet's last renewal would count.
+        [ -n "$heartbeat" ] || { heartbeat=$(kubelet_heartbeat); continue; }
         [ "$waited" -ge 10 ] || continue
         case $(kubelet_heartbeat) in '' | "$heartbeat") continue ;; esac
         ! reason=$(local_node_ready) || return 0

@@ -107,3 +107,12 @@ fn restarts_the_kubelet_if_the_rollback_could_not() {
     host.execute(&reconfigure("old").in_new_run()).assert_done();
     assert_runs_with(&host, "reserved old\n");
 }
+
+#[test]
+fn stale_lease_is_no_heartbeat_after_a_failed_read() {
+    let mut host = joined_node();
+    fail_once(&mut host, "get lease");
+    let outcome = host.execute(&reconfigure("hangs"));
+    outcome.assert_stopped("has not renewed its lease");
+    assert_runs_with(&host, "reserved old\n");
+}
