@@ -76,8 +76,9 @@ KUBELET_FLAGS=/var/lib/kubelet/kubeadm-flags.env
 KUBELET_CONFIG_DIR=/etc/kubernetes/kubelet.conf.d
 kubelet_config_dir() {
     {
-        tr '\0' ' ' <"/proc/$(kubelet_pid)/cmdline"
-        cat "$KUBELET_FLAGS" /etc/default/kubelet /etc/sysconfig/kubelet
+        tr '\0' ' ' <"/proc/$(kubelet_pid)/cmdline" || :
+        cat "$KUBELET_FLAGS" /etc/default/kubelet /etc/sysconfig/kubelet || :
+        systemctl -q is-active kubelet || systemctl show -p ExecStart -p Environment kubelet
     } 2>/dev/null | sed -n 's/^[^#]*--config-dir[= ]\([^ "]*\).*/\1/p' | head -n 1
 }
 # An adopted node may lack the flag.

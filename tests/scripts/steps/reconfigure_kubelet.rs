@@ -116,3 +116,18 @@ fn stale_lease_is_no_heartbeat_after_a_failed_read() {
     outcome.assert_stopped("has not renewed its lease");
     assert_runs_with(&host, "reserved old\n");
 }
+
+#[test]
+fn finds_the_sites_directory_while_the_kubelet_is_down() {
+    let mut host = node("");
+    (host.root()).write(UNIT_FLAGS, "--config-dir=/etc/kubelet.d");
+    // An earlier attempt was killed before its rollback.
+    let drop_in = "/etc/kubelet.d/90-pooldeck-overrides.conf";
+    (host.root()).write(drop_in, "# written by pooldeck\ninvalid\n");
+    (host.root()).write("/var/lib/pooldeck/kept/kubelet-drop-in", "\n");
+    host.root().remove("/proc/100");
+    host.system.systemd.active.remove("kubelet");
+
+    host.execute(&reconfigure("new")).assert_done();
+    assert_runs_with(&host, "# written by pooldeck\nnew\n");
+}
