@@ -13,7 +13,7 @@ pub const CONTROL_PLANES: [(&str, &str); 3] = [
 ];
 
 /// The static pods of a control plane.
-const STATIC_PODS: [&str; 4] = [
+pub const STATIC_PODS: [&str; 4] = [
     "etcd",
     "kube-apiserver",
     "kube-controller-manager",

@@ -23,8 +23,15 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 pub use self::{
-    apt::Packages, clock::Clock, control_plane::CONTROL_PLANES, ctr::Runtime, etcd::Etcd,
-    iptables::Iptables, kubectl::Cluster, network::Network, systemd::Systemd,
+    apt::Packages,
+    clock::Clock,
+    control_plane::{CONTROL_PLANES, STATIC_PODS},
+    ctr::Runtime,
+    etcd::Etcd,
+    iptables::Iptables,
+    kubectl::Cluster,
+    network::Network,
+    systemd::Systemd,
 };
 use crate::harness::{Call, Reply, Root};
 

@@ -30,6 +30,9 @@ type Assertion<'a> = Box<dyn Fn(&Host) + 'a>;
 pub struct FaultSearch<'a> {
     host: Host,
     steps: Vec<Step>,
+    /// How many of the first steps get no faults.
+    faultless_steps: usize,
+    is_slow: bool,
     always: Assertion<'a>,
     when_done: Assertion<'a>,
     before_repeat: Box<dyn Fn(&mut Host) + 'a>,
@@ -63,6 +66,8 @@ impl<'a> FaultSearch<'a> {
         Self {
             host,
             steps: steps.into(),
+            faultless_steps: 0,
+            is_slow: false,
             always: Box::new(|_| ()),
             when_done: Box::new(|_| ()),
             before_repeat: Box::new(|_| ()),
@@ -71,6 +76,18 @@ impl<'a> FaultSearch<'a> {
             call_recurred: false,
             selection: std::env::var("POOLDECK_FAULTS").ok(),
         }
+    }
+
+    /// Injects no faults into the first `count` steps. A new run still repeats them.
+    pub fn without_faults_in(mut self, count: usize) -> Self {
+        self.faultless_steps = count;
+        self
+    }
+
+    /// Tries only one fault unless `POOLDECK_FAULTS` is set, for steps that make many calls.
+    pub fn slow(mut self) -> Self {
+        self.is_slow = true;
+        self
     }
 
     /// Sets what must hold after every fault and every repeat.
@@ -143,6 +160,7 @@ impl<'a> FaultSearch<'a> {
             let selected = points.iter().filter(is_selected);
             selected.flat_map(with_kinds).collect()
         } else {
+            let kinds = if self.is_slow { &kinds[..1] } else { kinds };
             let spaced = |(index, kind)| (&points[points.len() * index / (kinds.len() + 1)], kind);
             (1..).zip(kinds.iter().copied()).map(spaced).collect()
         };
@@ -171,7 +189,7 @@ impl<'a> FaultSearch<'a> {
             last.inspect(Outcome::assert_done);
             starts.push(Snapshot::take(&self.host.system, self.host.root()));
             let mut record = |call: &Call, system: &_, root: &_| {
-                if fakes::can_fail(call) {
+                if index >= self.faultless_steps && fakes::can_fail(call) {
                     let is_same = |point: &&Point| point.step == index && point.call == *call;
                     points.push(Point {
                         step: index,

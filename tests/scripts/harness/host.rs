@@ -150,6 +150,9 @@ impl Host {
         }
         let status = match run(ScriptVerb::Check) {
             exit::OK => Status::Done,
+            exit::UNSATISFIED if step.has_upload && run(ScriptVerb::Fetch) != exit::OK => {
+                Status::Failed
+            }
             exit::UNSATISFIED => match (run(ScriptVerb::Apply), run(ScriptVerb::Check)) {
                 (_, exit::OK) => Status::Done,
                 (applied, exit::UNSATISFIED) if applied != exit::RETRY => Status::Failed,

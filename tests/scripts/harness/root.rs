@@ -170,7 +170,9 @@ fn starts_absolute_path(before: &str, after: &str) -> bool {
     let follows_variable = (before.strip_suffix('"'))
         .is_some_and(|quoted| quoted.trim_end_matches(is_name).ends_with("\"$"));
     let name = &after[..after.find(|next| !is_name(next)).unwrap_or(after.len())];
-    (is_default || !(continues || follows_variable)) && TOP_LEVEL.contains(&name)
+    // A script's own file descriptors are in the real `/proc`.
+    let is_descriptor = after.starts_with("proc/$self/fd/");
+    (is_default || !(continues || follows_variable || is_descriptor)) && TOP_LEVEL.contains(&name)
 }
 
 /// Adds a tree to `files`. Skips what a running script removes in the meantime.

@@ -14,6 +14,8 @@ pub struct Step {
     script: Script,
     /// The standard input of each verb.
     pub(super) stdin: Vec<u8>,
+    /// Whether `fetch` precedes each `apply`.
+    pub(super) has_upload: bool,
 }
 
 impl Step {
@@ -24,6 +26,7 @@ impl Step {
         let step = Self {
             script: Script::new(name, ScriptVerb::Apply),
             stdin: Vec::new(),
+            has_upload: false,
         };
         [
             ("FLEET", FLEET),
@@ -63,6 +66,12 @@ impl Step {
 
     pub(super) fn is_undo(&self) -> bool {
         self.script.verb == ScriptVerb::Undo
+    }
+
+    /// Sends `file` to the step's `fetch` before each `apply`, as the captain does for a transfer.
+    pub fn with_upload(mut self, file: Vec<u8>) -> Self {
+        self.has_upload = true;
+        self.with_stdin(file)
     }
 
     pub(super) fn name(&self) -> &'static str {

@@ -1,0 +1,72 @@
+//! `api-certificate.sh`: replacing the API server's certificate together with its key.
+
+use serde_json::{Value, json};
+
+use crate::{
+    fakes::{System, kubeadm},
+    harness::{Call, FaultSearch, Host, Reply, Root, Step},
+};
+
+const CERTIFICATE: &str = "/etc/kubernetes/pki/apiserver.crt";
+const KEY: &str = "/etc/kubernetes/pki/apiserver.key";
+/// The names in the original certificate. As with the fake kubeadm, a key equals its certificate.
+const OLD_NAMES: &str = "kubernetes site.example old.example";
+
+fn reissue() -> Step {
+    Step::new("api-certificate")
+        .with("ENDPOINT", "new.example")
+        .with("API", "new.example:6443")
+        .with("SANS", "old.example")
+}
+
+fn control_plane() -> Host {
+    let mut host = Host::control_plane();
+    let api_server = json!({"certSANs": ["site.example"]});
+    kubeadm::configure(&mut host.system, "apiServer", api_server);
+    for path in [CERTIFICATE, KEY] {
+        host.root().write(path, OLD_NAMES);
+    }
+    host.fake(issue_certificate);
+    host.fake(serve_certificate);
+    host
+}
+
+fn issue_certificate(call: &Call, _: &mut System, root: &Root) -> Option<Reply> {
+    let documents = root.read(call.option("--config")?)?;
+    let cluster: Value = serde_yaml::from_str(documents.split("\n---\n").next()?).ok()?;
+    let (endpoint, names) = (&cluster["controlPlaneEndpoint"], &cluster["apiServer"]);
+    for extension in ["crt", "key"] {
+        let path = format!(
+            "{}/apiserver.{extension}",
+            cluster["certificatesDir"].as_str()?
+        );
+        root.write(&path, &format!("kubernetes {endpoint} {names}"));
+    }
+    Some(Reply::ok())
+}
+
+/// Assumes that the API server has just restarted, so it is down unless the two files match.
+fn serve_certificate(call: &Call, _: &mut System, root: &Root) -> Option<Reply> {
+    let name = call.option("--tls-server-name")?;
+    let certificate = root.read(CERTIFICATE)?;
+    if certificate != root.read(KEY)? {
+        return Some(Reply::error("connection refused"));
+    }
+    (call.has("--raw=/version")).then(|| Reply::status(certificate.contains(name)))
+}
+
+fn assert_reissued(host: &Host) {
+    let certificate = host.root().read(CERTIFICATE).unwrap();
+    assert_eq!(certificate, host.root().read(KEY).unwrap());
+    for name in OLD_NAMES.split(' ').chain(["new.example"]) {
+        assert!(certificate.contains(name), "no {name} in {certificate}");
+    }
+}
+
+#[test]
+fn installs_a_pair_with_every_name_after_any_fault() {
+    FaultSearch::new(control_plane(), [reissue()])
+        .slow()
+        .when_done(assert_reissued)
+        .run();
+}
