@@ -18,7 +18,9 @@ check() {
 require_other_endpoint() {
     host=$(local_api_url) host=${host#https://} host=${host%:*}
     hint="cancel the run, then run \`pooldeck pool set-endpoint $POOLDECK_POOL --vip ADDRESS\`"
-    [ "$(getent ahostsv4 "$host" | cut -d ' ' -f 1 | sort -u)" != "$POOLDECK_NODE_IP" ] ||
+    addresses=$(getent ahostsv4 "$host") ||
+        retry_later "cannot resolve the API endpoint $host" 'check DNS and /etc/hosts on the control planes'
+    [ "$(say "$addresses" | cut -d ' ' -f 1 | sort -u)" != "$POOLDECK_NODE_IP" ] ||
         fail "the API endpoint $host leads only to $POOLDECK_NODE" "$hint"
     holders=$(k_local -n kube-system get pods \
         -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName}{"\n"}{end}') ||

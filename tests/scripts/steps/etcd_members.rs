@@ -94,6 +94,19 @@ fn keeps_the_only_member_with_kube_vip() {
 }
 
 #[test]
+fn keeps_the_only_member_behind_the_endpoint() {
+    assert_removal_is_refused(host_with_endpoint(LEAVING), remove_member());
+}
+
+#[test]
+fn keeps_a_member_if_the_endpoint_cannot_be_resolved() {
+    let mut host = Host::control_plane();
+    let outcome = host.attempt(&remove_member());
+    outcome.assert_stopped("cannot resolve the API endpoint");
+    assert_members(&host, &[ADDRESS, STAYING, LEAVING]);
+}
+
+#[test]
 fn removes_a_stale_member_after_any_fault() {
     let mut host = Host::control_plane();
     host.system.etcd.set_running(LEAVING, false);
