@@ -176,8 +176,9 @@ test_snapshot() {
             cat "$RESTORE/test.log" >>"$RESTORE/output" 2>&1
             with_cause 'the restored etcd did not start' "$RESTORE/output" 'fatal|panic|^ctr:'
         )" 'choose another backup'
-    revision=$(key_field '' Revision) keys=$(key_field '' Count) \
-        secrets=$(key_field secrets/ Count) nodes=$(key_field minions/ Count)
+    revision=$(key_field '' Revision) && keys=$(key_field '' Count) &&
+        secrets=$(key_field secrets/ Count) && nodes=$(key_field minions/ Count) ||
+        retry_later 'cannot read from the restored etcd' 'check free memory on this server'
     [ "$nodes" -gt 0 ] || fail 'the snapshot has no Nodes' 'choose another backup'
     result="verified the snapshot: revision $revision, $keys keys, $nodes Nodes, $secrets Secrets"
     remove_container

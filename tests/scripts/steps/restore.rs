@@ -218,6 +218,19 @@ fn loads_a_backup_without_changing_the_pool_after_any_fault() {
 }
 
 #[test]
+fn loads_no_backup_whose_revision_is_unknown() {
+    let (mut host, load) = host_with_backup();
+    // The first call waits for etcd, and the second reads the revision.
+    host.fake(|call, _, root| {
+        let earlier = (call.has("exec")).then(|| root.read("/run/calls").unwrap_or_default())?;
+        root.write("/run/calls", &format!("{earlier}."));
+        (earlier.len() == 1).then(|| Reply::error("context deadline exceeded"))
+    });
+    let outcome = host.attempt(&load);
+    outcome.assert_stopped("cannot read from the restored etcd");
+}
+
+#[test]
 fn loads_no_backup_of_another_cluster() {
     let (mut host, load) = host_with_backup();
     host.root().write("/etc/kubernetes/pki/ca.crt", "other\n");
