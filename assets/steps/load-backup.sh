@@ -95,7 +95,9 @@ keep_encryption() {
     manifest=$RESTORE/manifests/kube-apiserver.yaml
     key=$(encryption_config "$manifest")
     [ -n "$key" ] && ! say "$cluster" | grep -q 'name: encryption-provider-config$' || return 0
-    host_key=$(say "$key" | host_paths "$manifest")
+    host_key=$(say "$key" | host_paths "$manifest") && [ -n "$host_key" ] ||
+        fail "cannot find the EncryptionConfiguration $key in the volumes of the API server" \
+            'restore this cluster manually; see the backup guide'
     arguments=$(appended extraArgs "{\"name\":\"encryption-provider-config\",\"value\":\"$key\"}")
     key_paths="\"hostPath\":\"$host_key\",\"mountPath\":\"$key\""
     key_volume="{\"name\":\"encryption-config\",$key_paths,\"readOnly\":true,\"pathType\":\"File\"}"

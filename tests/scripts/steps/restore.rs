@@ -231,6 +231,14 @@ fn loads_no_backup_whose_revision_is_unknown() {
 }
 
 #[test]
+fn loads_no_backup_whose_encryption_key_cannot_be_located() {
+    let (mut host, load) = host_with_backup();
+    host.reply("kubectl .spec.volumes", Reply::error("out of memory"));
+    let outcome = host.attempt(&load);
+    outcome.assert_stopped("cannot find the EncryptionConfiguration");
+}
+
+#[test]
 fn loads_no_backup_of_another_cluster() {
     let (mut host, load) = host_with_backup();
     host.root().write("/etc/kubernetes/pki/ca.crt", "other\n");
