@@ -199,7 +199,7 @@ remove_files() {
     rm -rf "$STATE/backed-up" "$STATE/backup" "$STATE/addons"
     clear_marker 'addons-.*'
     clear_marker kubelet-serving-restart
-    remembered restored-files | while read -r file; do rm -f "$file"; done
+    remembered restored-files | while read -r file; do rm -f "$file" "$file.pooldeck-new"; done
     remove_loaded_backup
 }
 has_local_volumes() { set -- "$LOCAL_VOLUMES"/pvc-* && [ -e "$1" ]; }

@@ -356,8 +356,9 @@ install_control_plane_files() {
                 remember restored-files "$file"
                 ;;
         esac
-        install -D -m 600 "$1$file" "$file"
-        sync -d "$file"
+        install -D -m 600 "$1$file" "$file.pooldeck-new"
+        sync -d "$file.pooldeck-new"
+        mv -f "$file.pooldeck-new" "$file"
     done
 }
 is_own_address() { [ -n "$(ip -o addr show to "$1")" ]; }

@@ -278,6 +278,25 @@ fn keeps_the_old_data_and_serves_the_backup_after_any_fault() {
 }
 
 #[test]
+fn replaces_a_file_that_a_full_disk_truncated() {
+    let (mut host, load) = host_with_backup();
+    host.execute(&load).assert_done();
+    host.execute(&stop()).assert_done();
+    host.root().write("/run/disk-full", "");
+    host.fake(|call, _, root| {
+        (call.program == "install" && root.exists("/run/disk-full")).then(|| {
+            root.write(call.args.last().unwrap(), "sec");
+            Reply::error("No space left on device")
+        })
+    });
+    host.execute(&start()).assert_stopped("No space left");
+
+    host.root().remove("/run/disk-full");
+    host.execute(&start()).assert_done();
+    assert_restored(&host);
+}
+
+#[test]
 fn does_not_restore_over_existing_data() {
     let mut host = Host::control_plane();
     host.root().write(&format!("{RESTORE}/loaded"), "7\n");
