@@ -116,12 +116,17 @@ add_configuration() {
         cat /var/lib/kubelet/config.yaml >"$folder/kubelet.yaml"
     fi
     # Files such as the EncryptionConfiguration, without which the snapshot's Secrets cannot be read.
-    control_plane_files | grep -v '^/etc/kubernetes/pki/' | while read -r file; do
+    if ! files=$(control_plane_files); then
+        [ -z "${POOLDECK_SCHEDULED:-}" ] ||
+            retry_later 'cannot read a static pod manifest' 'check /etc/kubernetes/manifests on this server'
+        say 'cannot read a static pod manifest: the files that its flags name may be missing from this backup'
+    fi
+    say "$files" | grep -v -e '^$' -e '^/etc/kubernetes/pki/' | while read -r file; do
         mkdir -p "$folder/files${file%/*}"
         ln -s "$file" "$folder/files$file"
     done
     manifest=/etc/kubernetes/manifests/kube-apiserver.yaml
-    key=$(encryption_config "$manifest" | host_paths "$manifest")
+    key=$(encryption_config "$manifest" | host_paths "$manifest") || key=
     [ -z "$(encryption_config "$manifest")" ] ||
         [ -f "$folder/files$key" ] ||
         [ -f "$folder/pki/${key#/etc/kubernetes/pki/}" ] ||

@@ -322,26 +322,32 @@ yaml_query() { kubectl --kubeconfig=/dev/null patch --local -f - --type=merge -p
 # encryption_config MANIFEST: prints the path, in its container, of the API server's EncryptionConfiguration, if any.
 encryption_config() { [ ! -e "$1" ] || sed -n 's/^ *- "\{0,1\}--encryption-provider-config=\([^"]*\).*/\1/p' "$1"; }
 # host_paths MANIFEST: translates the paths on stdin through the static pod's hostPath volumes. Omits those that have
-# none.
+# none. Fails if the manifest cannot be read.
 host_paths() {
     volumes_query='{range .spec.volumes[*]}volume {.name} {.hostPath.path}{"\n"}{end}'
     mounts_query='{range .spec.containers[*].volumeMounts[*]}mount {.name} {.mountPath}{"\n"}{end}'
+    pod_volumes=$(yaml_query "$volumes_query$mounts_query" <"$1") || return
     {
-        yaml_query "$volumes_query$mounts_query" <"$1"
+        say "$pod_volumes"
         sed 's/^/path /'
     } | awk "$HOST_PATHS_AWK"
 }
 # Prints the existing files that the control plane's flags name, and kubeadm's patches. Omits logs and the certificates
-# and kubeconfigs that kubeadm manages.
+# and kubeconfigs that kubeadm manages. If a manifest cannot be read, prints the other files and fails.
 control_plane_files() {
     managed_kubeconfigs='(controller-manager|scheduler)\.conf'
     managed_pki='pki/(etcd/.*|(ca|sa|front-proxy-(ca|client)|apiserver(-(kubelet|etcd)-client)?)\.(crt|key|pub))'
+    flag_files='' unreadable_manifest=''
     for manifest in /etc/kubernetes/manifests/kube-*.yaml; do
-        sed -nE '/--(audit-log-path|log-file)=/d; s|^ *- --[a-z0-9-]*=(/[A-Za-z0-9_./-]*)$|\1|p' "$manifest" |
-            host_paths "$manifest"
-    done | { cat; find /etc/kubernetes/patches -type f 2>/dev/null || :; } | sort -u |
+        [ -e "$manifest" ] || continue
+        flag_files="$flag_files
+$(sed -nE '/--(audit-log-path|log-file)=/d; s|^ *- --[a-z0-9-]*=(/[A-Za-z0-9_./-]*)$|\1|p' "$manifest" |
+            host_paths "$manifest")" || unreadable_manifest=yes
+    done
+    { say "$flag_files"; find /etc/kubernetes/patches -type f 2>/dev/null || :; } | sort -u |
         grep -vE "^/etc/kubernetes/($managed_kubeconfigs|$managed_pki)\$|\\.log\$|^/var/log/" |
         while read -r file; do [ ! -f "$file" ] || say "$file"; done
+    [ -z "$unreadable_manifest" ]
 }
 # install_control_plane_files DIRECTORY: copies the files below it to /. Outside /etc/kubernetes, an existing file
 # belongs to the site.

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 
 use flate2::read::GzDecoder;
+use pooldeck::model::ScriptVerb;
 
 use crate::{
     fakes::System,
@@ -115,4 +116,16 @@ fn keeps_the_previous_archive_if_etcd_is_empty() {
     host.reply("etcdctl --keys-only", Reply::ok());
     host.execute(&backup()).assert_stopped("no cluster data");
     assert_eq!(host.root().read(LATEST).unwrap(), PREVIOUS);
+}
+
+#[test]
+fn does_not_silently_omit_the_files_of_an_unreadable_manifest() {
+    let mut host = host_with_flag("audit-policy-file");
+    host.reply("kubectl .spec.volumes", Reply::error("out of memory"));
+    let scheduled = host.run(&backup().with("SCHEDULED", "1"), ScriptVerb::Fetch);
+    assert_eq!(scheduled.code, 75, "{}", scheduled.text);
+
+    let outcome = host.execute(&backup());
+    outcome.assert_done();
+    assert!(outcome.output.contains("may be missing from this backup"));
 }
