@@ -37,7 +37,8 @@ apply() {
         kubeadm_failed 'init phase certs' fail
     # Both files are staged first, because an API server cannot start with half of the pair.
     for file in apiserver.key apiserver.crt; do
-        cp -p "$work/$file" "/etc/kubernetes/pki/$file.new" && sync -d "/etc/kubernetes/pki/$file.new"
+        cp -p "$work/$file" "/etc/kubernetes/pki/$file.new" && sync -d "/etc/kubernetes/pki/$file.new" ||
+            fail "cannot write /etc/kubernetes/pki/$file.new" 'free space on this server'
     done
     for file in apiserver.key apiserver.crt; do
         mv -f "/etc/kubernetes/pki/$file.new" "/etc/kubernetes/pki/$file"

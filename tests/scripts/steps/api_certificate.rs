@@ -55,6 +55,12 @@ fn serve_certificate(call: &Call, _: &mut System, root: &Root) -> Option<Reply> 
     (call.has("--raw=/version")).then(|| Reply::status(certificate.contains(name)))
 }
 
+fn assert_unchanged(host: &Host) {
+    for path in [CERTIFICATE, KEY] {
+        assert_eq!(host.root().read(path).unwrap(), OLD_NAMES);
+    }
+}
+
 fn assert_reissued(host: &Host) {
     let certificate = host.root().read(CERTIFICATE).unwrap();
     assert_eq!(certificate, host.root().read(KEY).unwrap());
@@ -69,4 +75,19 @@ fn installs_a_pair_with_every_name_after_any_fault() {
         .slow()
         .when_done(assert_reissued)
         .run();
+}
+
+#[test]
+fn keeps_the_old_pair_if_the_disk_is_full() {
+    for words in ["cp apiserver.key", "cp apiserver.crt"] {
+        let mut host = control_plane();
+        host.fake(move |call, _, root| {
+            call.matches(words).then(|| {
+                root.write(call.args.last().unwrap(), "");
+                Reply::error("No space left on device")
+            })
+        });
+        host.attempt(&reissue()).assert_stopped("No space left");
+        assert_unchanged(&host);
+    }
 }
