@@ -17,8 +17,10 @@ apply() {
         fail 'the CA key is not on this server' \
             "add $POOLDECK_ENDPOINT to apiserver.crt with your external CA, then resume the run"
     config=$(cluster_configuration) || retry_later 'cannot read from the API server'
+    configured=$(say "$config" | yaml_query '{.apiServer.certSANs[*]}') ||
+        retry_later 'cannot read certSANs from kubeadm-config'
     names=$(
-        for name in $(say "$config" | yaml_query '{.apiServer.certSANs[*]}') $POOLDECK_SANS; do
+        for name in $configured $POOLDECK_SANS; do
             printf '"%s"\n' "$name"
         done | sort -u | paste -sd ,
     )

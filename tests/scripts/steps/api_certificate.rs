@@ -91,3 +91,12 @@ fn keeps_the_old_pair_if_the_disk_is_full() {
         assert_unchanged(&host);
     }
 }
+
+#[test]
+fn keeps_the_old_pair_if_the_configured_names_cannot_be_read() {
+    let mut host = control_plane();
+    host.reply("jsonpath certSANs", Reply::error("out of memory"));
+    host.attempt(&reissue())
+        .assert_stopped("cannot read certSANs");
+    assert_unchanged(&host);
+}
