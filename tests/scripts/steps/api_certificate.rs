@@ -69,6 +69,19 @@ fn assert_reissued(host: &Host) {
     }
 }
 
+/// Returns a host on which the step has replaced the key, but not the certificate.
+fn half_installed_host() -> Host {
+    let mut host = control_plane();
+    host.root().write("/run/read-only", "");
+    host.fake(|call, _, root| {
+        let fails = call.program == "mv" && call.has(CERTIFICATE) && root.exists("/run/read-only");
+        fails.then(|| Reply::error("Read-only file system"))
+    });
+    host.attempt(&reissue()).assert_stopped("Read-only");
+    host.root().remove("/run/read-only");
+    host
+}
+
 #[test]
 fn installs_a_pair_with_every_name_after_any_fault() {
     FaultSearch::new(control_plane(), [reissue()])
@@ -99,4 +112,19 @@ fn keeps_the_old_pair_if_the_configured_names_cannot_be_read() {
     host.attempt(&reissue())
         .assert_stopped("cannot read certSANs");
     assert_unchanged(&host);
+}
+
+#[test]
+fn completes_a_half_installed_pair_without_an_api_server() {
+    let mut host = half_installed_host();
+    host.execute(&reissue().in_new_run()).assert_done();
+    assert_reissued(&host);
+}
+
+#[test]
+fn does_not_mix_a_staged_certificate_with_a_key_that_the_operator_restored() {
+    let mut host = half_installed_host();
+    host.root().write(KEY, OLD_NAMES);
+    host.attempt(&reissue()).assert_done();
+    assert_reissued(&host);
 }
