@@ -333,13 +333,15 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Reset => kubeadm::is_reset(machine),
         Action::Clean => kubeadm::is_cleaned(machine),
         Action::VerifyClean => kubeadm::has_no_traces(machine),
+        Action::AwaitReady | Action::Cordon
+            if is_undone && node::pool_is_destroyed(world, call) =>
+        {
+            Err(ScriptExit::unsatisfied("the cluster no longer exists"))
+        }
         Action::Cordon | Action::Drain | Action::RemoveNode
             if node::pool_is_destroyed(world, call) =>
         {
             Ok(())
-        }
-        Action::AwaitReady if is_undone && node::pool_is_destroyed(world, call) => {
-            Err(ScriptExit::unsatisfied("the cluster no longer exists"))
         }
         Action::AwaitReady => node::is_ready(world, call),
         Action::AwaitGpus => node::has_gpus(world, call),

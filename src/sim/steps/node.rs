@@ -306,6 +306,10 @@ pub async fn cordon(shell: &Shell) -> Result<(), ScriptExit> {
 
 pub async fn undo_cordon(shell: &Shell) -> Result<(), ScriptExit> {
     shell.sleep(150).await;
+    if shell.world(|world| pool_is_destroyed(world, &shell.call)) {
+        shell.print("the cluster no longer exists");
+        return Ok(());
+    }
     let run = shell.env("POOLDECK_RUN");
     let ours = shell.world(|world| {
         let found = node(cluster(world, &shell.call).map_err(retryable)?, &shell.call);
