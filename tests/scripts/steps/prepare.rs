@@ -144,15 +144,14 @@ fn undo_restores_the_site() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn undo_restores_the_site_after_any_fault_and_repeat() {
     FaultSearch::new(spare(), [prepare(), prepare().undo()])
         .when_done(restoration_check())
+        .without_sample()
         .run();
 }
 
 #[test]
-#[ignore = "slow"]
 fn undo_restores_the_site_after_an_unfinished_prepare() {
     let assert_restored = restoration_check();
     FaultSearch::new(spare(), [prepare()])
@@ -161,5 +160,6 @@ fn undo_restores_the_site_after_an_unfinished_prepare() {
             assert_restored(host);
         })
         .when_done(assert_prepared)
+        .without_sample()
         .run();
 }
