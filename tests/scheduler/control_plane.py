@@ -12,7 +12,7 @@ import tempfile
 import time
 from pathlib import Path
 
-LAB = Path(__file__).resolve().parent.parent / "lab"
+ARTIFACTS = Path(__file__).resolve().parent.parent / "lab/artifacts"
 
 
 def wait_for(description, condition, timeout=90):
@@ -78,8 +78,8 @@ def output(*command, **options):
 @contextlib.contextmanager
 def control_plane():
     """Yields an Api. On an error, prints the end of each component's log."""
-    kubernetes, kwok = (Path(output(LAB / "compile", module)) for module in ("kubernetes", "kwok"))
-    source = json.loads(output("go", "mod", "download", "-json", "sigs.k8s.io/kwok", cwd=LAB / "kubernetes/kwok"))["Dir"]
+    kubernetes, kwok = (Path(output(ARTIFACTS / "compile", module)) for module in ("kubernetes", "kwok"))
+    source = json.loads(output("go", "mod", "download", "-json", "sigs.k8s.io/kwok", cwd=ARTIFACTS / "kubernetes/kwok"))["Dir"]
     stages = ["node/fast/node-initialize", "pod/fast/pod-ready", "pod/fast/pod-delete"]
     with contextlib.ExitStack() as stack:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory()))

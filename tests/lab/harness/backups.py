@@ -6,7 +6,7 @@ import pathlib
 import shutil
 import time
 
-from .lab import IMAGES, LAB_SOURCE, Scenario, eventually, run
+from .lab import FIXTURES, IMAGES, Scenario, eventually, run
 
 
 def new_key(file: pathlib.Path) -> str:
@@ -33,7 +33,7 @@ class BackupScenario(Scenario):
         return self.lab.kubectl(self.members("control-plane")[0], *args, **options)
 
     def deploy(self):
-        manifest = (LAB_SOURCE / "workload.yaml").read_text().replace("IMAGES", IMAGES)
+        manifest = (FIXTURES / "workload.yaml").read_text().replace("IMAGES", IMAGES)
         self.kubectl("apply", "-f", "-", stdin=manifest)
         self.kubectl("create", "secret", "generic", "password", "--from-literal=word=swordfish")
         self.assert_workloads_run()

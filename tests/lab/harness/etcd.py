@@ -6,7 +6,7 @@ import json
 import pathlib
 import shutil
 
-from .lab import LAB_SOURCE, Lab, eventually, run
+from .lab import ARTIFACTS, Lab, eventually, run
 from .observe import Run
 
 PREFIX = "/pooldeck/"
@@ -33,7 +33,7 @@ class Etcd:
     def __init__(self, lab: Lab, hosts):
         listed = dict(line.split()[:2] for line in lab.ctl("list").splitlines())
         self.lab, self.pki, self.addresses = lab, lab.work / "pki", {host: listed[host] for host in hosts}
-        self.binaries = pathlib.Path(run(LAB_SOURCE / "compile", "kubernetes")[0].strip())
+        self.binaries = pathlib.Path(run(ARTIFACTS / "compile", "kubernetes")[0].strip())
         self.url = f"etcd://{','.join(self.addresses.values())}{PREFIX.rstrip('/')}"
 
     def issue(self, name: str, *extensions: str):

@@ -22,6 +22,7 @@ import yaml
 from .observe import processes
 
 LAB_SOURCE = pathlib.Path(__file__).resolve().parent.parent
+ARTIFACTS, FIXTURES = LAB_SOURCE / "artifacts", LAB_SOURCE / "fixtures"
 IMAGES = f"{os.environ.get('LAB_NET', '10.77.0')}.1:5000"
 BINARY = pathlib.Path(os.environ.get("POOLDECK", LAB_SOURCE.parent.parent / "target/release/pooldeck")).resolve()
 KUBECTL = ("kubectl", "--kubeconfig", "/etc/kubernetes/admin.conf")
@@ -139,12 +140,12 @@ class Lab:
 
     def serve_addon(self, name: str) -> dict:
         """Serves the images of an add-on, and returns the settings for `configure`."""
-        return yaml.safe_load(run(LAB_SOURCE / "serve-addon", name, env=self.env, timeout=1800)[0])
+        return yaml.safe_load(run(ARTIFACTS / "serve-addon", name, env=self.env, timeout=1800)[0])
 
     def offer_packages(self, server: str, *packages: str):
         """Adds an apt source with these Debian packages to a server, without installing them."""
         codename = self.sh(server, ". /etc/os-release; echo $VERSION_CODENAME")
-        repository = pathlib.Path(run(LAB_SOURCE / "debian-packages", codename, "--reinstall", *packages)[0].strip())
+        repository = pathlib.Path(run(ARTIFACTS / "debian-packages", codename, "--reinstall", *packages)[0].strip())
         run("ln", "-sfn", repository, self.dir / "www" / repository.name)
         url = f"http://{IMAGES.split(':')[0]}:8080/{repository.name}"
         self.sh(server, f"echo 'deb [trusted=yes] {url} ./' >/etc/apt/sources.list.d/{repository.name}.list")

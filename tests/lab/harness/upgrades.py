@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import yaml
 
-from .lab import IMAGES, LAB_SOURCE, Scenario, eventually, run
+from .lab import ARTIFACTS, IMAGES, Scenario, eventually, run
 from .observe import processes
 
 # A replica serves only after five seconds, so evicting too early leaves fewer than two httpd processes.
@@ -65,7 +65,7 @@ class PreviousRelease(Scenario):
         super().setUpClass()
         cls.plane = cls.named_servers[0]
         cls.original = (cls.lab.inventory / "hosts.yaml").read_text()
-        cls.sources = yaml.safe_load(run(LAB_SOURCE / "previous-release", env=cls.lab.env, timeout=3600)[0])
+        cls.sources = yaml.safe_load(run(ARTIFACTS / "previous-release", env=cls.lab.env, timeout=3600)[0])
         cls.old = cls.sources["version"]
         cls.new = yaml.safe_load(cls.original)["all"]["children"]["rack"]["vars"]["pooldeck_kubernetes"]["version"]
 

@@ -1,4 +1,4 @@
-//! The etcd store against a real etcd. `tests/lab/failover.py` covers TLS and real captains.
+//! The etcd store against a real etcd. `tests/lab/scenarios/failover.py` covers TLS and real captains.
 
 #[macro_use]
 #[path = "../../core/store/contract.rs"]

@@ -10,7 +10,7 @@ import os
 import signal
 import unittest
 
-from harness.lab import IMAGES, LAB_SOURCE, Scenario, eventually, run
+from harness.lab import ARTIFACTS, IMAGES, Scenario, eventually, run
 from reboot import PUBLISH_UPDATES
 
 CONTROL_PLANE, WORKERS = "s01", ["s02", "s03"]
@@ -130,7 +130,7 @@ class Patching(Scenario):
         repository.mkdir(exist_ok=True)
         run("dpkg-deb", "-R", package, tree)
         if version:
-            programs = run(LAB_SOURCE / "compile", "containerd-next", timeout=1800)[0].strip()
+            programs = run(ARTIFACTS / "compile", "containerd-next", timeout=1800)[0].strip()
             run("cp", "-rT", programs, tree / "usr/bin")
             run("sed", "-i", f"s/^Version: .*/Version: {version}-1/", tree / "DEBIAN/control")
         run("dpkg-deb", "-Znone", "--root-owner-group", "--build", tree, repository)
@@ -148,7 +148,7 @@ class Patching(Scenario):
 
     def test_1_create(self):
         self.publish_containerd()
-        registry = run(LAB_SOURCE / "previous-flannel", env=self.lab.env, timeout=1800)[0].strip()
+        registry = run(ARTIFACTS / "previous-flannel", env=self.lab.env, timeout=1800)[0].strip()
         self.lab.configure({
             "containerd_packages": f"http://{IMAGES.split(':')[0]}:8080/containerd-releases",
             "containerd_packages_key": None,

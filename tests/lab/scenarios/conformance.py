@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Upstream's `[Conformance]` tests, on a default pool with two workers. This is not a certification.
 
-POOLDECK_E2E_FOCUS selects some of them by a regular expression. conformance/known-failures.yaml lists those that the lab
+POOLDECK_E2E_FOCUS selects some of them by a regular expression. fixtures/conformance-failures.yaml lists those that the lab
 cannot pass, with the reason. Any other failure fails the scenario.
 """
 
@@ -12,7 +12,7 @@ import unittest
 
 import yaml
 
-from harness.lab import LAB_SOURCE, Scenario, run
+from harness.lab import ARTIFACTS, FIXTURES, LAB_SOURCE, Scenario, run
 
 FOCUS = os.environ.get("POOLDECK_E2E_FOCUS", "")
 PARALLEL_TESTS = 6
@@ -22,12 +22,12 @@ class Conformance(Scenario):
     servers, named_servers = 2, ("s07",)
 
     def test_1_create(self):
-        self.lab.configure(yaml.safe_load(run(LAB_SOURCE / "conformance/images", env=self.lab.env, timeout=7200)[0]))
+        self.lab.configure(yaml.safe_load(run(ARTIFACTS / "conformance/images", env=self.lab.env, timeout=7200)[0]))
         self.create("--server", "s02", "s07")
         (self.lab.state / "kubeconfig").write_text(run(*self.lab.command("pool", "kubeconfig", "web"), env=self.lab.env)[0])
 
     def test_2_conformance(self):
-        programs, kubernetes = (run(LAB_SOURCE / "compile", it)[0].strip() for it in ("conformance", "kubernetes"))
+        programs, kubernetes = (run(ARTIFACTS / "compile", it)[0].strip() for it in ("conformance", "kubernetes"))
         # Ginkgo runs the tests that are marked as serial after the others, one at a time.
         ginkgo = [f"{programs}/ginkgo", f"--procs={PARALLEL_TESTS}", "--label-filter=Conformance", f"--focus={FOCUS}"]
         ginkgo += ["--no-color", "--silence-skips", "--timeout=6h", "--json-report=report.json", f"--output-dir={self.lab.work}"]
@@ -45,7 +45,7 @@ class Conformance(Scenario):
         self.count("tests_passed", len(results) - len(failed) - len(skipped))
         self.count("tests_failed", len(failed))
         self.count("tests_not_run", len(skipped))
-        known = yaml.safe_load((LAB_SOURCE / "conformance/known-failures.yaml").read_text())
+        known = yaml.safe_load((FIXTURES / "conformance-failures.yaml").read_text())
         unexpected = failed + ([] if FOCUS else skipped)
         self.assertEqual([name for name in unexpected if not any(it in name for it in known)], [])
         self.assertIn("passed", results.values())

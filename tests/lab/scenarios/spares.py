@@ -4,7 +4,7 @@
 import time
 import unittest
 
-from harness.lab import IMAGES, LAB_SOURCE, Scenario, eventually, run
+from harness.lab import ARTIFACTS, IMAGES, Scenario, eventually, run
 
 
 class Spares(Scenario):
@@ -17,7 +17,7 @@ class Spares(Scenario):
         return time.monotonic() - started
 
     def mirror(self, command: str):
-        run(LAB_SOURCE / "mirror", command, env=self.lab.env)
+        run(ARTIFACTS / "mirror", command, env=self.lab.env)
 
     def join_offline(self, server: str, pool: str) -> float:
         self.mirror("stop")

@@ -66,7 +66,7 @@ fault_sudo() { server_exec "$1" sed -i 's/(ALL) ALL/(ALL) NOPASSWD: ALL/' "/etc/
 
 fault_slow() {
   rm -f "$dir/slow/$1"
-  [ "$2" = 0 ] || printf 'Host %s %s\n  ProxyCommand python3 %s/delay.py %%h %%p %s\n' "$1" "$(address "$1")" "$here" "$2" >"$dir/slow/$1"
+  [ "$2" = 0 ] || printf 'Host %s %s\n  ProxyCommand python3 %s/delay.py %%h %%p %s\n' "$1" "$(address "$1")" "$tool" "$2" >"$dir/slow/$1"
 }
 
 # reset NAME... [--new]: reinstalls and boots servers.

@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154  # sourced after host.sh
 # Provisions, boots and removes lab servers. Sourced by `lab`.
-. "$here/vm.sh"
+. "$tool/vm.sh"
 
 server_dir() { echo "$dir/servers/$1"; }
 identity_dir() { echo "$dir/identity/$1"; }
@@ -8,7 +8,7 @@ server_names() { find "$dir/servers" -mindepth 1 -maxdepth 1 ! -name lost+found 
 exists() { [ -e "$(server_dir "$1")/.made" ] || { echo "unknown server \`$1\`" >&2; return 1; }; }
 
 # server_spec NAME: prints cores, GiB, login user, secondary NIC, /etc/hosts flag, codename and VM variant from the `servers` table.
-server_spec() { awk -v name="$1" '$1 == name || $1 == "*" {print $2, $3, $4, $5, $6, $7, $8; exit}' "$here/servers"; }
+server_spec() { awk -v name="$1" '$1 == name || $1 == "*" {print $2, $3, $4, $5, $6, $7, $8; exit}' "$lab_source/servers"; }
 
 host_octet() {
   case $1 in
@@ -83,7 +83,7 @@ provision() {
   # Debian 12 servers cannot reach their sources and get dependencies from the Kubernetes repository, as in an
   # air-gapped site. Other releases have a working Debian mirror.
   if [ "$codename" != bookworm ]; then
-    file=$("$here/debian-packages" "$codename")
+    file=$("$artifacts/debian-packages" "$codename")
     ln -sfn "$file" "$dir/www/$codename"
     echo "deb [trusted=yes] http://$net.1:8080/$codename ./" >"$root/etc/apt/sources.list"
   fi
@@ -105,11 +105,11 @@ create_overlay() {
   local server base cores gib codename
   server=$(server_dir "$1")
   read -r cores gib _ _ _ codename _ <<<"$(server_spec "$1")"
-  base=$("$here/base/build" "$codename")
+  base=$("$artifacts/base/build" "$codename")
   mkdir "$server"/{upper,work,hardware}
   echo "$base" >"$server/base"
   cp -a "$base/var/lib" "$server/var-lib" # outside the overlay: containerd cannot nest overlayfs
-  python3 "$here/hardware.py" "$server/hardware" "$cores" "$gib"
+  python3 "$tool/hardware.py" "$server/hardware" "$cores" "$gib"
   mount_root "$1"
 }
 
@@ -118,7 +118,7 @@ install_packages() {
   local name=$1 codename repository
   shift
   read -r _ _ _ _ _ codename _ <<<"$(server_spec "$name")"
-  repository=$("$here/debian-packages" "$codename" "$@")
+  repository=$("$artifacts/debian-packages" "$codename" "$@")
   ln -sfn "$repository" "$dir/www/${repository##*/}"
   server_exec "$name" sh -eus "http://$net.1:8080/${repository##*/}" "$@" <<'REMOTE'
 work=$(mktemp -d)
@@ -145,7 +145,7 @@ power_on() {
   is_vm "$1" || mount_root "$1"
   # After a power cut, unclosed TCP connections keep the old network namespace and its link alive.
   inside ip link delete "vb-$1" 2>/dev/null || true
-  setsid "$here/supervise" "$1" >>"$(server_dir "$1")/console" 2>&1 </dev/null 9>&- &
+  setsid "$tool/supervise" "$1" >>"$(server_dir "$1")/console" 2>&1 </dev/null 9>&- &
 }
 
 # Simulates power loss: all processes are killed without a shutdown.

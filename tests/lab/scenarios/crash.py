@@ -60,7 +60,7 @@ COMMAND_BYTES, BURST_SAMPLES = 20_000, 25
 # Steps that run on the control plane instead of their target.
 ON_THE_CONTROL_PLANE = {
     name
-    for name, spec in json.loads((Path(__file__).parent / "../steps/registry.json").read_text()).items()
+    for name, spec in json.loads((Path(__file__).parent / "../../steps/registry.json").read_text()).items()
     if spec["runs_on"] == "control-plane"
 }
 

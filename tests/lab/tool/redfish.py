@@ -22,7 +22,7 @@ class LabDriver(fakedriver.FakeDriver):
         return [system["uuid"] for system in SYSTEMS if system["address"] == flask.request.host]
 
     def chassis(self, identity, *args):
-        lab = pathlib.Path(__file__).with_name("lab")
+        lab = pathlib.Path(__file__).resolve().parent.parent / "lab"
         return subprocess.check_output([lab, "chassis", self.name(identity), *args], text=True).strip()
 
     def get_power_state(self, identity):

@@ -1,7 +1,10 @@
-# shellcheck shell=bash disable=SC2034,SC2154  # the caller sets `here` and uses these variables
+# shellcheck shell=bash disable=SC2034  # the caller uses these variables
 # Host-side resources of one lab: state directory, network namespaces and cgroups. Sourced by `lab`.
 # Only processes, mounts and networks that belong to this lab are touched.
 
+lab_source=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
+tool=$lab_source/tool
+artifacts=$lab_source/artifacts
 cache=${POOLDECK_LAB_CACHE:-$HOME/.cache/pooldeck-lab}
 dir=$(realpath -m "${LAB_DIR:-/var/tmp/pooldeck-lab}")
 net=${LAB_NET:-10.77.0}
@@ -112,7 +115,7 @@ network_up() {
   ip -n "$lab_id-external" route replace "$routed.0/24" via 192.0.2.1
   inside sysctl -qw net.ipv4.ip_forward=1
   configure_kernel
-  SERVE_IN=$lab_id-external serve external python3 "$here/external_host.py" "$external" "$net" "$routed"
+  SERVE_IN=$lab_id-external serve external python3 "$tool/external_host.py" "$external" "$net" "$routed"
   wait_for 10 "the external host" inside python3 -c "import urllib.request as u; u.urlopen('http://$external/', timeout=1)"
 }
 

@@ -7,7 +7,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.lab import IMAGES, LAB_SOURCE, Scenario, eventually
+from harness.lab import FIXTURES, IMAGES, Scenario, eventually
 
 SLEEP = {"name": "sleep", "image": f"{IMAGES}/busybox:1", "command": ["sleep", "1000000"]}
 
@@ -83,7 +83,7 @@ class Lifecycle(Scenario):
     def test_04_service_dns_and_egress_work(self):
         plane = self.lab.control_planes()["web"]
         self.lab.kubectl(
-            plane, "apply", "-f", "-", stdin=(LAB_SOURCE / "workload.yaml").read_text().replace("IMAGES", IMAGES)
+            plane, "apply", "-f", "-", stdin=(FIXTURES / "workload.yaml").read_text().replace("IMAGES", IMAGES)
         )
         self.assert_connectivity("web")
 

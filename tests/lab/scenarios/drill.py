@@ -7,7 +7,7 @@ from datetime import datetime, timezone
 
 import yaml
 
-from harness.lab import IMAGES, LAB_SOURCE, Scenario, eventually, run
+from harness.lab import ARTIFACTS, IMAGES, Scenario, eventually, run
 
 DRILL = ("pool", "drill", "web", "--server", "s03")
 RATE, POWER_OFF = 40, 70
@@ -85,7 +85,7 @@ class Drill(Scenario):
         eventually("both replicas are Ready", lambda: self.lab.kubectl("s01", *query).strip() == "2", 180)
 
     def test_1_create(self):
-        self.lab.configure(yaml.safe_load(run(LAB_SOURCE / "drill-image", env=self.lab.env)[0]))
+        self.lab.configure(yaml.safe_load(run(ARTIFACTS / "drill-image", env=self.lab.env)[0]))
         self.lab.ctl("bmc")
         self.create("--server", "s02", "--server", "s03")
         self.lab.kubectl("s01", "create", "namespace", "shop")

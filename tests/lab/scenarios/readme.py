@@ -22,7 +22,7 @@ os.environ["LAB_NET"] = "10.0.0"
 
 import yaml  # noqa: E402
 
-from harness.lab import BINARY, LAB_SOURCE, Scenario, run  # noqa: E402
+from harness.lab import ARTIFACTS, BINARY, LAB_SOURCE, Scenario, run  # noqa: E402
 
 ROOT = LAB_SOURCE.parent.parent
 HOST, SERVERS = "s07", ("s01", "s02", "s03")
@@ -87,7 +87,7 @@ class Readme(Scenario):
         for server in SERVERS:
             self.authorize(server, "ops", key)
         self.copy(ROOT, "pooldeck", *run("git", "-C", ROOT, "ls-files")[0].splitlines())
-        self.copy(run(LAB_SOURCE / "compile", "kubernetes")[0].strip(), ".cargo/bin", "kubectl")
+        self.copy(run(ARTIFACTS / "compile", "kubernetes")[0].strip(), ".cargo/bin", "kubectl")
         if COMPILES:
             self.lab.ctl("install", HOST, "gcc", "libc6-dev")
             self.copy(run("rustc", "--print", "sysroot")[0].strip(), ".cargo", "bin", "lib")

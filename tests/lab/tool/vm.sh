@@ -11,7 +11,7 @@ create_vm_disk() {
   server=$(server_dir "$1")
   type -P qemu-system-x86_64 sfdisk >/dev/null || apt-get -qq -y --no-install-recommends install qemu-system-x86 fdisk >/dev/null
   read -r _ _ _ _ _ codename variant <<<"$(server_spec "$1")"
-  image=$("$here/vm-image" "$codename" "$variant")
+  image=$("$artifacts/vm-image" "$codename" "$variant")
   echo "$image" >"$server/image"
   truncate -s 24G "$server/disk"
   sfdisk -q "$server/disk" <<END

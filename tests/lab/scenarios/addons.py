@@ -19,7 +19,7 @@ import yaml
 
 from harness import usage_checks
 from harness.backups import BackupScenario
-from harness.lab import IMAGES, LAB_SOURCE, eventually, run
+from harness.lab import ARTIFACTS, FIXTURES, IMAGES, eventually, run
 
 NET = os.environ.get("LAB_NET", "10.77.0")
 INGRESS = f"{NET}.210"
@@ -42,7 +42,7 @@ class Addons(BackupScenario):
     def setUpClass(cls):
         super().setUpClass()
         lab = cls.lab
-        lab.env["POOLDECK_HELM"] = run(LAB_SOURCE / "addon-images", env=lab.env, timeout=7200)[0].strip()
+        lab.env["POOLDECK_HELM"] = run(ARTIFACTS / "addon-images", env=lab.env, timeout=7200)[0].strip()
         cls.mirror = lab.work / "addon-mirror"
         hosts = lab.inventory / "hosts.yaml"
         inventory = yaml.safe_load(hosts.read_text())
@@ -147,7 +147,7 @@ class Addons(BackupScenario):
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", key, "-out", certificate, *subject)
         data = {"tls.key": key.read_text(), "tls.crt": certificate.read_text()}
         self.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "app-tls"}, "type": "kubernetes.io/tls", "stringData": data})
-        self.kubectl("apply", "-f", "-", stdin=(LAB_SOURCE / "addons/app.yaml").read_text().replace("IMAGES", IMAGES))
+        self.kubectl("apply", "-f", "-", stdin=(FIXTURES / "app.yaml").read_text().replace("IMAGES", IMAGES))
         eventually("the application answers", self.fetch_page)
         redirect = self.lab.ctl("inside", "curl", "-s", "--noproxy", "*", "-H", "Host: app.test", "-w", "%{redirect_url}", "-o", "/dev/null", f"http://{INGRESS}/")
         self.assertEqual(redirect, "https://app.test/")
@@ -202,7 +202,7 @@ class Addons(BackupScenario):
         spec = {"capacity": {"storage": "1Mi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": "manual"}
         spec |= {"persistentVolumeReclaimPolicy": "Delete", "hostPath": {"path": "/tmp/greeter"}}
         self.apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "greeter"}, "spec": spec})
-        self.lab.pooldeck("addon", "add", LAB_SOURCE / "addons/greeter/addon.yaml")
+        self.lab.pooldeck("addon", "add", FIXTURES / "greeter/addon.yaml")
         greeting = lambda: self.kubectl("-n", "greeter", "exec", "deployment/greeter", "--", "cat", "/data/greeting")
         self.addon("enable", "greeter", "--set", f"image={IMAGES}/busybox:1")
         eventually("it greets", lambda: greeting() == "hello\n")

@@ -69,7 +69,7 @@ startlan 1
   allowed_auths_operator md5
   guid $guid
 endlan
-chassis_control "$here/lab chassis $1"
+chassis_control "$lab_source/lab chassis $1"
 user 2 true "operator" "$(cat "$dir/bmc/password")" operator 10 md5
 CONF
   cat >"$state/commands" <<CONF
@@ -106,7 +106,7 @@ bmcs_up() {
   kill_cgroup service-redfish
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bmc -addext "subjectAltName=$names" \
     -addext basicConstraints=CA:FALSE -keyout "$dir/bmc/tls.key" -out "$dir/bmc/tls.crt" 2>/dev/null
-  serve redfish "$sushy/bin/python" "$here/redfish.py" "$dir/bmc" "${systems[@]}"
+  serve redfish "$sushy/bin/python" "$tool/redfish.py" "$dir/bmc" "${systems[@]}"
   wait_for 60 'the Redfish emulator' inside bash -c ': </dev/tcp/127.0.0.1/443'
   for name in $(server_names); do install -D -m 644 "$dir/bmc/$name.yaml" "$dir/inventory/host_vars/$name/bmc.yaml"; done
 }

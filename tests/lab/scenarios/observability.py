@@ -8,7 +8,7 @@ import unittest
 
 import yaml
 
-from harness.lab import IMAGES, LAB_SOURCE, Scenario, eventually, run
+from harness.lab import ARTIFACTS, FIXTURES, IMAGES, LAB_SOURCE, Scenario, eventually, run
 
 PLANE, WORKER = "s01", "s90"  # Debian 12 and 13, whose journalctl differs
 HOST = IMAGES.split(":")[0]
@@ -28,7 +28,7 @@ class Observability(Scenario):
 
     def on_host(self, *command):
         """Calls a function of host.sh."""
-        run("bash", "-c", '. "$0"; "$@"', LAB_SOURCE / "host.sh", *command, env=self.lab.env)
+        run("bash", "-c", '. "$0"; "$@"', LAB_SOURCE / "tool/host.sh", *command, env=self.lab.env)
 
     def start_receiver(self):
         """Starts a collector that requires TLS and a token, and appends what it receives to a file."""
@@ -42,7 +42,7 @@ class Observability(Scenario):
             "service": {"extensions": ["bearertokenauth"], "pipelines": {"logs": {"receivers": ["otlp"], "exporters": ["file"]}}},
         }
         (work / "receiver.yaml").write_text(yaml.safe_dump(config))
-        directory = run(LAB_SOURCE / "compile", "collector")[0].strip()
+        directory = run(ARTIFACTS / "compile", "collector")[0].strip()
         self.on_host("serve", "receiver", f"{directory}/collector", f"--config={work}/receiver.yaml")
 
     def received(self, text="", **resource) -> list[str]:
@@ -67,7 +67,7 @@ class Observability(Scenario):
 
     def extract(self, package: str) -> pathlib.Path:
         """Unpacks a Debian package, and returns the directory of its programs."""
-        repository = pathlib.Path(run(LAB_SOURCE / "debian-packages", "bookworm", package)[0].strip())
+        repository = pathlib.Path(run(ARTIFACTS / "debian-packages", "bookworm", package)[0].strip())
         run("dpkg-deb", "--extract", next(repository.glob(f"{package}_*.deb")), self.lab.work / package)
         return self.lab.work / package / "usr/bin"
 
@@ -137,7 +137,7 @@ class Observability(Scenario):
     def test_7_rules_pass_their_unit_tests_and_use_real_metrics(self):
         rules = self.kubectl(r"-n monitoring get configmap prometheus -o jsonpath={.data.rules\.yml}")
         (self.lab.work / "rules.yml").write_text(rules)
-        run("cp", LAB_SOURCE / "addons/prometheus/rules-test.yaml", self.lab.work)
+        run("cp", FIXTURES / "prometheus-rules-test.yaml", self.lab.work / "rules-test.yaml")
         run(self.extract("prometheus") / "promtool", "test", "rules", self.lab.work / "rules-test.yaml")
         # These exist only with a StatefulSet, a CSI volume, a waiting container or a Job.
         absent = ("kube_statefulset_", "kubelet_volume_", "kube_pod_container_status_waiting_", "kube_job_")
