@@ -82,6 +82,15 @@ wait_for() {
   done
 }
 
+# locked NAME COMMAND...: runs a command in a subshell that holds the lock NAME. Background processes must close
+# descriptor 7.
+locked() (
+  mkdir -p "$dir/locks"
+  exec 7>"$dir/locks/$1"
+  flock 7
+  "${@:2}"
+)
+
 # serve NAME COMMAND...: starts a background service unless it is running. `lab down` stops it.
 serve() {
   local name=$1
@@ -136,6 +145,7 @@ configure_kernel() {
   modprobe -qa overlay br_netfilter nf_conntrack vxlan 2>/dev/null || true             # may be built in
   [ "$(cat /proc/sys/fs/inotify/max_user_instances)" -ge 8192 ] || sysctl -qw fs.inotify.max_user_instances=8192 # the default of 128 runs out at 16 servers
   sysctl -qw net.netfilter.nf_conntrack_max=131072 || true                             # the value that kube-proxy would try to write
+  modules >/dev/null # before servers boot in parallel and each would generate the index
 }
 
 # Prints the directory to mount as /lib/modules. For a kernel without modules, generates an index so that modprobe

@@ -139,22 +139,35 @@ mount_root() {
   mountpoint -q "$server/root" || mount -t overlay overlay -o "lowerdir=$(cat "$server/base"),upperdir=$server/upper,workdir=$server/work" "$server/root"
 }
 
-power_on() {
+# power_on NAME: starts the server unless it is running, and does not wait for it to boot.
+power_on() { locked "power-$1" start_supervisor "$1"; }
+start_supervisor() {
+  exists "$1" || return
+  touch "$(server_dir "$1")/on"
   [ -z "$(cgroup_pids "$1")" ] || return 0
-  provision "$1"
   is_vm "$1" || mount_root "$1"
-  # After a power cut, unclosed TCP connections keep the old network namespace and its link alive.
+  # After a power cut, unclosed TCP connections keep the old network namespace and its links alive.
   inside ip link delete "vb-$1" 2>/dev/null || true
-  setsid "$tool/supervise" "$1" >>"$(server_dir "$1")/console" 2>&1 </dev/null 9>&- &
+  inside ip link delete "second-$1" 2>/dev/null || true
+  # The supervisor inherits the cgroup, so the next holder of the lock always finds it.
+  (
+    enter_cgroup "$1/power"
+    setsid "$tool/supervise" "$1" >>"$(server_dir "$1")/console" 2>&1 </dev/null 7>&- 9>&- &
+  )
 }
 
 # Simulates power loss: all processes are killed without a shutdown.
-power_off() { kill_cgroup "$1"; }
+power_off() { locked "power-$1" kill_server "$1"; }
+kill_server() {
+  rm -f "$(server_dir "$1")/on"
+  kill_cgroup "$1"
+}
 
 wipe() {
   local server
   server=$(server_dir "$1")
   [ -e "$server" ] || return 0
+  rm -f "$server/.made" # a concurrent `lab on` must not start it again
   power_off "$1"
   ! mountpoint -q "$server/root" || umount "$server/root" || umount -l "$server/root"
   rm -rf --one-file-system "$server"
@@ -174,10 +187,11 @@ write_ssh_config() {
   } >"$dir/ssh_config.new"
   mv "$dir/ssh_config.new" "$dir/ssh_config"
 }
-known_hosts() {
+# Trusts the servers' current host keys.
+write_known_hosts() {
   local name
   for name in $(server_names); do
-    sed "s/^/$(address "$name") /" "$(identity_dir "$name")"/etc/ssh/*.pub
+    sed "s/^/$(address "$name") /" "$(identity_dir "$name")"/etc/ssh/*.pub || true # it may have been removed meanwhile
   done >"$dir/known_hosts.new"
   mv "$dir/known_hosts.new" "$dir/known_hosts"
 }
@@ -190,15 +204,25 @@ boot() {
   local pids=()
   for name in "$@"; do provision "$name" & pids+=($!); done
   for name in "${pids[@]}"; do wait "$name"; done
-  write_ssh_config
-  known_hosts
-  for name in "$@"; do power_on "$name"; done
-  for name in "$@"; do wait_for 150 "SSH on \`$name\`" ssh_ready "$name" || retry_boot "$name"; done
+  start_servers "$@"
 }
+# start_servers NAME...: powers on provisioned servers and waits for SSH.
+start_servers() {
+  local name
+  locked ssh write_ssh_config
+  locked ssh write_known_hosts
+  for name in "$@"; do power_on "$name"; done
+  for name in "$@"; do
+    wait_for 150 "SSH on \`$name\`" boot_ended "$name" || retry_boot "$name"
+    ! is_switched_off "$name" || echo "server \`$name\` was powered off while it booted" >&2
+  done
+}
+is_switched_off() { [ ! -e "$(server_dir "$1")/on" ]; } # by a command, unlike a server that crashed
+boot_ended() { is_switched_off "$1" || ssh_ready "$1"; }
 # retry_boot NAME: prints the console log and power-cycles the server.
 retry_boot() {
   tail -n 15 "$(server_dir "$1")/console" >&2
   power_off "$1"
   power_on "$1"
-  wait_for 300 "SSH on \`$1\` after a power cycle" ssh_ready "$1"
+  wait_for 300 "SSH on \`$1\` after a power cycle" boot_ended "$1"
 }
