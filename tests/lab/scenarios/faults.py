@@ -145,7 +145,7 @@ class Faults(Scenario):
             self.assertRegex(output, rf"{directory}/hosts.yaml:\d+:\d+: ")
 
     def test_04_full_disk_and_clock_skew_make_servers_ineligible(self):
-        self.lab.ctl("disk-full", "s06", "/var/lib")
+        self.lab.ctl("disk-full", "s06")
         self.lab.ctl("clock", "s05", 3600)
         self.probe("s05", "s06")
         for server, reason in (
@@ -158,7 +158,7 @@ class Faults(Scenario):
             self.assertEqual(self.lab.leftovers(server), [])
         preview = self.lab.json("pool", "create", "web", "--cores", 3, "--plan-only")
         self.assertFalse({item["server"] for item in preview["incoming"]} & {"s05", "s06"})
-        self.lab.ctl("disk-free", "s06", "/var/lib")
+        self.lab.ctl("disk-free", "s06")
         self.lab.ctl("clock", "s05", 0)
         self.probe("s05", "s06")
         for server in ("s05", "s06"):

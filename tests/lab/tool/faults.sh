@@ -15,24 +15,17 @@ fault_reboot() {
 }
 boot_id_changed() { local now && now=$(EXEC_TIMEOUT=10 server_exec "$1" cat /proc/sys/kernel/random/boot_id) && [ "$now" != "$2" ]; }
 
-# Mounts a full tmpfs with the directory's contents over it. `disk-free` enlarges the tmpfs; the original contents
-# return at the next boot.
+# Allocates all free blocks without writing them, so the sparse image does not grow on the host.
 fault_disk_full() {
-  server_exec "$1" sh -eus "$2" <<'REMOTE'
-size=$(($(du -sm "$1" | cut -f1) + 16))
-mkdir -p /run/full
-mount -t tmpfs -o "size=${size}m,mode=$(stat -c %a "$1")" full /run/full
-cp -a "$1/." /run/full/
-head -c "${size}M" /dev/zero >/run/full/.full 2>/dev/null || true
-while head -c 4096 /dev/zero >>/run/full/.full; do :; done 2>/dev/null # fill the last page
-mount --bind /run/full "$1"
-umount /run/full
+  server_exec "$1" sh -eus <<'REMOTE'
+sync -f /var/lib # releases the blocks that are reserved for pending writes
+# ext4 keeps what it allocated before it ran out of space.
+fallocate -l "$(df -B1 --output=size /var/lib | tail -n 1 | tr -d ' ')" /var/lib/.full 2>/dev/null || true
+[ "$(df -m --output=avail /var/lib | tail -n 1)" -le 16 ] || { echo 'failed to fill the disk with fallocate' >&2; exit 1; }
+cat /dev/zero >>/var/lib/.full 2>/dev/null || true
 REMOTE
 }
-fault_disk_free() {
-  server_exec "$1" rm -f "$2/.full"
-  server_exec "$1" mount -o remount,size=8g "$2"
-}
+fault_disk_free() { server_exec "$1" sh -ec 'rm -f /var/lib/.full; sync -f /var/lib'; }
 
 fault_rekey() {
   rm -f "$(identity_dir "$1")"/etc/ssh/*

@@ -128,18 +128,6 @@ network_up() {
   wait_for 10 "the external host" inside python3 -c "import urllib.request as u; u.urlopen('http://$external/', timeout=1)"
 }
 
-# Server disks use their own sparse file system. Otherwise a nearly full host disk triggers kubelet eviction.
-disks_up() {
-  mkdir -p "$dir/servers"
-  mountpoint -q "$dir/servers" && return
-  if [ ! -e "$dir/disks" ]; then
-    truncate -s 96G "$dir/disks.new"
-    mkfs.ext4 -q -E lazy_itable_init=1,lazy_journal_init=1 "$dir/disks.new"
-    mv "$dir/disks.new" "$dir/disks"
-  fi
-  mount -o loop,discard "$dir/disks" "$dir/servers"
-}
-
 # Kernel settings that are not namespaced, so servers cannot set them.
 configure_kernel() {
   modprobe -qa overlay br_netfilter nf_conntrack vxlan 2>/dev/null || true             # may be built in

@@ -2,9 +2,11 @@
 # Provisions, boots and removes lab servers. Sourced by `lab`.
 . "$tool/vm.sh"
 
+DISK_SIZE=32G # of each container; the image is sparse
+
 server_dir() { echo "$dir/servers/$1"; }
 identity_dir() { echo "$dir/identity/$1"; }
-server_names() { find "$dir/servers" -mindepth 1 -maxdepth 1 ! -name lost+found -printf '%f\n' 2>/dev/null | sort; }
+server_names() { find "$dir/servers" -mindepth 1 -maxdepth 1 -printf '%f\n' 2>/dev/null | sort; }
 exists() { [ -e "$(server_dir "$1")/.made" ] || { echo "unknown server \`$1\`" >&2; return 1; }; }
 
 # server_spec NAME: prints cores, GiB, login user, secondary NIC, /etc/hosts flag, codename and VM variant from the `servers` table.
@@ -101,14 +103,20 @@ provision() {
   ! is_vm "$name" || finish_vm_disk "$name"
   touch "$server/.made"
 }
+# create_overlay NAME: creates a container's disk, which holds /var/lib and its changes to the base system.
 create_overlay() {
   local server base cores gib codename
   server=$(server_dir "$1")
   read -r cores gib _ _ _ codename _ <<<"$(server_spec "$1")"
   base=$("$artifacts/base/build" "$codename")
-  mkdir "$server"/{upper,work,hardware}
+  truncate -s "$DISK_SIZE" "$server/disk"
+  mkfs.ext4 -q -m 0 -E lazy_itable_init=1,lazy_journal_init=1 "$server/disk"
+  mkdir "$server"/{fs,hardware}
+  mount_disk "$1"
+  mkdir "$server"/fs/{upper,work}
   echo "$base" >"$server/base"
-  cp -a "$base/var/lib" "$server/var-lib" # outside the overlay: containerd cannot nest overlayfs
+  cp -a "$base/var/lib" "$server/fs/var-lib" # outside the overlay: containerd cannot nest overlayfs
+  ln -s fs/var-lib "$server/var-lib"
   python3 "$tool/hardware.py" "$server/hardware" "$cores" "$gib"
   mount_root "$1"
 }
@@ -133,10 +141,16 @@ DEBIAN_FRONTEND=noninteractive $apt -o Dpkg::Use-Pty=0 --no-install-recommends i
 REMOTE
 }
 
+mount_disk() {
+  local server
+  server=$(server_dir "$1")
+  mountpoint -q "$server/fs" || mount -o loop,discard "$server/disk" "$server/fs"
+}
 mount_root() {
   local server
   server=$(server_dir "$1")
-  mountpoint -q "$server/root" || mount -t overlay overlay -o "lowerdir=$(cat "$server/base"),upperdir=$server/upper,workdir=$server/work" "$server/root"
+  mount_disk "$1"
+  mountpoint -q "$server/root" || mount -t overlay overlay -o "lowerdir=$(cat "$server/base"),upperdir=$server/fs/upper,workdir=$server/fs/work" "$server/root"
 }
 
 # power_on NAME: starts the server unless it is running, and does not wait for it to boot.
@@ -164,12 +178,14 @@ kill_server() {
 }
 
 wipe() {
-  local server
+  local server point
   server=$(server_dir "$1")
   [ -e "$server" ] || return 0
   rm -f "$server/.made" # a concurrent `lab on` must not start it again
   power_off "$1"
-  ! mountpoint -q "$server/root" || umount "$server/root" || umount -l "$server/root"
+  for point in "$server"/{root,fs}; do
+    ! mountpoint -q "$point" || umount "$point" || umount -l "$point"
+  done
   rm -rf --one-file-system "$server"
 }
 
