@@ -37,7 +37,6 @@ pub struct FaultSearch<'a> {
     when_done: Assertion<'a>,
     before_repeat: Box<dyn Fn(&mut Host) + 'a>,
     repeats_in_new_run: bool,
-    has_sample: bool,
     /// The states that were already repeated, each with the index of its unfinished step.
     repeated: Vec<(usize, Snapshot)>,
     /// Whether the script made the latest failed call again. If not, failing it every time adds nothing.
@@ -73,7 +72,6 @@ impl<'a> FaultSearch<'a> {
             when_done: Box::new(|_| ()),
             before_repeat: Box::new(|_| ()),
             repeats_in_new_run: true,
-            has_sample: true,
             repeated: Vec::new(),
             call_recurred: false,
             selection: std::env::var("POOLDECK_FAULTS").ok(),
@@ -116,22 +114,12 @@ impl<'a> FaultSearch<'a> {
         self
     }
 
-    /// Makes [`Self::run`] do nothing unless `POOLDECK_FAULTS` is set. Use it for a slow search whose
-    /// steps another test executes by default.
-    pub fn without_sample(mut self) -> Self {
-        self.has_sample = false;
-        self
-    }
-
     /// Checks that the steps succeed, and that they can be finished after each fault.
     ///
     /// # Panics
     ///
     /// If an assertion fails, or a repeat does not succeed. Standard error names the fault.
     pub fn run(mut self) {
-        if !self.has_sample && self.selection.is_none() {
-            return;
-        }
         let (starts, points, outcome) = self.execute_without_faults();
         outcome.assert_done();
         (self.when_done)(&self.host);

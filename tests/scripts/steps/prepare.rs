@@ -147,7 +147,7 @@ fn undo_restores_the_site() {
 fn undo_restores_the_site_after_any_fault_and_repeat() {
     FaultSearch::new(spare(), [prepare(), prepare().undo()])
         .when_done(restoration_check())
-        .without_sample()
+        .slow()
         .run();
 }
 
@@ -160,6 +160,6 @@ fn undo_restores_the_site_after_an_unfinished_prepare() {
             assert_restored(host);
         })
         .when_done(assert_prepared)
-        .without_sample()
+        .slow()
         .run();
 }
