@@ -32,11 +32,15 @@ fetch() {
     key='' files=''
     if [ "${POOLDECK_ROLE:-}" = control-plane ]; then
         require_shared_encryption >&2
+        paths=$(control_plane_files) || {
+            say 'cannot read a static pod manifest in /etc/kubernetes/manifests' >&2
+            return 75
+        }
         # Trailing text makes the test below fail.
         # The other patches may hold one host's addresses. CoreDNS's is for the whole cluster.
         files=$(
-            control_plane_files |
-                sed '\,^/etc/kubernetes/patches/,{/corednsdeployment/!d}' |
+            say "$paths" |
+                sed '/^$/d; \,^/etc/kubernetes/patches/,{/corednsdeployment/!d}' |
                 { tar -C / -czhf - -T - 2>/dev/null || say failed; } |
                 base64 -w 0
         )

@@ -1,7 +1,8 @@
-//! `join.sh` on a second control plane, whose etcd member the first one needs for quorum.
+//! `token.sh`, and `join.sh` on a second control plane, whose etcd member the first one needs for quorum.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use flate2::{Compression, write::GzEncoder};
+use pooldeck::model::{ScriptVerb, script::exit};
 use serde_json::json;
 
 use crate::{
@@ -93,4 +94,19 @@ fn undo_does_not_stop_a_member_that_it_cannot_remove() {
     let outcome = host.attempt(&join().undo());
     outcome.assert_stopped("etcd member removal failed");
     assert!(host.system.etcd.has_quorum() && host.root().exists(DATA));
+}
+
+#[test]
+fn control_plane_gets_no_token_if_a_manifest_cannot_be_read() {
+    let mut host = Host::control_plane();
+    host.reply("kubeadm upload-certs", Reply::lines(["0".repeat(64)]));
+    host.reply("kubectl create --validate=false", Reply::ok());
+    let token = Step::new("token").with("ROLE", "control-plane");
+    let output = host.run(&token, ScriptVerb::Fetch);
+    assert_eq!(output.code, exit::OK, "{}", output.text);
+
+    host.reply("kubectl patch --local", Reply::error("out of memory"));
+    let output = host.run(&token, ScriptVerb::Fetch);
+    assert_eq!(output.code, exit::RETRY, "{}", output.text);
+    assert!(!host.called("kubectl create"));
 }
