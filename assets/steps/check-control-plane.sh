@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
-# Checks a control plane before kubeadm regenerates its static pods. Changes only pooldeck's own markers.
+# Checks a control plane before kubeadm regenerates its static pods. Changes only pooldeck's own records.
 # POOLDECK_VERSION: the version that it will run.
 # POOLDECK_REMOVED_IN: a minor version such as 1.37. No client may have used an API that this release removes.
 # POOLDECK_MANAGED: flags and mount paths that the inventory sets, so their values in the manifests need not be kept.
@@ -24,6 +24,8 @@ apply() {
             "cancel the run, and finish the upgrade to $running first"
     [ -z "${POOLDECK_REMOVED_IN:-}" ] || require_no_removed_apis
     require_no_manual_edits
+    # An interrupted reconfiguration left this copy. If the current manifests work, a rollback must return to them.
+    if [ -d "$STATE/kept/manifests" ] && local_control_plane_ready >/dev/null; then rm -rf "$STATE/kept/manifests"; fi
     clear_marker 'checked-.*'
     for pending in ${POOLDECK_PENDING:-}; do set_marker "regenerate-$pending"; done
     set_marker "checked-$POOLDECK_RUN"

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::rollout::{PEER, api_server_starts, control_plane, control_plane_step, fail_once};
 use crate::{
     fakes::kubeadm::{self, MANIFESTS, PKI},
-    harness::{FaultSearch, Host, Step},
+    harness::{FaultSearch, Host, Reply, Step},
 };
 
 fn reconfigure() -> Step {
@@ -102,4 +102,19 @@ fn refuses_while_another_control_plane_is_down() {
     host.system.etcd.set_running(PEER, false);
     host.execute(&reconfigure()).assert_stopped("refusing");
     assert!(!host.called("kubeadm"));
+}
+
+#[test]
+fn new_run_discards_saved_manifests_only_if_the_current_ones_work() {
+    let saved = "/var/lib/pooldeck/kept/manifests";
+    let check = control_plane_step("check-control-plane");
+    for is_healthy in [true, false] {
+        let mut host = host_with_flag("v", &["manifests"]);
+        host.root().write(&format!("{saved}/etcd.yaml"), "stale");
+        if !is_healthy {
+            host.reply("kubectl get kube-scheduler", Reply::error("not found"));
+        }
+        host.execute(&check).assert_done();
+        assert_eq!(host.root().exists(saved), !is_healthy);
+    }
 }
