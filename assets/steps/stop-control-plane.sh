@@ -29,7 +29,11 @@ running_containers() {
 # The ports also reveal a process that has outlived containerd.
 is_stopped() {
     [ -z "$(running_containers)" ] || return 1
-    for port in 2379 6443; do ! timeout 3 bash -c ": </dev/tcp/127.0.0.1/$port" 2>/dev/null || return 1; done
+    ports='2379 6443'
+    # ctr may have failed. Without containerd, the controller manager and the scheduler cannot be stopped, and must not
+    # block a restore.
+    ! systemctl -q is-active containerd || ports="$ports 10257 10259"
+    for port in $ports; do ! timeout 3 bash -c ": </dev/tcp/127.0.0.1/$port" 2>/dev/null || return 1; done
 }
 
 apply() {

@@ -361,3 +361,14 @@ fn reconciles_the_nodes_after_any_fault() {
         })
         .run();
 }
+
+#[test]
+fn running_scheduler_blocks_a_restore_unless_containerd_is_down() {
+    let mut host = Host::new();
+    host.system.listening.insert(format!("{ADDRESS}:10259"));
+    host.reply("ctr ls", Reply::error("ctr: context deadline exceeded"));
+    assert_eq!(host.shell(&stop(), "is_stopped").code, 1);
+
+    host.system.systemd.active.remove("containerd");
+    assert_eq!(host.shell(&stop(), "is_stopped").code, 0);
+}
