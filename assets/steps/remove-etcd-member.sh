@@ -31,7 +31,9 @@ require_other_endpoint() {
 }
 
 apply() {
-    ! is_own_address "$POOLDECK_NODE_IP" || keep_waiting 'no other control plane is available to remove this member'
+    own_address=$(ip -o addr show to "$POOLDECK_NODE_IP") ||
+        retry_later 'cannot list the addresses of this server' 'run `ip addr` on the server, and fix its error'
+    [ -z "$own_address" ] || keep_waiting 'no other control plane is available to remove this member'
     if [ -n "${POOLDECK_LOST:-}" ]; then
         ready=$(k_local get node "$POOLDECK_NODE" --ignore-not-found \
             -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') ||

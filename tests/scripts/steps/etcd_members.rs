@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::{
     fakes::{ADDRESS, CONTROL_PLANES},
-    harness::{FaultSearch, Host, Step},
+    harness::{FaultSearch, Host, Reply, Step},
 };
 
 const STAYING: &str = CONTROL_PLANES[1].1;
@@ -121,4 +121,18 @@ fn keeps_a_stale_member_that_is_running_again() {
     let outcome = host.execute(&remove_stale_member());
     outcome.assert_stopped("is running again");
     assert_members(&host, &[ADDRESS, STAYING, LEAVING]);
+}
+
+#[test]
+fn does_not_remove_its_own_member_if_ip_fails() {
+    let mut host = host_with_endpoint(STAYING);
+    host.reply("ip addr show", Reply::error("Cannot open netlink socket"));
+    host.reply("transfer-leadership", Reply::ok());
+    let step = remove_member()
+        .with("NODE_IP", ADDRESS)
+        .with("ETCD", &format!("{STAYING} {LEAVING}"))
+        .with("ETCD_OPTIONAL", ADDRESS);
+    let outcome = host.attempt(&step);
+    assert_members(&host, &[ADDRESS, STAYING, LEAVING]);
+    outcome.assert_stopped("cannot list the addresses");
 }
