@@ -9,13 +9,17 @@ check() {
 
 apply() {
     require_our_cluster
-    ! etcd "$POOLDECK_MEMBER_HOST" /v3/maintenance/status '{}' 2>/dev/null |
-        grep -q "\"member_id\": *\"$POOLDECK_MEMBER\"" ||
+    # One failed request does not show that the member is down.
+    ! { member_responds || { sleep 2; member_responds; }; } ||
         fail "the etcd member at $POOLDECK_MEMBER_HOST is running again" \
             'find out which server that is before you remove it'
     # etcd refuses for five seconds after an election or a new member. `etcd_remove` recognizes only peers on port 2380.
     wait_until 15 remove || response=$(remove 2>&1) || retry_later "failed to remove the etcd member
 $response" 'check the logs of the etcd pods'
     say "removed the etcd member at $POOLDECK_MEMBER_HOST"
+}
+member_responds() {
+    etcd "$POOLDECK_MEMBER_HOST" /v3/maintenance/status '{}' 2>/dev/null |
+        grep -q "\"member_id\": *\"$POOLDECK_MEMBER\""
 }
 remove() { (check) || etcd 127.0.0.1 /v3/cluster/member/remove "{\"ID\":\"$POOLDECK_MEMBER\"}"; }

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::rollout::fail_once;
 use crate::{
     fakes::{ADDRESS, CONTROL_PLANES},
     harness::{FaultSearch, Host, Reply, Step},
@@ -135,4 +136,13 @@ fn does_not_remove_its_own_member_if_ip_fails() {
     let outcome = host.attempt(&step);
     assert_members(&host, &[ADDRESS, STAYING, LEAVING]);
     outcome.assert_stopped("cannot list the addresses");
+}
+
+#[test]
+fn keeps_a_running_stale_member_after_one_failed_request() {
+    let mut host = Host::control_plane();
+    fail_once(&mut host, "maintenance/status");
+    let outcome = host.execute(&remove_stale_member());
+    outcome.assert_stopped("is running again");
+    assert_members(&host, &[ADDRESS, STAYING, LEAVING]);
 }
