@@ -252,8 +252,10 @@ containerd_begin_restore() {
     ! containerd_is_edited || containerd_save_edits
     clear_marker registry-credentials
     ! grep -qs "$MARK" "$config" /etc/systemd/system/containerd.service.d/pooldeck-proxy.conf ||
-        ! systemctl -q is-active containerd || set_marker containerd-restart
+        ! containerd_may_be_active || set_marker containerd-restart
 }
+# systemctl exits 3 or 4 for a unit that is not active, and 1 if it cannot reach systemd.
+containerd_may_be_active() { systemctl -q is-active containerd || [ $? = 1 ]; }
 # This also starts a containerd that failed to start with our configuration.
 containerd_finish_restore() {
     has_marker containerd-restart || return 0

@@ -50,6 +50,9 @@ pub(super) fn reply(call: &Call, system: &mut System) -> Option<Reply> {
             start(unit, system);
         }
     }
+    if *verb == "is-active" && !success {
+        return Some(Reply::exit(3, ""));
+    }
     Some(Reply::status(success))
 }
 

@@ -163,3 +163,18 @@ fn undo_restores_the_site_after_an_unfinished_prepare() {
         .slow()
         .run();
 }
+
+#[test]
+fn undo_restarts_containerd_unless_it_is_known_to_be_stopped() {
+    let mut host = Host::new();
+    host.system.systemd.active.remove("containerd");
+    let proxy = "/etc/systemd/system/containerd.service.d/pooldeck-proxy.conf";
+    host.root().write(proxy, "# written by pooldeck\n");
+    let restore = "set -e; containerd_begin_restore; containerd_finish_restore";
+    assert_eq!(host.shell(&prepare(), restore).code, 0);
+    assert!(!host.called("systemctl restart containerd"));
+
+    host.reply("is-active", Reply::error("Failed to connect to bus"));
+    host.shell(&prepare(), restore);
+    assert!(host.called("systemctl restart containerd"));
+}
