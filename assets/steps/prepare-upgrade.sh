@@ -52,6 +52,7 @@ install_kubeadm() {
 pull_flannel() {
     [ -n "${POOLDECK_FLANNEL_IMAGES:-}" ] || return 0
     containerd_load
+    containerd_has ' = ' || say "cannot read containerd's configuration; the kubelet will pull Flannel's images later"
     must_pull_through_cri || for image in $POOLDECK_FLANNEL_IMAGES; do
         pull "$image" ctr -n k8s.io images pull --hosts-dir "$(registry_config_path)" "$image" &
     done

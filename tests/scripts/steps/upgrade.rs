@@ -191,3 +191,14 @@ fn flannel_that_keeps_restarting_is_not_done() {
     let outcome = host_with_flannel(true).execute(&upgrade_flannel());
     outcome.assert_stopped("is not running");
 }
+
+#[test]
+fn prepare_reports_that_it_cannot_pull_flannel() {
+    let mut host = worker();
+    let step = worker_step("prepare-upgrade").with("FLANNEL_IMAGES", NEW_FLANNEL[0]);
+    assert_eq!(host.shell(&step, "pull_flannel").text, "");
+
+    host.reply("containerd config dump", Reply::status(false));
+    let output = host.shell(&step, "pull_flannel");
+    assert!(output.text.contains("the kubelet will pull Flannel"));
+}
