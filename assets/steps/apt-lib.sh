@@ -92,8 +92,11 @@ apt_add_host_sources() {
         for entry in "$PACKAGE_DIR"/host/*; do
             [ -e "$entry" ] || continue
             mv "$entry" "$PACKAGE_DIR/sources/"
-            apt-get -c "$PACKAGE_DIR/apt.conf" indextargets --no-release-info >/dev/null 2>&1 ||
-                { rm "$PACKAGE_DIR/sources/${entry##*/}"; say "ignoring a duplicate or malformed entry in $file"; }
+            apt-get -c "$PACKAGE_DIR/apt.conf" indextargets --no-release-info >/dev/null 2>&1 && continue
+            # Any other status means that apt-get crashed or was killed.
+            [ $? = 100 ] || retry_later "apt-get failed while reading $file" 'check free memory on the server'
+            rm "$PACKAGE_DIR/sources/${entry##*/}"
+            say "ignoring a duplicate or malformed entry in $file"
         done
     done
     sed -i /Default-Release/d "$PACKAGE_DIR/apt.conf"

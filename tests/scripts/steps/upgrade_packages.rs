@@ -95,3 +95,18 @@ fn os_update_spares_kubernetes_if_its_versions_cannot_be_read() {
     host.execute(&Step::new("update-os")).assert_done();
     assert_node_packages_unchanged(&host);
 }
+
+#[test]
+fn source_is_ignored_only_if_apt_rejects_it() {
+    for (status, expected) in [(100, "ignoring a duplicate"), (137, "apt-get failed")] {
+        let mut host = Host::new();
+        let source = "deb http://deb.example/debian bookworm main\n";
+        host.root().write("/etc/apt/sources.list", source);
+        host.root().create_dir("/run/pooldeck");
+        host.reply("apt-get indextargets", Reply::exit(status, ""));
+        let read = "set -e; packages_begin; apt_read_sources";
+        let output = host.shell(&Step::new("update-os"), read);
+        assert!(output.text.contains(expected), "{}", output.text);
+        assert_eq!(output.code == 0, status == 100, "{}", output.text);
+    }
+}
