@@ -78,9 +78,18 @@ select_containerd() {
         fail "containerd $(containerd_version) must be replaced, which was not in the preview" 'create a new plan'
     select_containerd_package
     ! has containerd || say "replacing containerd $(containerd_version) with $selected_version"
-    keep_file "$(containerd_file)"
+    config=$(containerd_file)
+    discard_stale_config_copy
+    keep_file "$config"
     set_marker containerd-install
     set_marker containerd-restart
+}
+# The site may have edited its file since a failed attempt saved it. The copy is still needed if the file is now
+# pooldeck's or the package's.
+discard_stale_config_copy() {
+    [ -e "$config.pooldeck-kept" ] && [ -e "$config" ] || return 0
+    containerd_remark
+    grep -q "$MARK" "$config" || packages ships "$config" || rm -f "$config.pooldeck-kept"
 }
 install_runtime() {
     # shellcheck disable=SC2086 # one word per package

@@ -178,3 +178,24 @@ fn undo_restarts_containerd_unless_it_is_known_to_be_stopped() {
     host.shell(&prepare(), restore);
     assert!(host.called("systemctl restart containerd"));
 }
+
+#[test]
+fn repeated_containerd_installation_keeps_the_latest_site_configuration() {
+    let config = "/etc/containerd/config.toml";
+    let step = prepare().with("REPLACE_CONTAINERD", "1");
+    let select =
+        "set -e; select_containerd_package() { selected_version=2.3.7; }; select_containerd";
+    let install = format!("{select}; runtime_specs=; install_runtime");
+    for (between_attempts, expected) in [
+        ("edited\n", "edited\n"),
+        ("disabled_plugins = [\"cri\"]\n", "original\n"),
+        ("# written by pooldeck\n", "original\n"),
+    ] {
+        let mut host = Host::new();
+        host.root().write(config, "original\n");
+        assert_eq!(host.shell(&step, select).code, 0);
+        host.root().write(config, between_attempts);
+        assert_eq!(host.shell(&step, &install).code, 0);
+        assert_eq!(host.root().read(config).unwrap(), expected);
+    }
+}
