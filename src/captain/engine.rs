@@ -132,7 +132,7 @@ impl Engine {
                 });
                 self.tasks.spawn(async move {
                     // A panic must not leave the step marked as running forever.
-                    if done.catch_unwind().await.is_err() {
+                    if Box::pin(done.catch_unwind()).await.is_err() {
                         reporter.report_panic(server).await;
                     }
                     drop(

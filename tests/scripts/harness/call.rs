@@ -75,8 +75,6 @@ pub enum Reply {
     },
     /// Runs this machine's program of the same name, with the call's arguments.
     RunReal,
-    /// Runs until the script kills it.
-    Hang,
     /// Prints this text, and then runs until the script kills it.
     HangAfter(String),
 }

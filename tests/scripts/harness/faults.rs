@@ -244,7 +244,7 @@ impl<'a> FaultSearch<'a> {
             repeats.remove(self.repeated.len() % 2);
         }
         for (title, steps) in repeats {
-            *log += &format!("--- repeated in {title}\n");
+            log.extend(["--- repeated in ", title, "\n"]);
             self.host.restore(&state);
             (self.before_repeat)(&mut self.host);
             for step in &steps {

@@ -1,6 +1,6 @@
 //! A fake server that executes steps as the captain does.
 
-use std::rc::Rc;
+use std::{fmt::Write, rc::Rc};
 
 use pooldeck::model::{ScriptVerb, script::exit};
 
@@ -33,7 +33,7 @@ pub struct Host {
     pub system: System,
     /// The calls of the latest `execute`, `attempt`, `run` or `shell`.
     pub calls: Vec<Call>,
-    /// Whether to keep the [`BACKGROUND_LOOPS`]. Use it with [`Reply::Hang`].
+    /// Whether to keep the [`BACKGROUND_LOOPS`]. Use it with [`Reply::HangAfter`].
     pub runs_background_loops: bool,
     fakes: Vec<Rc<Fake>>,
 }
@@ -137,7 +137,12 @@ impl Host {
         let mut run = |verb: ScriptVerb| {
             let result = self.run_with(&code, verb.as_str(), &step.stdin, interceptor);
             let (name, verb) = (step.name(), verb.as_str());
-            output += &format!("{}[{name} {verb} exited {}]\n", result.text, result.code);
+            writeln!(
+                output,
+                "{}[{name} {verb} exited {}]",
+                result.text, result.code
+            )
+            .unwrap();
             result.code
         };
         if step.is_undo() {

@@ -171,7 +171,6 @@ impl Sandbox {
                 quote(&stderr)
             ),
             Reply::RunReal => r#"exec "$HARNESS_TOOLS/${0##*/}" "$@""#.to_owned(),
-            Reply::Hang => return,
             Reply::HangAfter(stdout) => format!(
                 r#"printf %s '{}'; "$HARNESS_TOOLS/mkfifo" "$call.hang"; : <"$call.hang""#,
                 quote(&stdout)
