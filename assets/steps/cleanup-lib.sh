@@ -299,6 +299,8 @@ iptables_rules() {
     { save_error=$("$1-save" 2>&1 >&3); } 3>&1 && return 0
     case $save_error in
         *'not supported'* | *'generation id: Invalid argument'* | *'Permission denied'*) return 0 ;;
+        # The site added a rule with nft that iptables cannot translate. Only the site could end this error.
+        *'Parsing nftables rule failed'*) return 0 ;;
     esac
     say "$save_error" >&2
     return 1

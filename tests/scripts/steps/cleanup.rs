@@ -331,7 +331,7 @@ fn verification_fails_if_the_rules_cannot_be_read() {
 }
 
 #[test]
-fn clean_ignores_an_iptables_variant_that_the_kernel_lacks() {
+fn clean_ignores_an_iptables_variant_that_can_never_work() {
     let mut host = reset_node();
     for (program, error) in [
         (
@@ -342,6 +342,7 @@ fn clean_ignores_an_iptables_variant_that_the_kernel_lacks() {
             "ip6tables-save",
             "Cannot initialize: Address family not supported by protocol",
         ),
+        ("ip6tables-nft-save", "Parsing nftables rule failed"),
     ] {
         host.root().install_command(&format!("/usr/bin/{program}"));
         host.reply(program, Reply::error(error));
