@@ -2,7 +2,8 @@
 # Reports everything that would keep this server from working as a node. Read-only, apart from a temporary directory.
 # The captain also runs `check` outside a run, without a claim, pool or role. Requirements that follow from the probe
 # (root, OS, clock, disk and listeners) are checked in src/model/preflight.rs.
-# Facts: every supported system has bash and util-linux, but may lack curl. tests/lab/scenarios/hosts.py cites bug reports.
+# Facts: every supported system has bash and util-linux, but may lack curl.
+# tests/lab/scenarios/hosts.py cites bug reports.
 # include: cleanup-lib containerd-lib firewall-lib install-lib packages-lib signing-key-lib sources-lib
 needs_proxy() { true; }
 

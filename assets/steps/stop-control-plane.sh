@@ -52,7 +52,7 @@ apply() {
     for container in $(running_containers); do ctr -n k8s.io tasks kill -s SIGKILL "$container" || :; done
     wait_until 30 is_stopped ||
         retry_later 'the control plane is still running' \
-            'check `ctr -n k8s.io tasks ls` and `systemctl status containerd`'
+            'check `systemctl status containerd`, and ports 2379, 6443, 10257 and 10259 in `ss -ltnp`'
     # Without its manifest, etcd cannot start on the empty directory after a reboot.
     for name in $components; do rm -f "/etc/kubernetes/manifests/$name.yaml"; done
     sync -f /etc
