@@ -43,6 +43,19 @@ impl Call {
         self.options(name).pop()
     }
 
+    /// Whether the calls are the same, apart from process IDs and names from `mktemp`.
+    pub fn is_repeat_of(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|call| {
+            let line = call.to_string();
+            let mut previous = "";
+            let words = line.split(['/', '.', ' ']).filter(|word| {
+                !["proc", "backup", "tmp"].contains(&std::mem::replace(&mut previous, word))
+            });
+            (words.collect::<String>(), &call.stdin)
+        });
+        own == other
+    }
+
     /// Whether an argument is exactly `arg`.
     pub fn has(&self, arg: &str) -> bool {
         self.args.iter().any(|own| own == arg)

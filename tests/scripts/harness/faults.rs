@@ -164,6 +164,7 @@ impl<'a> FaultSearch<'a> {
             let spaced = |(index, kind)| (&points[points.len() * index / (kinds.len() + 1)], kind);
             (1..).zip(kinds.iter().copied()).map(spaced).collect()
         };
+        assert!(!faults.is_empty(), "POOLDECK_FAULTS matches no call");
         let mut failures = Vec::new();
         for (point, fault) in faults {
             if fault == Fault::KeepsFailing && self.selection.is_some() && !self.call_recurred {
@@ -190,7 +191,8 @@ impl<'a> FaultSearch<'a> {
             starts.push(Snapshot::take(&self.host.system, self.host.root()));
             let mut record = |call: &Call, system: &_, root: &_| {
                 if index >= self.faultless_steps && fakes::can_fail(call) {
-                    let is_same = |point: &&Point| point.step == index && point.call == *call;
+                    let is_same =
+                        |point: &&Point| point.step == index && call.is_repeat_of(&point.call);
                     points.push(Point {
                         step: index,
                         call: call.clone(),
@@ -262,13 +264,15 @@ impl<'a> FaultSearch<'a> {
     fn execute_until_fault(&mut self, fault: Fault, point: &Point) -> Outcome {
         let seen = Cell::new(0);
         let mut fail = |call: &Call, _: &_, _: &_| {
-            let occurrence = (*call == point.call).then(|| seen.replace(seen.get() + 1))?;
+            let is_same = call.is_repeat_of(&point.call);
+            let occurrence = is_same.then(|| seen.replace(seen.get() + 1))?;
             let fails = occurrence == point.occurrence
                 || (occurrence > point.occurrence && fault == Fault::KeepsFailing);
             fails.then(|| fakes::failure(call))
         };
         let has_failed = || seen.get() > point.occurrence;
         let outcome = (self.host).execute_with(&self.steps[point.step], &mut fail, has_failed);
+        assert!(has_failed(), "the script did not make the call again");
         self.call_recurred = seen.get() > point.occurrence + 1;
         outcome
     }

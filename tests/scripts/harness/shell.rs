@@ -9,14 +9,11 @@ use std::{
     io::{BufRead, BufReader, Write},
     os::unix::{fs::symlink, process::CommandExt},
     path::{Path, PathBuf},
-    process::Command,
+    process::{Child, Command, Stdio},
     thread,
 };
 
-use rustix::{
-    fs::{CWD, FileType, Mode, mknodat},
-    process::{Pid, Signal, kill_process_group},
-};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tempfile::TempDir;
 
 use super::{
@@ -53,10 +50,11 @@ pub(super) struct Sandbox {
 
 impl Sandbox {
     pub fn new() -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir_in(temporary_directory()).unwrap();
         give_to_script(directory.path());
         let tools = directory.path().join("tools");
         fs::create_dir(&tools).unwrap();
+        give_to_script(&tools);
         for name in TOOLS.split_whitespace() {
             if let Some(program) = find_program(name) {
                 symlink(program, tools.join(name)).unwrap();
@@ -79,7 +77,7 @@ impl Sandbox {
     ///
     /// # Panics
     ///
-    /// If `code` runs a command that does not exist, which a script could otherwise hide.
+    /// If `code` hangs, or reports a command that does not exist.
     pub fn run(
         &self,
         code: &str,
@@ -102,6 +100,7 @@ impl Sandbox {
             give_to_script(&file(name));
         }
 
+        let group = ProcessGroup::new();
         let mut shell = Command::new("/bin/sh");
         shell
             .arg(file("script"))
@@ -115,12 +114,11 @@ impl Sandbox {
             .stdin(File::open(file("stdin")).unwrap())
             .stdout(output.try_clone().unwrap())
             .stderr(output)
-            .process_group(0);
+            .process_group(group.id());
         if let Some(id) = unprivileged_id() {
             shell.uid(id).gid(id);
         }
         let mut shell = shell.spawn().unwrap();
-        let group = ProcessGroup(Pid::from_child(&shell));
         let status = thread::scope(|scope| {
             let waiter = scope.spawn(|| {
                 let status = shell.wait().unwrap();
@@ -142,7 +140,9 @@ impl Sandbox {
             !text.lines().any(is_missing_command),
             "the script needs another tool or fake:\n{text}"
         );
-        let code = status.code().unwrap_or(-1);
+        let Some(code) = status.code() else {
+            panic!("the script was killed, probably because it hung:\n{text}");
+        };
         Output { code, text }
     }
 
@@ -187,13 +187,46 @@ impl Sandbox {
     }
 }
 
-/// Kills a process group when dropped.
-struct ProcessGroup(Pid);
+/// A process group that is killed when this is dropped, when the test process dies, or after ten minutes.
+struct ProcessGroup {
+    leader: Child,
+}
+
+impl ProcessGroup {
+    fn new() -> Self {
+        let mut leader = Command::new("/bin/sh");
+        leader.args(["-c", "timeout --foreground 600 cat; kill -KILL 0"]);
+        let leader = leader.stdin(Stdio::piped()).process_group(0).spawn();
+        Self {
+            leader: leader.unwrap(),
+        }
+    }
+
+    fn id(&self) -> i32 {
+        self.leader.id().try_into().unwrap()
+    }
+}
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // This fails if the script left no process behind.
-        kill_process_group(self.0, Signal::KILL).ok();
+        // `wait` closes the leader's standard input first.
+        self.leader.wait().unwrap();
+    }
+}
+
+/// Returns `TMPDIR` if a script can use it, or else `/tmp`.
+fn temporary_directory() -> PathBuf {
+    let directory = std::env::temp_dir();
+    // Scripts do not quote their constant paths, so a space in the prefix would redirect an `rm -rf`.
+    let is_plain = directory.to_str().is_some_and(|path| {
+        let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"_./-".contains(&byte);
+        path.starts_with('/') && path.bytes().all(is_safe)
+    });
+    // Root's own directory may be closed to `nobody`.
+    if is_plain && unprivileged_id().is_none() {
+        directory
+    } else {
+        PathBuf::from("/tmp")
     }
 }
 
