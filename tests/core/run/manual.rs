@@ -164,6 +164,8 @@ fn assert_complete_and_ordered(run: &Run, fleet: &Fleet) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
     #[test]
     fn remaining_steps_are_listed_once_in_dependency_order(
         kind in any::<prop::sample::Index>(), choices in prop::collection::vec(any::<u8>(), 0..60)

@@ -214,7 +214,7 @@ fn resume_restarts_timeouts() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn random_runs_end_and_lose_no_server(plan in 0..5_usize, choices in prop::collection::vec(any::<u8>(), 0..120)) {

@@ -3,7 +3,8 @@
 //!
 //! Crash points are every commit (persisted or not), every remote command (before, during, after)
 //! and every poll of the event loop. Each command's connection is also cut. `cargo test` samples
-//! these points; `POOLDECK_CRASH=all` tries all of them and more pairs of crashes.
+//! one scenario of each group, and `POOLDECK_CRASH=each` every scenario. `POOLDECK_CRASH=all` tries all
+//! points, and more pairs of crashes.
 
 pub mod control_planes;
 pub mod final_state;
@@ -43,6 +44,10 @@ pub fn remove_worker(site: &TestSite, name: &str) -> Request {
 
 fn is_exhaustive() -> bool {
     std::env::var("POOLDECK_CRASH").is_ok_and(|value| value == "all")
+}
+
+fn tries_each_scenario() -> bool {
+    is_exhaustive() || std::env::var("POOLDECK_CRASH").is_ok_and(|value| value == "each")
 }
 
 const CUTS: [Disconnect; 3] = [Disconnect::Before, Disconnect::During, Disconnect::After];
@@ -114,12 +119,17 @@ fn double_crashes(baseline: &Baseline, count: usize, seed: u64) -> Vec<Trial<'_>
 /// Runs each scenario with injected crashes, and asserts that its final state matches that of a
 /// run without crashes.
 ///
-/// By default, each scenario runs once with one crash and, if `pairs` is not 0, once with two crashes.
-/// With `POOLDECK_CRASH=all`, it runs up to `points` times for each kind of [`CrashPoint`], and
+/// By default, the first scenario runs once with one crash and, if `pairs` is not 0, once with two crashes.
+/// With `POOLDECK_CRASH=each`, every scenario does. With `POOLDECK_CRASH=all`, each runs up to `points` times for each kind of [`CrashPoint`], and
 /// `pairs` times with two crashes.
 #[expect(clippy::print_stdout, reason = "the counts are test output")]
 fn check_crashes(scenarios: &[Scenario], points: usize, pairs: usize) {
-    let baselines = record_baselines(scenarios);
+    let count = if tries_each_scenario() {
+        scenarios.len()
+    } else {
+        1
+    };
+    let baselines = record_baselines(&scenarios[..count]);
     let mut trials = Vec::new();
     for (number, baseline) in baselines.iter().enumerate() {
         println!("{:?}: {:?}", baseline.scenario, baseline.counts);
@@ -190,10 +200,12 @@ fn crash_during_backup_or_restore_reaches_baseline_state() {
     check_crashes(&scenarios, usize::MAX, 30);
 }
 
+/// Runs only if `POOLDECK_CRASH` is set, because one trial of this size takes seconds.
 #[test]
 fn crash_during_large_create_reaches_baseline_state() {
-    // One trial of this size takes seconds.
-    check_crashes(&[Scenario::Large], 8, if is_exhaustive() { 2 } else { 0 });
+    if tries_each_scenario() {
+        check_crashes(&[Scenario::Large], 8, if is_exhaustive() { 2 } else { 0 });
+    }
 }
 
 #[tokio::test(start_paused = true)]

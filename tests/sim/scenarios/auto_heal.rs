@@ -382,12 +382,7 @@ async fn plain_stop_halts_an_automatic_run_and_a_cancelled_one_is_not_repeated()
 /// `POOLDECK_CRASH=all` covers every commit instead of a sample.
 #[test]
 fn heal_survives_a_crash_at_any_commit() {
-    let stride = if std::env::var_os("POOLDECK_CRASH").is_some() {
-        1
-    } else {
-        7
-    };
-    for point in (0..).step_by(stride) {
+    for point in (0..).step_by(crate::crash::stride(7)) {
         // Dropping the runtime stops the site's captain.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()

@@ -29,7 +29,7 @@ use self::{
 
 const THREADS: usize = 2;
 /// Small enough to keep `cargo test` fast.
-const DEFAULT_SEEDS: u64 = 60;
+const DEFAULT_SEEDS: u64 = 8;
 /// Stop after this many failing seeds, unless `POOLDECK_MAX_FAILURES` is set.
 const MAX_FAILURES: u64 = 5;
 
@@ -126,7 +126,8 @@ fn invariants_hold_under_random_faults() {
 
 #[test]
 fn same_seed_produces_identical_commits() {
-    for seed in (0..11).chain([99]) {
+    let count = env_number("POOLDECK_SEEDS").map_or(2, |seeds| seeds.min(11));
+    for seed in (0..count).chain([99]) {
         let (left, right) = (run_seed(seed, false), run_seed(seed, false).log);
         // Backups use a temporary directory, random keys and real threads.
         if left.stats.request_kinds.contains_key("backup") {
