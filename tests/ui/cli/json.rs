@@ -90,7 +90,7 @@ fn output_matches_schema() {
     assert!(
         script
             .stdout
-            .contains(pooldeck::steps::source("lib").unwrap()),
+            .contains(include_str!("../../../assets/manual-runner.sh")),
         "{script:?}"
     );
     let done = fleet.json("run manual 1 --read-only");
