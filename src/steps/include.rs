@@ -21,7 +21,8 @@ pub struct Part {
     pub code: String,
 }
 
-/// Returns `lib`, everything that the script includes, and the script, in the order of execution.
+/// Returns the shell code that a server needs to run `script`, in order: `lib.sh` (except for the probe),
+/// the files named in `# include:` lines, and the script itself.
 ///
 /// Each file occurs once. Returns `None` if one of them does not exist.
 pub fn parts(sources: Sources, script: &'static str) -> Option<Vec<Part>> {

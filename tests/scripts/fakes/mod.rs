@@ -1,4 +1,5 @@
-//! The commands that scripts call, and the state behind them.
+//! Fake implementations of `kubectl`, `systemctl` and the other commands that step scripts call, with
+//! the simulated cluster and server state that they read and change.
 //!
 //! Each fake implements only what the scripts use. It returns `None` for anything else, which fails
 //! the test.

@@ -1,7 +1,7 @@
 //! The temporary directory that stands in for a server's `/`.
 //!
-//! An ordinary user cannot chroot, so absolute paths are prefixed in all text that goes to a script,
-//! and the prefix is removed from all text that comes back. Tests and fakes see only a server's paths.
+//! `chroot` needs root, so the harness rewrites paths instead: `/etc/hosts` becomes `DIRECTORY/etc/hosts`
+//! in a script and its input, and is changed back in its output. Tests and fakes use the original paths.
 
 use std::{
     collections::BTreeMap,

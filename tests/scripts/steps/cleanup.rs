@@ -123,7 +123,8 @@ fn add_direct_route(host: &mut Host) {
     host.system.network.routes.push(route.to_owned());
 }
 
-/// Records that the site held only containerd before `prepare`.
+/// Writes the list of `apt-mark hold` packages that `prepare.sh` saves and a cleanup restores. It names
+/// only `containerd.io`.
 fn save_holds(host: &Host) {
     (host.root()).write("/var/lib/pooldeck/kept/holds", "containerd.io\n");
 }

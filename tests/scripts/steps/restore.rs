@@ -1,4 +1,4 @@
-//! The steps of `pool restore`, from `load-backup.sh` to `finish-restore.sh`.
+//! Tests the scripts with which `pool restore` restores etcd and the control plane from a backup.
 
 use std::fs;
 

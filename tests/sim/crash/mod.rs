@@ -200,7 +200,8 @@ fn crash_during_backup_or_restore_reaches_baseline_state() {
     check_crashes(&scenarios, usize::MAX, 30);
 }
 
-/// Runs only if `POOLDECK_CRASH` is set, because one trial of this size takes seconds.
+/// Crashes the captain while it creates a large pool. Each simulation takes seconds, so this test does
+/// nothing unless `POOLDECK_CRASH` is `each` or `all`.
 #[test]
 fn crash_during_large_create_reaches_baseline_state() {
     if tries_each_scenario() {
