@@ -37,6 +37,8 @@ fetch() {
     stat -L -c %s "$archive" && cat "$archive"
 }
 
+# `fetch` runs without `set -e`, so each write is checked.
+write_error() { fail 'cannot write the files of the backup in /run' 'free space on this server'; }
 # Sets `archive` to the path of an unlinked file.
 create_archive() {
     umask 077
@@ -54,8 +56,8 @@ create_archive() {
     mkdir "$folder"
     snapshot
     add_configuration
-    say "$POOLDECK_ARCHIVED_POOL" >"$folder/pool.json"
-    say "$POOLDECK_AT" >"$folder/taken-at"
+    say "$POOLDECK_ARCHIVED_POOL" >"$folder/pool.json" || write_error
+    say "$POOLDECK_AT" >"$folder/taken-at" || write_error
     (cd "$folder" && find -L . -type f -exec sha256sum {} +) >"$work/sums" && mv "$work/sums" "$folder/SHA256SUMS" ||
         fail 'failed to read the files of the backup' 'see the output above'
     open_unlinked 7
@@ -113,7 +115,7 @@ add_configuration() {
             retry_later 'cannot read from the API server' 'check kube-apiserver on this server'
         say 'the API server is unreachable: kubeadm.yaml is empty in this backup'
         : >"$folder/kubeadm.yaml"
-        cat /var/lib/kubelet/config.yaml >"$folder/kubelet.yaml"
+        cat /var/lib/kubelet/config.yaml >"$folder/kubelet.yaml" || write_error
     fi
     # Files such as the EncryptionConfiguration, without which the snapshot's Secrets cannot be read.
     if ! files=$(control_plane_files); then
@@ -122,9 +124,8 @@ add_configuration() {
         say 'cannot read a static pod manifest: the files that its flags name may be missing from this backup'
     fi
     say "$files" | grep -v -e '^$' -e '^/etc/kubernetes/pki/' | while read -r file; do
-        mkdir -p "$folder/files${file%/*}"
-        ln -s "$file" "$folder/files$file"
-    done
+        mkdir -p "$folder/files${file%/*}" && ln -s "$file" "$folder/files$file" || exit
+    done || write_error
     manifest=/etc/kubernetes/manifests/kube-apiserver.yaml
     key=$(encryption_config "$manifest" | host_paths "$manifest") || key=
     [ -z "$(encryption_config "$manifest")" ] ||

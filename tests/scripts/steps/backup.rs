@@ -129,3 +129,22 @@ fn does_not_silently_omit_the_files_of_an_unreadable_manifest() {
     outcome.assert_done();
     assert!(outcome.output.contains("may be missing from this backup"));
 }
+
+#[test]
+fn fails_if_a_file_of_the_archive_cannot_be_written() {
+    for name in ["pool.json", "taken-at", "kubelet.yaml", "files"] {
+        let mut host = host_with_flag("audit-policy-file");
+        // A link to a missing directory makes the write fail, as a full `/run` would.
+        host.fake(move |call, _, root| {
+            let directories = root.list("/run/pooldeck");
+            let work = directories.iter().find(|dir| dir.starts_with("backup."))?;
+            if call.matches("get configmap kubeadm-config") {
+                root.link(&format!("/run/pooldeck/{work}/web/{name}"), "missing/file");
+            }
+            None
+        });
+        let output = host.run(&backup(), ScriptVerb::Fetch);
+        assert_eq!(output.code, 1, "{name}");
+        assert!(output.text.contains("cannot write the files"), "{name}");
+    }
+}
