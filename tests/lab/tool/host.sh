@@ -41,7 +41,10 @@ enter_cgroup() {
   done
 }
 # With cgroup v2, children get only the controllers that the parent delegates.
-delegate_controllers() { [ ! -s "$1/cgroup.controllers" ] || sed 's/[a-z]\+/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_control" 2>/dev/null || true; }
+delegate_controllers() {
+  [ -e /sys/fs/cgroup/cgroup.controllers ] || return 0
+  sed 's/[a-z]\+/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_control" 2>/dev/null || true
+}
 
 cgroup_pids() { find "$(tracking_hierarchy)/$lab_id${1:+/$1}" -name cgroup.procs -exec cat {} + 2>/dev/null || true; }
 
