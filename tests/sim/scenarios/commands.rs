@@ -210,7 +210,7 @@ async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
 
 #[tokio::test(start_paused = true)]
 async fn cancel_needs_the_pool_name_once_a_node_has_joined() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::new(18, 3).at_production_rates();
     site.captain();
     let request = crate::support::requests::resize("web", "+1");
     // Keep the run open after the join.

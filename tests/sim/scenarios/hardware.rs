@@ -145,6 +145,11 @@ async fn three_servers_form_a_pool_that_survives_a_reboot() {
 
     site.sim
         .deploy("ml", "shop/api", 3, Some(2), (1000, Bytes::gib(1)));
+    site.wait_until("three etcd members inspected", |snapshot| {
+        let inspection = snapshot.observed.pools["ml"].inspection.as_ref()?;
+        (inspection.result.as_ref().ok()?.etcd()?.voters().healthy == 3).then_some(())
+    })
+    .await;
     succeed(&site, reboot("ml", 1, false)).await;
     let off = SetScheduling {
         pool: pool.name,

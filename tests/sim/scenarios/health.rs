@@ -142,6 +142,7 @@ async fn stale_member_never_lets_a_reboot_lose_quorum() {
     site.submit(site.with_pool_name(CommandKind::Cancel(run)))
         .await;
     site.wait_for_outcome(run).await;
+    sleep_minutes(1).await;
 
     assert!(
         refusal(&site, reboot(&target))

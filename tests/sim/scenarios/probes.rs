@@ -16,7 +16,7 @@ use crate::support::site::{TestSite, resize};
 
 /// Starts a captain and returns a spare and a worker once both may be probed again.
 async fn start() -> (TestSite, ServerName, ServerName) {
-    let site = TestSite::new(24, 7);
+    let site = TestSite::new(24, 7).at_production_rates();
     site.captain();
     tokio::time::sleep(Duration::from_mins(1)).await;
     let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());

@@ -33,15 +33,7 @@ fn second_site(first: &TestSite) -> TestSite {
     };
     let inner = MemoryStore::with(FleetId("5ec02dffeeddccbb".to_owned()), Arc::new(moment));
     let store = CheckedStore::new(inner, first.sim.clone(), BTreeSet::new());
-    TestSite {
-        sim: first.sim.clone(),
-        store: Arc::new(store),
-        unreachable_timeout: first.unreachable_timeout,
-        retention: first.retention,
-        fleet: first.fleet.clone(),
-        gateway_off: std::sync::Arc::default(),
-        prepared: None,
-    }
+    TestSite::with_store(first, Arc::new(store))
 }
 
 fn create_with(servers: &BTreeSet<ServerName>) -> Request {

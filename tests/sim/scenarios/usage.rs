@@ -116,7 +116,8 @@ async fn history_is_deleted_with_its_pool_or_server() {
 async fn cpu_usage_is_known_before_the_second_regular_probe() {
     let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
     // Each of 250 servers is probed every five seconds.
-    let site = TestSite::populated(fleet::generate(250, 3, clock).unwrap(), |_, _| ());
+    let site = TestSite::populated(fleet::generate(250, 3, clock).unwrap(), |_, _| ())
+        .at_production_rates();
     let captain = site.captain();
     sleep(Duration::from_millis(1500)).await;
     let usage = status(&site).usage;

@@ -32,6 +32,36 @@ pub use super::requests::{create, destroy, reboot, resize};
 use super::{store::CheckedStore, transport::CheckedTransport};
 use crate::invariants::Invariant;
 
+/// How often a simulated captain polls. Most of a simulation's CPU time is spent on polls that find nothing.
+#[derive(Clone, Copy)]
+pub struct Rates {
+    /// The interval between two checks for commands and ready steps.
+    pub tick: Duration,
+    /// The interval between two samples of a server.
+    pub sample: Duration,
+}
+
+impl Rates {
+    /// The rates of a real captain with a small fleet.
+    pub const PRODUCTION: Self = Self {
+        tick: Duration::from_millis(100),
+        sample: Duration::from_secs(2),
+    };
+    const SLOW: Self = Self {
+        tick: Duration::from_millis(500),
+        sample: Duration::from_secs(10),
+    };
+
+    /// Returns the production rates with `POOLDECK_RATES=production`, and otherwise a fifth of them.
+    fn from_env() -> Self {
+        if std::env::var("POOLDECK_RATES").is_ok_and(|value| value == "production") {
+            Self::PRODUCTION
+        } else {
+            Self::SLOW
+        }
+    }
+}
+
 /// A simulated fleet and a store that checks the invariants on every commit.
 pub struct TestSite {
     pub sim: Simulator,
@@ -39,6 +69,7 @@ pub struct TestSite {
     /// How long a run waits for an unreachable server. Shorter than in production to keep
     /// simulations short.
     pub unreachable_timeout: Duration,
+    pub rates: Rates,
     /// Retention limits for finished runs.
     pub retention: Retention,
     /// The generated fleet, including the inventory given to controllers.
@@ -88,11 +119,18 @@ impl TestSite {
             sim: fleet.sim.clone(),
             store: Arc::new(store),
             unreachable_timeout: Duration::from_mins(3),
+            rates: Rates::from_env(),
             retention: Retention::default(),
             fleet,
             gateway_off: Arc::default(),
             prepared: None,
         }
+    }
+
+    /// Makes the captain poll at the production rates, for a test that depends on how soon it notices a change.
+    pub const fn at_production_rates(mut self) -> Self {
+        self.rates = Rates::PRODUCTION;
+        self
     }
 
     /// Replaces the store with an empty one that has a different fleet ID.
@@ -110,6 +148,7 @@ impl TestSite {
             sim: other.sim.clone(),
             store,
             unreachable_timeout: other.unreachable_timeout,
+            rates: other.rates,
             retention: other.retention,
             fleet: other.fleet.clone(),
             gateway_off: Arc::default(),
@@ -165,8 +204,8 @@ impl TestSite {
             until_idle: false,
             handle_signals: false,
             forwarded_agent: false,
-            tick_interval: Duration::from_millis(100),
-            probe_interval: Duration::from_secs(2),
+            tick_interval: self.rates.tick,
+            probe_interval: self.rates.sample,
             idle_after: Duration::from_mins(1),
             unreachable_timeout: self.unreachable_timeout,
             retention: self.retention,

@@ -56,6 +56,8 @@ pub struct CheckedStore {
     pub invariants: InvariantChecker,
     /// Snapshot of the journal, updated on each commit.
     cached: Mutex<Option<Snapshot>>,
+    /// The cache entries that the last snapshot read, and the observations decoded from them.
+    decoded: Mutex<(BTreeMap<String, String>, Observed)>,
 }
 
 impl CheckedStore {
@@ -79,6 +81,7 @@ impl CheckedStore {
             violations: Mutex::new(Vec::new()),
             invariants: InvariantChecker::default(),
             cached: Mutex::new(None),
+            decoded: Mutex::default(),
         }
     }
 
@@ -98,17 +101,29 @@ impl CheckedStore {
     pub fn snapshot(&self) -> Snapshot {
         let mut snapshot = self.with(Clone::clone);
         snapshot.lease = self.inner.lease().unwrap();
-        snapshot.observed = Observed::default();
-        for place in [
+        let prefixes = [
             cache_key::SERVERS,
             cache_key::POOLS,
             cache_key::BMCS,
             cache_key::CAPTAIN,
-        ] {
-            for (name, text) in self.inner.read_cache(place).unwrap() {
-                snapshot.apply_cache_entry(&name, Some(&text)).unwrap();
+        ];
+        let entries: BTreeMap<_, _> = prefixes
+            .into_iter()
+            .flat_map(|prefix| self.inner.read_cache(prefix).unwrap())
+            .collect();
+        let mut decoded = self.decoded.lock().unwrap();
+        let (previous, observed) = std::mem::take(&mut *decoded);
+        snapshot.observed = observed;
+        for name in previous.keys().filter(|name| !entries.contains_key(*name)) {
+            snapshot.apply_cache_entry(name, None).unwrap();
+        }
+        for (name, text) in &entries {
+            // The heartbeat is not an observation, so it is not kept between calls.
+            if name == cache_key::CAPTAIN || previous.get(name) != Some(text) {
+                snapshot.apply_cache_entry(name, Some(text)).unwrap();
             }
         }
+        *decoded = (entries, snapshot.observed.clone());
         snapshot
     }
 
