@@ -40,13 +40,17 @@ fn split_at_end(text: &str) -> (&str, &str) {
     (&text[..at], &text[at + end.len()..])
 }
 
-/// Evaluates a path of `.KEY`, `[INDEX]`, `[-1:]`, `[*]` and `[?(@PATH=="TEXT")]`.
+/// Evaluates a path of `.KEY`, `[INDEX]`, `[-1:]`, `[*]`, `[?(@PATH)]` and `[?(@PATH=="TEXT")]`.
 fn select<'a>(path: &str, value: &'a Value) -> Vec<&'a Value> {
     let (children, rest): (Vec<_>, _) = if let Some(tail) = path.strip_prefix("[?(@") {
         let (filter, rest) = tail.split_once(")]").unwrap();
-        let (field, wanted) = filter.split_once("==").unwrap();
-        let wanted = wanted.trim_matches(['"', '\'']);
-        let matches = |item: &&Value| select(field, item).into_iter().map(text_of).eq([wanted]);
+        let matches = |item: &&Value| match filter.split_once("==") {
+            Some((field, wanted)) => {
+                let wanted = wanted.trim_matches(['"', '\'']);
+                select(field, item).into_iter().map(text_of).eq([wanted])
+            }
+            None => !select(filter, item).is_empty(),
+        };
         let items = value.as_array().into_iter().flatten();
         (items.filter(matches).collect(), rest)
     } else if let Some(rest) = path.strip_prefix("[-1:]") {

@@ -91,6 +91,7 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
     };
     let with_value = [
         "--config",
+        "--cri-socket",
         "--image-repository",
         "--kubernetes-version",
         "-o",

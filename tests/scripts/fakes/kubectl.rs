@@ -65,12 +65,12 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
     let operands = call.operands(&WITH_VALUE);
     match &operands[..] {
         ["get"] if call.option("--raw") == Some("/readyz") => Some(Reply::out("ok")),
-        ["apply"] => {
+        [verb @ ("apply" | "replace")] => {
             let Ok(object) = serde_yaml::from_str::<Map<_, _>>(&call.stdin) else {
                 return Some(Reply::error("error: error parsing STDIN"));
             };
             if object.is_empty() {
-                return Some(Reply::error("error: no objects passed to apply"));
+                return Some(Reply::error(format!("error: no objects passed to {verb}")));
             }
             cluster.add(object.into());
             Some(Reply::ok())

@@ -145,8 +145,12 @@ pub fn can_fail(call: &Call) -> bool {
 /// Returns the reply of a call that fails unexpectedly.
 pub fn failure(call: &Call) -> Reply {
     Reply::Exit {
-        // dpkg-query(1) exits 1 only if it finds no match.
-        code: if call.program == "dpkg-query" { 2 } else { 1 },
+        // dpkg-query(1) and pkill(1) exit 1 only if they find no match.
+        code: match call.program.as_str() {
+            "dpkg-query" => 2,
+            "pkill" => 3,
+            _ => 1,
+        },
         stdout: String::new(),
         stderr: format!("{}: injected failure\n", call.program),
     }

@@ -1,5 +1,6 @@
 //! The tests, with one module for each step or group of steps.
 
+mod addons;
 mod api_certificate;
 mod backup;
 mod claim;
@@ -7,13 +8,17 @@ mod cleanup;
 mod collect_logs;
 mod drain;
 mod drill;
+mod endpoint;
+mod etcd_maintenance;
 mod etcd_members;
 mod gate;
 mod hardware_probe;
 mod join;
 mod kubeadm_errors;
+mod load_balancer;
 mod node;
 mod prepare;
+mod prepare_addons;
 mod reconfigure_control_plane;
 mod reconfigure_kubelet;
 mod recovery;
@@ -22,6 +27,7 @@ mod renew_certs;
 mod restart;
 mod restore;
 mod rollout;
+mod sources;
 mod startup;
 mod upgrade;
 mod upgrade_containerd;
