@@ -26,7 +26,7 @@ is_compacted() {
 
 defragment() {
     etcd=$(etcd_process) revision=$(etcd_status_field revision) before=$(etcd_status_field dbSize)
-    [ -n "$etcd" ] && [ -n "$revision" ] ||
+    [ -n "$etcd" ] && [ -n "$revision" ] && [ -n "$before" ] ||
         retry_later 'etcd is not running on this server' 'check its log in /var/log/pods'
     output=$(local_etcdctl 900 compact --physical --command-timeout=15m "$revision" 2>&1) || is_compacted ||
         retry_later "failed to compact etcd

@@ -127,3 +127,18 @@ fn never_clears_a_corruption_alarm() {
     host.attempt(&clear_alarms()).assert_stopped("CORRUPT");
     assert_eq!(host.system.etcd.alarms, ["CORRUPT"]);
 }
+
+#[test]
+fn retries_if_etcd_stops_reporting_its_size() {
+    let mut host = full_member(QUOTA);
+    host.fake(|call, _, root| {
+        if !call.matches("maintenance/status") {
+            return None;
+        }
+        let has_responded = root.exists("/run/responded");
+        root.write("/run/responded", "");
+        has_responded.then(|| Reply::error("context deadline exceeded"))
+    });
+    let outcome = host.attempt(&defragment());
+    outcome.assert_stopped("apply exited 75");
+}
