@@ -26,7 +26,7 @@ ask_endpoint() {
 check() {
     [ -z "$(endpoint_hosts)" ] || hosts_has endpoint "$(endpoint_hosts)" ||
         { unsatisfied '/etc/hosts lists other control planes'; return; }
-    [ -z "$(outdated_kubeconfigs)" ] && ! has_marker kubelet-restart ||
+    [ -z "$(outdated_kubeconfigs)" ] && ! has_marker kubelet-restart && ! has_marker 'endpoint-restart-.*' ||
         { unsatisfied 'the node uses another endpoint'; return; }
     response=$(ask_endpoint) || unsatisfied "$POOLDECK_API does not answer: $response"
 }
@@ -42,13 +42,19 @@ apply() {
 $response" "check that it forwards TCP to port 6443 of $POOLDECK_ENDPOINT_IP, and the firewalls in between"
     accept_api "$POOLDECK_API"
     for file in $(outdated_kubeconfigs); do
-        case $file in */kubelet.conf) set_marker kubelet-restart ;; esac
-        rewrite "$file" sed "s|^\\( *server: *\\).*|\\1https://$POOLDECK_API|" "$file"
-        # The kubelet starts a static pod's container again.
         case $file in
-            */controller-manager.conf) pkill -x kube-controller || : ;;
-            */scheduler.conf) pkill -x kube-scheduler || : ;;
+            */kubelet.conf) set_marker kubelet-restart ;;
+            */controller-manager.conf) set_marker endpoint-restart-kube-controller ;;
+            */scheduler.conf) set_marker endpoint-restart-kube-scheduler ;;
         esac
+        rewrite "$file" sed "s|^\\( *server: *\\).*|\\1https://$POOLDECK_API|" "$file"
+    done
+    for process in kube-controller kube-scheduler; do
+        has_marker "endpoint-restart-$process" || continue
+        # The kubelet starts a static pod's container again. pkill exits 1 if no process matches.
+        pkill -x "$process" || [ $? = 1 ] ||
+            retry_later "failed to restart $process" 'check that `pkill` is installed on this server'
+        clear_marker "endpoint-restart-$process"
     done
     if has_marker kubelet-restart; then
         [ ! -e "${proxy_env:?}" ] || write_file "$proxy_env" 600 "$(proxy_variables)"

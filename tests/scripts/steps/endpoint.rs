@@ -190,3 +190,12 @@ fn publishes_the_endpoint_after_any_fault() {
         .slow()
         .run();
 }
+
+#[test]
+fn restarts_the_controller_manager_after_an_interruption() {
+    let mut host = node();
+    let interrupted = "set -e; pkill() { exit 137; }; apply";
+    assert_eq!(host.shell(&configure(NEW_API), interrupted).code, 137);
+    host.execute(&configure(NEW_API)).assert_done();
+    assert_kubeconfigs(&host, NEW_API);
+}
