@@ -26,6 +26,8 @@ ask_endpoint() {
 check() {
     [ -z "$(endpoint_hosts)" ] || hosts_has endpoint "$(endpoint_hosts)" ||
         { unsatisfied '/etc/hosts lists other control planes'; return; }
+    [ -z "$(endpoint_hosts)" ] || hosts_has endpoint "$(endpoint_hosts)" "$STATE/kept/hosts" ||
+        { unsatisfied 'the saved copy of /etc/hosts lists other control planes'; return; }
     [ -z "$(outdated_kubeconfigs)" ] && ! has_marker kubelet-restart && ! has_marker 'endpoint-restart-.*' ||
         { unsatisfied 'the node uses another endpoint'; return; }
     response=$(ask_endpoint) || unsatisfied "$POOLDECK_API does not answer: $response"

@@ -232,8 +232,10 @@ hosts_without() {
 }
 hosts_text() { hosts_without "$1" && printf '# pooldeck-begin %s\n%s\n# pooldeck-end %s' "$1" "$2" "$1"; }
 hosts_put() { rewrite /etc/hosts hosts_text "$1" "$2"; }
+# hosts_has BLOCK TEXT [FILE]
 hosts_has() {
-    [ "$(sed -n "/^# pooldeck-begin $1\$/,/^# pooldeck-end $1\$/{/^# pooldeck-/!p}" /etc/hosts 2>/dev/null)" = "$2" ]
+    hosts_block="/^# pooldeck-begin $1\$/,/^# pooldeck-end $1\$/"
+    [ "$(sed -n "$hosts_block{/^# pooldeck-/!p}" "${3:-/etc/hosts}" 2>/dev/null)" = "$2" ]
 }
 hosts_drop() { ! grep -qs "^# pooldeck-begin $1\$" /etc/hosts || rewrite /etc/hosts hosts_without "$1"; }
 # Prints one /etc/hosts line per control plane, which clients try in order. Other endpoints need none.

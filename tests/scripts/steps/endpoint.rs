@@ -170,6 +170,19 @@ fn components_use_the_new_endpoint_after_any_fault() {
 }
 
 #[test]
+#[ignore = "slow; `tests/long scripts` runs it"]
+fn lists_a_new_control_plane_after_any_fault() {
+    FaultSearch::new(node(), [configure(OLD_API)])
+        .always(|host| {
+            let hosts = host.root().read("/etc/hosts").unwrap();
+            assert!(hosts.starts_with(SITE_HOSTS));
+        })
+        .when_done(assert_hosts_are_saved)
+        .slow()
+        .run();
+}
+
+#[test]
 fn keeps_the_kubeconfigs_if_the_endpoint_does_not_respond() {
     let mut host = node();
     host.reply("get --raw=/version", Reply::error("connection refused"));
@@ -198,4 +211,14 @@ fn restarts_the_controller_manager_after_an_interruption() {
     assert_eq!(host.shell(&configure(NEW_API), interrupted).code, 137);
     host.execute(&configure(NEW_API)).assert_done();
     assert_kubeconfigs(&host, NEW_API);
+}
+
+#[test]
+fn is_not_done_until_the_hosts_are_saved_for_the_next_boot() {
+    let mut host = node();
+    fail_once(&mut host, "mv kept/hosts");
+    let outcome = host.attempt(&configure(OLD_API));
+    outcome.assert_stopped("cannot write");
+    host.execute(&configure(OLD_API)).assert_done();
+    assert_hosts_are_saved(&host);
 }
