@@ -138,12 +138,16 @@ is_serving() {
 # Sending a datagram makes the kernel resolve the address with ARP, which even a host that drops all traffic answers.
 require_unused_address() {
     ! grep -qsF " $1/32" /etc/keepalived/pooldeck.conf || return 0
-    ! is_own_address "$1" || fail "$1 is already an address of this server" 'choose an unused address for `--vip`'
+    assigned=$(ip -o addr show to "$1") || cannot_check_address "$1"
+    [ -z "$assigned" ] || fail "$1 is already an address of this server" 'choose an unused address for `--vip`'
     ip neigh del "$1" dev "$interface" 2>/dev/null || :
     bash -c "echo >/dev/udp/$1/9" 2>/dev/null || :
     ! wait_until 4 neighbor "$1" ||
         fail "$1 is in use by the host with MAC address $(neighbor "$1")" 'choose an unused address for `--vip`'
+    # `neighbor` also fails if `ip` does.
+    ip neigh show to "$1" dev "$interface" nud reachable >/dev/null || cannot_check_address "$1"
 }
+cannot_check_address() { retry_later "cannot check whether $1 is in use" 'check that `ip` works on this server'; }
 neighbor() { ip neigh show to "$1" dev "$interface" nud reachable | awk '{ print $3 }' | grep .; }
 
 install_packages() {

@@ -148,3 +148,19 @@ fn refuses_an_address_that_is_in_use() {
             .run_refused();
     }
 }
+
+#[test]
+fn does_not_take_an_address_that_it_cannot_check() {
+    for (address, failing) in [
+        (USED_ADDRESS, "ip neigh show"),
+        ("192.0.2.77", "ip addr show to 192.0.2.77"),
+    ] {
+        let mut host = server();
+        let own = ("eth0".to_owned(), "192.0.2.77/24".to_owned());
+        host.system.network.addresses.push(own);
+        host.reply(failing, Reply::error("Cannot open netlink socket"));
+        let outcome = host.attempt(&balance(address).with("NEW_VIP", address));
+        assert!(virtual_ips(&host).is_empty(), "{failing}");
+        outcome.assert_stopped("cannot check");
+    }
+}
