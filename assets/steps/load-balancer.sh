@@ -168,6 +168,14 @@ configure() {
     fi
     clear_marker "load-balancer-reload-$1"
 }
+# `systemctl stop` also fails if the units do not exist yet. A service that kept running would not be reloaded.
+stop_services() {
+    systemctl -q stop kube-api-keepalived kube-api-haproxy 2>/dev/null && return 0
+    for name in keepalived haproxy; do
+        ! systemctl -q is-active "kube-api-$name" ||
+            retry_later "failed to stop kube-api-$name" "check \`journalctl -u kube-api-$name\`"
+    done
+}
 not_running() {
     fail "keepalived or HAProxy failed to start
 $(journalctl -q -o cat -n 6 -p warning -u kube-api-haproxy -u kube-api-keepalived)" \
@@ -189,7 +197,7 @@ apply() {
 # $MARK
 exec systemctl -q is-active kube-api-haproxy"
     was_serving=yes
-    is_serving || { was_serving=''; systemctl -q stop kube-api-keepalived kube-api-haproxy 2>/dev/null || :; }
+    is_serving || { was_serving=''; stop_services; }
     write_file /etc/systemd/system/kube-api-haproxy.service 644 "$(
         unit 'HAProxy for the Kubernetes API' Type=notify LimitNOFILE=65536 \
             "ExecStart=$(command -v haproxy) -Ws -f /etc/haproxy/pooldeck.cfg" \

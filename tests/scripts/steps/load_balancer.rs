@@ -164,3 +164,12 @@ fn does_not_take_an_address_that_it_cannot_check() {
         outcome.assert_stopped("cannot check");
     }
 }
+
+#[test]
+fn loads_new_backends_after_a_failed_stop() {
+    let mut host = running_server();
+    host.system.systemd.active.remove("kube-api-keepalived");
+    fail_once(&mut host, "systemctl stop");
+    host.execute(&balance(VIP)).assert_done();
+    assert_serves(&host, &[VIP]);
+}
