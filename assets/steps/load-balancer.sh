@@ -152,12 +152,15 @@ neighbor() { ip neigh show to "$1" dev "$interface" nud reachable | awk '{ print
 
 install_packages() {
     missing=$(for name in haproxy keepalived; do has "$name" || say "$name"; done)
-    [ -n "$missing" ] || return 0
+    unfinished=$(for name in haproxy keepalived; do ! is_partly_installed "$name" || say "$name"; done)
+    [ -n "$missing$unfinished" ] || return 0
     # shellcheck disable=SC2086 # one word per package
-    install_distribution_packages $missing
+    install_distribution_packages $missing $unfinished
     # shellcheck disable=SC2086
-    systemctl -q disable --now $missing || :
+    [ -z "$missing" ] || systemctl -q disable --now $missing || :
 }
+# An interrupted dpkg can leave the program without its user account.
+is_partly_installed() { has "$1" && [ -z "$(packages_version "$1")" ] && [ -n "$(packages present "$1")" ]; }
 # configure NAME FILE TEXT: the marker makes the reload happen even if the step is interrupted.
 configure() {
     file_equals "$2" "$3" || set_marker "load-balancer-reload-$1"

@@ -173,3 +173,11 @@ fn loads_new_backends_after_a_failed_stop() {
     host.execute(&balance(VIP)).assert_done();
     assert_serves(&host, &[VIP]);
 }
+
+#[test]
+fn finishes_an_interrupted_package_installation() {
+    let mut host = server();
+    host.system.packages.unpacked.insert("haproxy".to_owned());
+    host.execute(&balance(VIP)).assert_done();
+    assert_serves(&host, &[VIP]);
+}
