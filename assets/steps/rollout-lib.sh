@@ -76,9 +76,12 @@ KUBELET_FLAGS=/var/lib/kubelet/kubeadm-flags.env
 KUBELET_CONFIG_DIR=/etc/kubernetes/kubelet.conf.d
 kubelet_config_dir() {
     {
-        tr '\0' ' ' <"/proc/$(kubelet_pid)/cmdline" || :
+        main_pid=$(kubelet_pid) || main_pid=0
+        tr '\0' ' ' <"/proc/$main_pid/cmdline" || :
         cat "$KUBELET_FLAGS" /etc/default/kubelet /etc/sysconfig/kubelet || :
-        systemctl -q is-active kubelet || systemctl show -p ExecStart -p Environment kubelet
+        if [ "$main_pid" = 0 ] || ! systemctl -q is-active kubelet; then
+            systemctl show -p ExecStart -p Environment kubelet
+        fi
     } 2>/dev/null | sed -n 's/^[^#]*--config-dir[= ]\([^ "]*\).*/\1/p' | head -n 1
 }
 # An adopted node may lack the flag.

@@ -49,3 +49,13 @@ fn kubelet_has_a_serving_certificate_after_any_fault() {
         .slow()
         .run();
 }
+
+#[test]
+fn finds_the_sites_directory_if_the_process_id_is_unknown() {
+    let mut host = node();
+    host.root().write(DROP_IN, "# written by pooldeck\n");
+    fail_once(&mut host, "systemctl show MainPID");
+    let step = prepare().with("SERVING_CERTIFICATE", "0");
+    host.execute(&step).assert_done();
+    assert!(!host.root().exists(DROP_IN));
+}
