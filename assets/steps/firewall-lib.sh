@@ -6,9 +6,10 @@
 # traffic is translated before it is filtered, so the rules for the pod CIDR cover it.
 # include: firewalld-zones.awk
 
-# Prints `firewalld`, `ufw`, or nothing if neither is active.
+# Prints `firewalld`, `ufw`, or nothing if neither is active. systemctl exits 1 if it cannot reach systemd, and
+# firewalld may be active then.
 firewall_manager() {
-    if has firewall-cmd && systemctl -q is-active firewalld; then
+    if has firewall-cmd && { systemctl -q is-active firewalld || [ $? = 1 ]; }; then
         say firewalld
     elif has ufw && grep -qsiE '^ENABLED="?yes' /etc/ufw/ufw.conf; then
         say ufw

@@ -59,3 +59,19 @@ fn finds_the_sites_directory_if_the_process_id_is_unknown() {
     host.execute(&step).assert_done();
     assert!(!host.root().exists(DROP_IN));
 }
+
+#[test]
+fn does_not_skip_firewalld_if_its_state_is_unknown() {
+    let mut host = node();
+    host.root().install_command("/usr/bin/firewall-cmd");
+    host.reply("firewall-cmd --", Reply::error("Error: DBUS_ERROR"));
+    let step = prepare()
+        .with("SERVING_CERTIFICATE", "0")
+        .with("ENDPOINT_IP", "192.0.2.21");
+    host.attempt(&step).assert_done();
+
+    let no_bus = Reply::error("Failed to connect to bus");
+    host.reply("is-active firewalld", no_bus);
+    let outcome = host.attempt(&step.in_new_run());
+    outcome.assert_stopped("cannot read the rules of firewalld");
+}
