@@ -45,8 +45,8 @@ without() {
     { say "$1"; say -; cat; } | awk "$ADDON_WITHOUT_AWK"
 }
 
-# claim_objects LINES: records the objects, unless one of them exists and belongs to someone else.
-claim_objects() {
+# refuse_foreign_objects LINES: fails if one of the objects exists and belongs to someone else.
+refuse_foreign_objects() {
     columns='K:.kind,N:.metadata.name,P:.metadata.labels.pod-security\.kubernetes\.io/enforce'
     columns="$columns,M:.metadata.managedFields[*].manager"
     found=$(say "$1" | without "$previous" |
@@ -55,6 +55,9 @@ claim_objects() {
     existing=$(say "$found" | awk "$ADDON_FOREIGN_OBJECTS_AWK")
     [ -z "$existing" ] || fail "$POOLDECK_ADDON would overwrite objects that it did not create
 $(say "$existing" | head -n 6)" 'remove the other installation, or keep it and disable this add-on'
+}
+# claim_objects LINES: adds the objects to the record.
+claim_objects() {
     set_addon_field objects "$(lines "$previous" "$1")"
     set_addon_field record "$POOLDECK_ADDON_RECORD"
 }
@@ -76,6 +79,7 @@ END
         objects=$(list_objects default <"$addon_dir/all.yaml") ||
         fail "$(with_cause "cannot read the objects of $POOLDECK_ADDON" "$log" .)" \
             'correct its definition; the cluster is unchanged'
+    refuse_foreign_objects "$(lines "$objects" "$configured")"
     claim_objects "$(lines "$objects" "$configured")"
     say "applying $(say "$objects" | wc -l) objects of $POOLDECK_ADDON"
     # A custom resource is rejected until the CRD that precedes it is established.
@@ -95,8 +99,10 @@ install_chart() {
     [ -z "$release" ] || [ -n "$previous_helm" ] ||
         fail "the Helm release $POOLDECK_ADDON already exists in the namespace $namespace" \
             'uninstall it, or give the add-on another name; the cluster is unchanged'
-    [ -z "$configured" ] || claim_objects "$configured"
+    [ -z "$configured" ] || refuse_foreign_objects "$configured"
+    # This comes first, because a record with objects but no Helm namespace means that manifests were applied.
     set_addon_field helm "$namespace"
+    [ -z "$configured" ] || claim_objects "$configured"
     set_addon_field record "$POOLDECK_ADDON_RECORD"
     # Helm refuses to continue after it was interrupted.
     k_write 'delete an interrupted Helm release' -n "$namespace" delete secrets \

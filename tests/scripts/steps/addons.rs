@@ -267,3 +267,12 @@ fn removal_keeps_the_volume_after_any_fault() {
             .run();
     }
 }
+
+#[test]
+fn installs_a_configured_chart_after_a_failed_write_of_its_record() {
+    let mut host = control_plane();
+    fail_once(&mut host, "--field-manager=pooldeck-helm");
+    let step = install_chart(&[WEB]).with("CONFIGURE", &documents(&[SETTINGS]));
+    host.execute(&step).assert_done();
+    assert!(exists(&host, WEB));
+}
