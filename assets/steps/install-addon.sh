@@ -104,21 +104,25 @@ install_chart() {
     set_addon_field helm "$namespace"
     [ -z "$configured" ] || claim_objects "$configured"
     set_addon_field record "$POOLDECK_ADDON_RECORD"
+    # The record lacks the objects of an installation that failed.
+    released=
+    [ -z "$release" ] || released=$(release_objects) || retry_later "cannot read the Helm release $POOLDECK_ADDON"
     # Helm refuses to continue after it was interrupted.
     k_write 'delete an interrupted Helm release' -n "$namespace" delete secrets \
         -l "owner=helm,name=$POOLDECK_ADDON,status in (pending-install,pending-upgrade)"
     say "${POOLDECK_HELM_VALUES:-}" >"$addon_dir/values.yaml"
-    if [ -n "$previous" ]; then
+    if [ -n "$previous$released" ]; then
         next=$(run_helm "$namespace" template "$POOLDECK_ADDON" "$addon_dir/chart.tgz" \
             --is-upgrade --values "$addon_dir/values.yaml" 2>/dev/null | list_objects "$namespace" || :)
-        retain_volumes "$(say "$previous" | without "$next")"
+        retain_volumes "$(lines "$previous" "$released" | without "$next")"
     fi
     say "installing the chart of $POOLDECK_ADDON"
     run_helm "$namespace" upgrade --install "$POOLDECK_ADDON" "$addon_dir/chart.tgz" \
         --create-namespace --reset-values --values "$addon_dir/values.yaml" >"$log" 2>&1 ||
         retry_later "$(with_cause "Helm failed to install $POOLDECK_ADDON" "$log" '^Error')" \
             'correct the chart or its values, or disable the add-on'
-    manifest=$(run_helm "$namespace" get manifest "$POOLDECK_ADDON") &&
-        objects=$(say "$manifest" | list_objects "$namespace") ||
-        retry_later "cannot read the Helm release $POOLDECK_ADDON"
+    objects=$(release_objects) || retry_later "cannot read the Helm release $POOLDECK_ADDON"
+}
+release_objects() {
+    manifest=$(run_helm "$namespace" get manifest "$POOLDECK_ADDON") && say "$manifest" | list_objects "$namespace"
 }

@@ -276,3 +276,15 @@ fn installs_a_configured_chart_after_a_failed_write_of_its_record() {
     host.execute(&step).assert_done();
     assert!(exists(&host, WEB));
 }
+
+#[test]
+fn chart_upgrade_keeps_the_volume_of_an_unfinished_installation() {
+    let mut host = control_plane();
+    fail_once(&mut host, "--field-manager=pooldeck-workloads");
+    let outcome = host.attempt(&install_chart(&[CLAIM]));
+    outcome.assert_stopped("failed to record");
+    let upgrade = install_chart(&[WEB]).in_new_run();
+    host.execute(&upgrade).assert_done();
+    assert!(!exists(&host, CLAIM));
+    assert_volume_exists(&host);
+}
