@@ -153,11 +153,15 @@ neighbor() { ip neigh show to "$1" dev "$interface" nud reachable | awk '{ print
 install_packages() {
     missing=$(for name in haproxy keepalived; do has "$name" || say "$name"; done)
     unfinished=$(for name in haproxy keepalived; do ! is_partly_installed "$name" || say "$name"; done)
-    [ -n "$missing$unfinished" ] || return 0
+    for name in $missing; do set_marker "installing-$name"; done
     # shellcheck disable=SC2086 # one word per package
-    install_distribution_packages $missing $unfinished
-    # shellcheck disable=SC2086
-    [ -z "$missing" ] || systemctl -q disable --now $missing || :
+    [ -z "$missing$unfinished" ] || install_distribution_packages $missing $unfinished
+    # A new package enables its own unit. That of a package which the site installed is left alone.
+    for name in haproxy keepalived; do
+        has_marker "installing-$name" || continue
+        systemctl -q disable --now "$name" || retry_later "failed to disable $name.service"
+        clear_marker "installing-$name"
+    done
 }
 # An interrupted dpkg can leave the program without its user account.
 is_partly_installed() { has "$1" && [ -z "$(packages_version "$1")" ] && [ -n "$(packages present "$1")" ]; }

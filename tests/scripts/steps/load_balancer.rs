@@ -181,3 +181,22 @@ fn finishes_an_interrupted_package_installation() {
     host.execute(&balance(VIP)).assert_done();
     assert_serves(&host, &[VIP]);
 }
+
+#[test]
+fn disables_the_units_of_new_packages_after_an_interruption() {
+    let mut host = server();
+    host.root().remove("/usr/sbin/haproxy");
+    host.system.packages.installed.remove("haproxy");
+    // Debian's package enables its own unit.
+    host.fake(|call, system, root| {
+        if call.matches("apt-get install haproxy") && !call.has("--simulate") {
+            root.install_command("/usr/sbin/haproxy");
+            system.systemd.enabled.insert("haproxy".to_owned());
+        }
+        None
+    });
+    fail_once(&mut host, "systemctl disable haproxy");
+    host.execute(&balance(VIP)).assert_done();
+    assert!(host.system.packages.installed.contains_key("haproxy"));
+    assert!(!host.system.systemd.enabled.contains("haproxy"));
+}
