@@ -36,6 +36,13 @@ pub(super) fn reply(call: &Call, system: &mut System) -> Option<Reply> {
         match *verb {
             "show" => return Some(show(call, systemd.is_active(unit))),
             "is-active" => success &= systemd.is_active(unit),
+            "is-enabled" if !call.has("-q") => {
+                return Some(if systemd.enabled.contains(unit) {
+                    Reply::lines(["enabled"])
+                } else {
+                    Reply::exit(1, "disabled\n")
+                });
+            }
             "is-enabled" => success &= systemd.enabled.contains(unit),
             "enable" => drop(systemd.enabled.insert(unit.to_owned())),
             "disable" => drop(systemd.enabled.remove(unit)),

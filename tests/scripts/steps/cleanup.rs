@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use super::rollout::fail_once;
 use crate::{
     fakes::{self, ADDRESS, FLEET, Iptables, Runtime, mounts},
     harness::{FaultSearch, Host, Reply, Root, Step},
@@ -158,6 +159,30 @@ fn reset_keeps_volumes_and_etcd_data_after_any_fault() {
             assert_eq!(host.system.runtime, Runtime::default());
         })
         .run();
+}
+
+#[test]
+fn kubelet_is_disabled_after_a_failed_query() {
+    let mut host = spare();
+    host.system.systemd.enabled.insert("kubelet".to_owned());
+    fail_once(&mut host, "is-enabled");
+    host.execute(&step("stop-kubelet")).assert_done();
+    assert!(!host.system.systemd.enabled.contains("kubelet"));
+}
+
+#[test]
+fn masked_or_missing_kubelet_counts_as_disabled() {
+    let before_systemd_253 =
+        "Failed to get unit file state for kubelet.service: No such file or directory";
+    for reply in [
+        Reply::exit(1, "masked\n"),
+        Reply::exit(4, "not-found\n"),
+        Reply::error(before_systemd_253),
+    ] {
+        let mut host = spare();
+        host.reply("is-enabled", reply);
+        host.attempt(&step("stop-kubelet")).assert_done();
+    }
 }
 
 #[test]
