@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::System;
 use crate::harness::{Call, Reply, Root};
 
-const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
+pub(super) const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
 /// The configuration in Docker's `containerd.io` package.
 const PACKAGED_CONTAINERD_CONFIG: &str = "disabled_plugins = [\"cri\"]\n";
 const PACKAGED_CONTAINERD_CONFIG_MD5: &str = "40a16883b1e6ffff0af15b8d1a0b429a";
@@ -57,7 +57,7 @@ impl Packages {
     }
 
     /// Returns the packages that `apt-get upgrade` installs, given the text of apt's preferences.
-    fn upgradable(&self, preferences: &str) -> Vec<String> {
+    pub(super) fn upgradable(&self, preferences: &str) -> Vec<String> {
         let is_upgradable = |(name, version): &(&String, &String)| {
             let pin = format!("Package: {name}\nPin: version {version}\n");
             self.candidate(name)
@@ -69,7 +69,7 @@ impl Packages {
         upgradable.map(|(name, _)| name.clone()).collect()
     }
 
-    fn owner(&self, program: &str) -> Option<&String> {
+    pub(super) fn owner(&self, program: &str) -> Option<&String> {
         let mut names = self.installed.keys();
         names.find(|name| name.trim_end_matches(".io") == program)
     }
@@ -128,7 +128,7 @@ pub(super) fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Rep
 }
 
 /// Installs `NAME[=VERSION]`, or removes `NAME-`. Like apt, this drops the package's hold.
-fn install(spec: &str, packages: &mut Packages, root: &Root) -> Option<()> {
+pub(super) fn install(spec: &str, packages: &mut Packages, root: &Root) -> Option<()> {
     if let Some(name) = spec.strip_suffix('-') {
         packages.installed.remove(name);
         packages.held.remove(name);

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::System;
-use crate::harness::{Call, Reply, Root};
+use super::{NODE, System, systemd};
+use crate::harness::{Call, Host, Reply, Root};
 
 pub const MANIFESTS: &str = "/etc/kubernetes/manifests";
 pub const PKI: &str = "/etc/kubernetes/pki";
@@ -14,6 +14,43 @@ pub const COMPONENTS: [&str; 3] = [
     "kube-scheduler",
 ];
 pub const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
+/// Names the phase after which the next `kubeadm init` or `kubeadm join` fails.
+const LAST_PHASE: &str = "/run/kubeadm-last-phase";
+
+impl Host {
+    /// Returns a server that has the packages of a node, and is in no cluster.
+    pub fn prepared() -> Self {
+        let mut host = Self::new();
+        host.root().remove("/etc/kubernetes");
+        host.system.cluster.remove("Node", NODE);
+        host.system.systemd.active.remove("kubelet");
+        host.system.systemd.enabled.remove("kubelet");
+        host
+    }
+}
+
+/// Makes the next [`run_phases`] fail after `phase`.
+pub fn fail_after(phase: &str, root: &Root) {
+    root.write(LAST_PHASE, phase);
+}
+
+/// Calls `run` for each phase of a kubeadm command, up to the one given to [`fail_after`].
+pub fn run_phases(phases: &[&str], root: &Root, mut run: impl FnMut(&str)) -> Reply {
+    for phase in phases {
+        run(phase);
+        if root.read(LAST_PHASE).as_deref() == Some(phase) {
+            root.remove(LAST_PHASE);
+            return Reply::error("error: context deadline exceeded");
+        }
+    }
+    Reply::ok()
+}
+
+/// Starts the kubelet, which creates its Node.
+pub fn register_node(system: &mut System) {
+    (system.cluster).add(json!({"kind": "Node", "metadata": {"name": NODE}}));
+    systemd::start("kubelet", system);
+}
 
 /// Sets a top-level field of the `ClusterConfiguration` in kubeadm-config.
 pub fn configure(system: &mut System, field: &str, value: Value) {

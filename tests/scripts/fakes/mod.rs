@@ -9,6 +9,7 @@ mod clock;
 mod containerd;
 mod control_plane;
 mod ctr;
+mod dnf;
 mod etcd;
 mod iptables;
 mod jsonpath;
@@ -119,6 +120,8 @@ pub fn reply(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
         "apt-cache" | "apt-get" | "dpkg" | "dpkg-query" => apt::reply(call, system, root),
         "containerd" | "ctr" | "runc" => containerd::reply(call, system, root),
         "date" | "sleep" => system.clock.reply(call, root),
+        "dnf" => dnf::dnf(call, system, root),
+        "rpm" => dnf::rpm(call, &system.packages),
         "getent" => tcp::look_up(call, root),
         "ip" => system.network.reply(call, root),
         "iptables-restore" | "iptables-save" => system.iptables.reply(call),

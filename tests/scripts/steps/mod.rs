@@ -1,11 +1,13 @@
 //! The tests, with one module for each step or group of steps.
 
 mod addons;
+mod adopt;
 mod api_certificate;
 mod backup;
 mod claim;
 mod cleanup;
 mod collect_logs;
+mod dnf;
 mod drain;
 mod drill;
 mod endpoint;
@@ -13,18 +15,22 @@ mod etcd_maintenance;
 mod etcd_members;
 mod gate;
 mod hardware_probe;
+mod init;
 mod join;
 mod kubeadm_errors;
 mod load_balancer;
 mod node;
 mod prepare;
 mod prepare_addons;
+mod prewarm;
 mod reconfigure_control_plane;
 mod reconfigure_kubelet;
 mod recovery;
 mod removed_apis;
 mod renew_certs;
+mod renew_kubelet_cert;
 mod restart;
+mod restart_network;
 mod restore;
 mod rollout;
 mod sources;

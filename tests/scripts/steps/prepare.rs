@@ -102,7 +102,7 @@ fn ufw(call: &Call, root: &Root) -> Reply {
 }
 
 /// Returns the text of each file below `path`, except the login message, which belongs to the claim.
-fn files(root: &Root, path: &str) -> BTreeMap<String, String> {
+pub fn files(root: &Root, path: &str) -> BTreeMap<String, String> {
     let names = root.list(path).into_iter().filter(|name| name != "motd.d");
     let below = names.flat_map(|name| files(root, &format!("{path}/{name}")));
     below

@@ -1,0 +1,79 @@
+//! `dnf-lib.sh`: the package upgrades on the RHEL family.
+
+use pooldeck::model::script::exit;
+
+use super::rollout::worker_step;
+use crate::harness::{FaultSearch, Host, Reply, Step};
+
+const CONFIG: &str = "/etc/containerd/config.toml";
+const DNF_CONF: &str = "/etc/dnf/dnf.conf";
+
+fn host_with_outdated_runc() -> Host {
+    let mut host = Host::rhel();
+    host.system.packages.add_outdated("runc", "1.0-1", "1.1-1");
+    host
+}
+
+fn upgrade_runc() -> Step {
+    worker_step("upgrade-packages").with("UPGRADE", "runc keepalived")
+}
+
+fn upgrade_containerd() -> Step {
+    worker_step("upgrade-containerd").with("CONTAINERD", "2.3.7")
+}
+
+fn assert_runc_upgraded(host: &Host) {
+    assert_eq!(host.system.packages.installed["runc"], "1.1-1");
+}
+
+fn assert_kubelet_unchanged(host: &Host) {
+    assert_eq!(host.system.packages.installed["kubelet"], "1.36.8-1.1");
+}
+
+#[test]
+#[ignore = "run by `tests/long scripts`"]
+fn upgrades_named_packages_after_any_fault() {
+    FaultSearch::new(host_with_outdated_runc(), [upgrade_runc()])
+        .slow()
+        .always(assert_kubelet_unchanged)
+        .when_done(assert_runc_upgraded)
+        .run();
+}
+
+#[test]
+fn os_update_spares_kubernetes_after_any_fault() {
+    FaultSearch::new(host_with_outdated_runc(), [Step::new("update-os")])
+        .slow()
+        .always(assert_kubelet_unchanged)
+        .when_done(assert_runc_upgraded)
+        .run();
+}
+
+#[test]
+#[ignore = "run by `tests/long scripts`"]
+fn containerd_upgrade_keeps_the_configuration_after_any_fault() {
+    let host = Host::rhel();
+    host.root().write(CONFIG, "site\n");
+    host.root().write(DNF_CONF, "[main]\nexcludepkgs=nginx\n");
+    FaultSearch::new(host, [upgrade_containerd()])
+        .slow()
+        .when_done(|host| {
+            assert_eq!(host.system.systemd.active["containerd"], "2.3.7");
+            assert_eq!(host.root().read(CONFIG).unwrap(), "site\n");
+            let excludes = host.root().read(DNF_CONF).unwrap();
+            assert!(excludes.ends_with("containerd.io,held-by-pooldeck,nginx\n"));
+        })
+        .run();
+}
+
+#[test]
+fn packaged_configuration_is_recognized_by_its_digest() {
+    let mut host = Host::rhel();
+    let ships = format!("packages ships {CONFIG}");
+    for (text, code) in [("site\n", 1), ("disabled_plugins = [\"cri\"]\n", 0)] {
+        host.root().write(CONFIG, text);
+        assert_eq!(host.shell(&upgrade_containerd(), &ships).code, code);
+    }
+    host.reply("rpm -qa", Reply::error("cannot open Packages database"));
+    assert_eq!(host.shell(&upgrade_containerd(), &ships).code, exit::RETRY);
+}
