@@ -8,14 +8,13 @@ work=/run/pooldeck/init
 manifests='etcd kube-apiserver kube-controller-manager kube-scheduler'
 
 check() {
-    has_marker initialised || [ -e /etc/kubernetes/admin.conf ] ||
-        { unsatisfied 'the control plane is not initialized'; return; }
-    if has_marker initialised; then report=inconclusive; else report=unsatisfied; fi
+    # The API server is ready before kubeadm has uploaded its configuration and installed kube-proxy and CoreDNS.
+    has_marker initialised || { unsatisfied 'the control plane is not initialized'; return; }
     for name in $manifests; do
-        [ -e "/etc/kubernetes/manifests/$name.yaml" ] || { $report "the manifest of $name is missing"; return; }
+        [ -e "/etc/kubernetes/manifests/$name.yaml" ] || inconclusive "the manifest of $name is missing"
     done
-    response=$(k get --raw=/readyz 2>&1) || { $report "the API server is unreachable: $response"; return; }
-    k get node "$POOLDECK_SERVER" -o name >/dev/null 2>&1 || $report "node \`$POOLDECK_SERVER\` not found"
+    response=$(k get --raw=/readyz 2>&1) || inconclusive "the API server is unreachable: $response"
+    k get node "$POOLDECK_SERVER" -o name >/dev/null 2>&1 || inconclusive "node \`$POOLDECK_SERVER\` not found"
 }
 
 apply() {
@@ -40,6 +39,7 @@ apply() {
         retry_later 'the API is not ready yet' 'check the logs in /var/log/pods on the server'
     k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
     set_marker initialised
+    sync -d "$STATE/made"
 }
 
 # The files that src/plan/kubeadm.rs names in the API server's flags. Other control planes get them when they join.

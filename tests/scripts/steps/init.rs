@@ -104,6 +104,23 @@ fn creates_a_complete_cluster_after_any_fault() {
 }
 
 #[test]
+fn ready_api_server_without_addons_is_initialized_again() {
+    let mut host = host_failed_after("bootstrap-token");
+    host.execute(&init()).assert_done();
+    assert_initialized(&host);
+    let token = host.system.cluster.get("Secret", "bootstrap-token-abcdef");
+    assert_eq!(token, None);
+}
+
+#[test]
+fn undo_removes_a_partial_control_plane() {
+    let mut host = host_failed_after("kubelet-start");
+    host.execute(&init().undo()).assert_done();
+    assert!(!host.root().exists(DATA) && !host.root().exists("/etc/kubernetes"));
+    assert!(!host.system.systemd.enabled.contains("kubelet"));
+}
+
+#[test]
 fn finished_control_plane_is_not_reset_while_it_is_down() {
     let mut host = prepared_host();
     host.execute(&init()).assert_done();
@@ -113,6 +130,15 @@ fn finished_control_plane_is_not_reset_while_it_is_down() {
         .assert_stopped("unreachable");
     host.run(&init(), ScriptVerb::Apply);
     assert_eq!(host.root().read(DATA), data);
+}
+
+#[test]
+fn control_plane_of_the_site_is_neither_accepted_nor_reset() {
+    let mut host = Host::control_plane();
+    host.root().remove("/var/lib/pooldeck/made");
+    host.attempt(&init()).assert_stopped("did not create");
+    host.execute(&init().undo()).assert_done();
+    assert!(host.root().exists(DATA) && host.root().exists(ADMIN_CONF));
 }
 
 #[test]
