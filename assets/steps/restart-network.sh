@@ -67,9 +67,10 @@ remove_stale_interfaces() {
     cidr=$(read_pod_cidr 2>&1) || write_failed "read the Node's pod CIDR" "$cidr"
     [ -n "$cidr" ] || retry_later 'the Node has no pod CIDR yet' 'check the log of kube-controller-manager'
     for link in cni0 flannel.1; do
-        [ ! -e "/sys/class/net/$link" ] ||
-            [ "$(ip -o -4 addr show dev "$link")" = "$(ip -o -4 addr show dev "$link" to "$cidr")" ] ||
-            is_stale=yes
+        [ -e "/sys/class/net/$link" ] || continue
+        addresses=$(ip -o -4 addr show dev "$link") && in_cidr=$(ip -o -4 addr show dev "$link" to "$cidr") ||
+            retry_later "cannot read the addresses of $link" "run \`ip addr show dev $link\` on the server"
+        [ "$addresses" = "$in_cidr" ] || is_stale=yes
     done
     [ -n "${is_stale:-}" ] || return 0
     say "the pod CIDR is now $cidr; restarting this node's pods"

@@ -98,6 +98,16 @@ fn restarts_pods_in_a_stale_cidr_after_any_fault() {
 }
 
 #[test]
+fn unreadable_address_restarts_no_pods() {
+    for words in ["ip addr show", "ip addr show to"] {
+        let mut host = node(CURRENT);
+        fail_once(&mut host, words);
+        host.execute(&restart()).assert_done();
+        assert!(is_running(&host, "shop") && has_bridge(&host));
+    }
+}
+
+#[test]
 fn sandbox_may_exit_before_it_is_killed() {
     let mut host = node(STALE);
     host.fake(|call, system, root| {
