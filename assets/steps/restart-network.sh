@@ -76,12 +76,13 @@ remove_stale_interfaces() {
     say "the pod CIDR is now $cidr; restarting this node's pods"
     # Without this file, no sandbox can create the bridge with the old address again.
     rm -f /run/flannel/subnet.env
-    tasks=$(timeout 10 ctr -n k8s.io tasks ls) ||
+    tasks=$(timeout 10 ctr -n k8s.io tasks ls) && sandbox_ids=$(sandboxes) ||
         retry_later 'containerd is not responding' 'check `journalctl -u containerd`'
-    for sandbox in $(sandboxes); do
+    for sandbox in $sandbox_ids; do
         pid=$(say "$tasks" | awk -v own="$sandbox" '$1 == own && $3 == "RUNNING" { print $2 }')
         [ -z "$pid" ] || [ "$(readlink "/proc/$pid/ns/net")" = "$(readlink /proc/self/ns/net)" ] ||
-            timeout 10 ctr -n k8s.io tasks kill -s SIGKILL "$sandbox" || :
+            timeout 10 ctr -n k8s.io tasks kill -s SIGKILL "$sandbox" || [ ! -e "/proc/$pid" ] ||
+            retry_later "failed to stop the sandbox $sandbox" 'check `journalctl -u containerd`'
     done
     remove_interfaces
 }

@@ -108,6 +108,16 @@ fn unreadable_address_restarts_no_pods() {
 }
 
 #[test]
+fn bridge_stays_until_its_sandboxes_are_stopped() {
+    for words in ["ctr containers ls", "ctr tasks kill"] {
+        let mut host = node(STALE);
+        fail_once(&mut host, words);
+        host.execute(&restart()).assert_done();
+        assert_moved_to_new_cidr(&host);
+    }
+}
+
+#[test]
 fn sandbox_may_exit_before_it_is_killed() {
     let mut host = node(STALE);
     host.fake(|call, system, root| {
