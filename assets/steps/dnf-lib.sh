@@ -4,7 +4,12 @@
 # The versionlock plugin is not installed by default, so holds use `excludepkgs` (dnf.conf(5)).
 # include: packages-lib signing-key-lib
 dnf_version() { ! installed=$(rpm -q --qf '%{VERSION}-%{RELEASE}\n' "$1" 2>/dev/null) || say "$installed"; }
-dnf_present() { for name; do [ -z "$(dnf_version "$name")" ] || say "$name"; done; }
+# Unlike `rpm -q NAME`, which exits 1 for a missing package too, this fails only if the database is unreadable.
+dnf_installed_names() { rpm -qa --qf '%{NAME}\n'; }
+dnf_present() {
+    installed_names=$(dnf_installed_names) || return
+    for name; do ! say "$installed_names" | grep -qxF "$name" || say "$name"; done
+}
 dnf_owns() { rpm -qf "$1" >/dev/null 2>&1; }
 dnf_ships() {
     digests=$(rpm -qa --qf '[%{FILENAMES} %{FILEDIGESTS}\n]') || retry_later 'cannot read the package database'

@@ -2,7 +2,7 @@
 
 use pooldeck::model::script::exit;
 
-use super::rollout::worker_step;
+use super::rollout::{fail_once, worker_step};
 use crate::harness::{FaultSearch, Host, Reply, Step};
 
 const CONFIG: &str = "/etc/containerd/config.toml";
@@ -64,6 +64,14 @@ fn containerd_upgrade_keeps_the_configuration_after_any_fault() {
             assert!(excludes.ends_with("containerd.io,held-by-pooldeck,nginx\n"));
         })
         .run();
+}
+
+#[test]
+fn unreadable_package_database_does_not_skip_the_upgrade() {
+    let mut host = host_with_outdated_runc();
+    fail_once(&mut host, "rpm -q");
+    host.execute(&upgrade_runc()).assert_done();
+    assert_runc_upgraded(&host);
 }
 
 #[test]
