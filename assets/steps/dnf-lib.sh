@@ -68,7 +68,8 @@ dnf_available() { awk -v name="$1" '$1 == "package" && $2 == name {print $3, nam
 dnf_install() {
     wanted=$*
     packages_wait
-    protected=$(rpm -qa --qf '%{NAME}\n' | grep -vxE "$REPLACEABLE" | paste -sd ,)
+    installed_names=$(dnf_installed_names) || retry_later 'cannot read the package database'
+    protected=$(say "$installed_names" | grep -vxE "$REPLACEABLE" | paste -sd ,)
     set -- install --allowerasing --setopt=protected_packages="$protected" --setopt=clean_requirements_on_remove=0 \
         --setopt=install_weak_deps=0 "$@"
     dnf_private 1200 "installing $wanted" --repo='pooldeck-*' "$@" && return 0

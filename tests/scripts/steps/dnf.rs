@@ -75,6 +75,17 @@ fn unreadable_package_database_does_not_skip_the_upgrade() {
 }
 
 #[test]
+fn unreadable_package_database_does_not_let_dnf_remove_packages() {
+    let mut host = Host::rhel();
+    (host.system.packages.installed).insert("podman".to_owned(), "4.9.4-1".to_owned());
+    fail_once(&mut host, "rpm -qa NAME");
+    for error in ["cannot read the package database", "conflicts with podman"] {
+        host.attempt(&upgrade_containerd()).assert_stopped(error);
+    }
+    assert!(host.system.packages.installed.contains_key("podman"));
+}
+
+#[test]
 fn packaged_configuration_is_recognized_by_its_digest() {
     let mut host = Host::rhel();
     let ships = format!("packages ships {CONFIG}");
