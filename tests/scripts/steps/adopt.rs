@@ -51,6 +51,7 @@ fn assert_unclaimed(host: &Host) {
 }
 
 #[test]
+#[ignore = "slow; `tests/long scripts` runs it"]
 fn adoption_can_be_finished_after_any_fault() {
     FaultSearch::new(control_plane(), [adopt()])
         .slow()
@@ -69,7 +70,7 @@ fn adoption_can_be_finished_after_any_fault() {
 }
 
 #[test]
-#[ignore = "run by `tests/long scripts`"]
+#[ignore = "slow; `tests/long scripts` runs it"]
 fn adoption_can_be_undone_after_any_fault() {
     let host = control_plane();
     let system = host.system.clone();

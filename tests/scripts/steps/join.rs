@@ -139,6 +139,7 @@ fn assert_control_plane_joined(host: &Host) {
 }
 
 #[test]
+#[ignore = "slow; `tests/long scripts` runs it"]
 fn worker_joins_after_any_fault() {
     FaultSearch::new(prepared_host(), [join_worker()])
         .slow()
@@ -151,7 +152,7 @@ fn worker_joins_after_any_fault() {
 }
 
 #[test]
-#[ignore = "run by `tests/long scripts`"]
+#[ignore = "slow; `tests/long scripts` runs it"]
 fn control_plane_joins_after_any_fault() {
     let host = prepared_host();
     let join = join_control_plane(&host);
