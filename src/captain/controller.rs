@@ -199,7 +199,7 @@ impl Controller {
         let (mut tick, mut renew, mut housekeeping) = (
             interval(self.options.tick_interval),
             interval(LEASE_RENEW_INTERVAL),
-            interval(Duration::from_secs(1)),
+            interval(self.options.housekeeping_interval),
         );
         for timer in [&mut tick, &mut renew, &mut housekeeping] {
             timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -327,7 +327,7 @@ impl Controller {
         Ok(None)
     }
 
-    /// Runs once a second: partition detection, reconciliation, pruning, uploads and the heartbeat.
+    /// Runs the background jobs: partition detection, reconciliation, pruning, uploads and the heartbeat.
     fn housekeeping(&mut self) -> Result<Option<ExitReason>, StoreError> {
         let now = self.now();
         let snapshot = &self.state.snapshot;

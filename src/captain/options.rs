@@ -74,6 +74,8 @@ pub struct ControllerOptions {
     pub forwarded_agent: bool,
     /// How often to poll for commands and ready steps.
     pub tick_interval: Duration,
+    /// How often to run the background jobs, and to write observations and the heartbeat to the store.
+    pub housekeeping_interval: Duration,
     /// Minimum time between two usage samples of a server.
     pub probe_interval: Duration,
     pub idle_after: Duration,
@@ -113,6 +115,7 @@ impl ControllerOptions {
             handle_signals: true,
             forwarded_agent: set("SSH_AUTH_SOCK") && set("SSH_CONNECTION"),
             tick_interval: Duration::from_millis(100),
+            housekeeping_interval: Duration::from_secs(1),
             probe_interval: Duration::from_secs(2),
             idle_after: Duration::from_mins(1),
             unreachable_timeout: DEFAULT_UNREACHABLE_TIMEOUT,

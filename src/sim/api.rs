@@ -65,7 +65,7 @@ impl ClusterApi for Simulator {
                 on_update(update);
                 last = Some(snapshot);
             }
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(self.with(|world| world.watch_interval)).await;
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use jiff::Timestamp;
@@ -240,6 +241,8 @@ pub struct SimState {
     pub disconnects: BTreeMap<u64, Disconnect>,
     /// By pool name.
     pub api_faults: BTreeMap<String, ApiFault>,
+    /// How often a Kubernetes watch compares its cluster with the last state that it reported.
+    pub watch_interval: Duration,
     /// Number of faults triggered, by kind.
     pub triggered: BTreeMap<String, u64>,
     pub started: Vec<StartedUnit>,
@@ -281,6 +284,7 @@ impl SimState {
             commands: 0,
             disconnects: BTreeMap::new(),
             api_faults: BTreeMap::new(),
+            watch_interval: Duration::from_secs(1),
             triggered: BTreeMap::new(),
             started: Vec::new(),
             completed_steps: BTreeSet::new(),

@@ -136,7 +136,7 @@ pub fn build_site(servers: usize, small: usize, large: usize, web: bool) -> Test
         .with(|world| world.machines.retain(|name, _| is_used(name)));
     generated.small.truncate(small_members);
     generated.large.truncate(large_members);
-    let site = TestSite::from_fleet(generated);
+    let site = TestSite::from_fleet(generated).at_production_rates();
     // Remove half of the pods so that the rest fit on one worker.
     site.sim.cluster("web", |cluster| {
         cluster.pods.retain(|pod| pod.workload != "shop/frontend");

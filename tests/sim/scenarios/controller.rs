@@ -86,7 +86,7 @@ async fn completed_commands_are_pruned() {
 
 #[tokio::test(start_paused = true)]
 async fn new_pool_reports_no_error_before_its_api_exists() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::new(18, 3).at_production_rates();
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;
     let fast: PoolName = "fast".parse().unwrap();

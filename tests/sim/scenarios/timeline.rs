@@ -226,7 +226,7 @@ async fn failure_of_300_servers_takes_few_commits_and_rows() {
 
 #[tokio::test(start_paused = true)]
 async fn planned_downtime_is_no_outage() {
-    let site = TestSite::new(18, 3);
+    let site = TestSite::new(18, 3).at_production_rates();
     let _captain = site.captain();
     minutes(1).await;
     let before = entries(&site, EntryType::Outage);
@@ -280,7 +280,7 @@ async fn cancel_has_a_request_and_one_result() {
 
 #[tokio::test(start_paused = true)]
 async fn period_without_a_captain_is_listed_for_every_pool() {
-    let site = TestSite::new(12, 3);
+    let site = TestSite::new(12, 3).at_production_rates();
     let captain = site.captain();
     minutes(1).await;
     captain.abort();

@@ -129,7 +129,7 @@ async fn cpu_usage_is_known_before_the_second_regular_probe() {
 
 #[tokio::test(start_paused = true)]
 async fn pending_pods_degrade_a_pool_after_a_minute() {
-    let site = TestSite::new(12, 3);
+    let site = TestSite::new(12, 3).at_production_rates();
     let captain = site.captain();
     let after = async |seconds| {
         sleep(Duration::from_secs(seconds)).await;

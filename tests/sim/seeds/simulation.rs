@@ -75,6 +75,7 @@ impl Simulation {
         } else {
             small_site(seed, &mut prng)
         };
+        site = site.at_production_rates();
         site.unreachable_timeout = Duration::from_secs(if large { 180 } else { 45 });
         let (inventory, edited) = watch::channel(Ok(site.fleet.inventory.clone()));
         let mut options = site.options();

@@ -39,6 +39,8 @@ pub struct Rates {
     pub tick: Duration,
     /// The interval between two samples of a server.
     pub sample: Duration,
+    /// The interval between two runs of the background jobs, and between two updates of a Kubernetes watch.
+    pub background: Duration,
 }
 
 impl Rates {
@@ -46,13 +48,15 @@ impl Rates {
     pub const PRODUCTION: Self = Self {
         tick: Duration::from_millis(100),
         sample: Duration::from_secs(2),
+        background: Duration::from_secs(1),
     };
     const SLOW: Self = Self {
         tick: Duration::from_millis(500),
         sample: Duration::from_secs(10),
+        background: Duration::from_secs(4),
     };
 
-    /// Returns the production rates with `POOLDECK_RATES=production`, and otherwise a fifth of them.
+    /// Returns the production rates with `POOLDECK_RATES=production`, and otherwise about a fifth of them.
     fn from_env() -> Self {
         if std::env::var("POOLDECK_RATES").is_ok_and(|value| value == "production") {
             Self::PRODUCTION
@@ -192,7 +196,10 @@ impl TestSite {
         })
     }
 
+    /// Returns the options of a captain, and applies the site's rates to the simulator.
     pub fn options(&self) -> ControllerOptions {
+        self.sim
+            .with(|world| world.watch_interval = self.rates.background);
         let (clock, off) = (self.sim.clock, Arc::clone(&self.gateway_off));
         ControllerOptions {
             log: Arc::new(|_| ()),
@@ -205,6 +212,7 @@ impl TestSite {
             handle_signals: false,
             forwarded_agent: false,
             tick_interval: self.rates.tick,
+            housekeeping_interval: self.rates.background,
             probe_interval: self.rates.sample,
             idle_after: Duration::from_mins(1),
             unreachable_timeout: self.unreachable_timeout,
