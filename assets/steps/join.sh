@@ -44,7 +44,7 @@ apply() {
 \"clusters\":[{\"name\":\"pool\",\"cluster\":{\"server\":\"$server\",\"certificate-authority-data\":\"$ca\"}}],
 \"users\":[{\"name\":\"join\",\"user\":{\"token\":\"$token\"}}],
 \"contexts\":[{\"name\":\"join\",\"context\":{\"cluster\":\"pool\",\"user\":\"join\"}}]}"
-    [ -z "${POOLDECK_REJOIN:-}" ] || wait_until 120 node_is_down || :
+    [ -z "${POOLDECK_REJOIN:-}${was_reset:-}" ] || wait_until 120 node_is_down || :
     systemctl -q --no-reload enable kubelet # kubeadm runs daemon-reload before starting kubelet
     kubeadm_run "$work" join --config "$work/kubeadm.yaml" --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
@@ -108,6 +108,7 @@ reset_partial_join() {
         fail 'this server is a node of a cluster that pooldeck did not create' \
             'choose another server, or reset this one manually'
     say 'resetting the previous attempt'
+    was_reset=yes
     leave_etcd
     reset_kubernetes
     [ ! -d /var/lib/etcd ] || ! has_marker etcd || find /var/lib/etcd/ -mindepth 1 -delete

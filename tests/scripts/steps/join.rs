@@ -17,6 +17,8 @@ const BOOTSTRAP_CONF: &str = "/etc/kubernetes/bootstrap-kubelet.conf";
 const DATA: &str = "/var/lib/etcd/member";
 /// A file that the API server's flags name.
 const ENCRYPTION: &str = "/etc/kubernetes/apiserver/encryption.yaml";
+/// While this file exists, the Node of an earlier attempt is Ready. It becomes `NotReady` after the next query.
+const NODE_IS_READY: &str = "/run/node-is-ready";
 const TOKEN: &str = "abcdef.0123456789abcdef";
 const WORKER_PHASES: [&str; 3] = ["kubelet-start", "tls-bootstrap", "annotate"];
 const CONTROL_PLANE_PHASES: [&str; 5] = [
@@ -88,11 +90,26 @@ fn run_kubeadm(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
     if call.matches("kubeadm reset -f") {
         system.etcd.set_running(ADDRESS, false);
     }
+    if call.matches("kubectl get --raw /api/v1/nodes/") {
+        let status = if root.exists(NODE_IS_READY) {
+            "True"
+        } else {
+            "Unknown"
+        };
+        root.remove(NODE_IS_READY);
+        let node = json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
+        return Some(Reply::out(node.to_string()));
+    }
     if call.program != "kubeadm" || !call.has("join") {
         return None;
     }
     if [DATA, KUBELET_CONF, BOOTSTRAP_CONF].map(|path| root.exists(path)) != [false; 3] {
         return Some(Reply::error("[ERROR FileAvailable]: already exists"));
+    }
+    if root.exists(NODE_IS_READY) {
+        return Some(Reply::error(
+            "error: a Node with this name and status Ready already exists",
+        ));
     }
     if !system.etcd.has_quorum() || system.etcd.member(ADDRESS).is_some() {
         return Some(Reply::error("error: etcd cluster is not healthy"));
@@ -176,6 +193,7 @@ fn worker_is_reset_only_if_it_has_no_certificate() {
 #[test]
 fn control_plane_with_only_a_kubelet_certificate_joins_again() {
     let (mut host, join) = interrupted_control_plane("tls-bootstrap");
+    host.root().write(NODE_IS_READY, "");
     host.execute(&join).assert_done();
     assert_control_plane_joined(&host);
 }
