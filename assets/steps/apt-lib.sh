@@ -135,11 +135,24 @@ $apt_unavailable" 'run `apt-get update` on the server, and fix its sources or pr
     removed=$(awk '$1 == "Remv" || $1 == "Purg" {print $2}' "$PACKAGE_LOG" | grep -vxE "$REPLACEABLE" | xargs)
     [ -z "$removed" ] ||
         fail "installing $wanted would remove $removed" 'remove these packages yourself, or choose another server'
+    selections=$(apt_selections) || apt_unreadable
+    held_before=$(say "$selections" | sed -n 's/ hold$//p' | xargs)
     apt_private 1200 "installing $wanted" "$@" && return 0
     packages_wait
-    apt_private 300 'retrying the download' --download-only "$@" || download_failed "failed to download $wanted"
-    apt_private 600 "installing $wanted" "$@" ||
-        fail "$(packages_error "failed to install $wanted")" 'check /var/log/apt/term.log on the server'
+    if ! apt_private 300 'retrying the download' --download-only "$@"; then
+        apt_restore_holds
+        download_failed "failed to download $wanted"
+    fi
+    apt_private 600 "installing $wanted" "$@" && return 0
+    apt_restore_holds
+    fail "$(packages_error "failed to install $wanted")" "check /var/log/apt/term.log on the server$holds_hint"
+}
+# Holds the packages in held_before again: apt releases a package before dpkg runs, even if dpkg then fails.
+# If that fails too, as on a full disk, sets holds_hint to the remedy.
+apt_restore_holds() {
+    holds_hint=
+    [ -z "$held_before" ] || (apt_set_holds "$held_before") >/dev/null 2>&1 ||
+        holds_hint="; if you cancel the run, run \`apt-mark hold $held_before\` there"
 }
 
 # Prints `NAME install|hold` for each of HELD_PACKAGES that is installed.

@@ -54,6 +54,27 @@ fn keeps_an_edit_made_after_a_failed_download() {
 }
 
 #[test]
+fn package_stays_held_after_a_failed_installation() {
+    let mut host = Host::new();
+    // apt drops the hold before it runs dpkg.
+    host.fake(|call, system, _| {
+        let is_dry_run = call.has("--simulate") || call.has("--download-only");
+        (call.matches("apt-get install") && !is_dry_run).then(|| {
+            system.packages.held.remove("containerd.io");
+            Reply::exit(100, "dpkg: error processing archive")
+        })
+    });
+    host.attempt(&upgrade()).assert_stopped("failed to install");
+    assert!(host.system.packages.held.contains("containerd.io"));
+
+    host.reply(
+        "dpkg --set-selections",
+        Reply::error("No space left on device"),
+    );
+    host.attempt(&upgrade()).assert_stopped("apt-mark hold");
+}
+
+#[test]
 fn keeps_the_current_configuration_after_any_fault() {
     let host = Host::new();
     configure(&host, "old");
