@@ -79,7 +79,7 @@ fn hold(run: &Run, server: &ServerName, change: &str, remedy: &str) -> Option<Ev
     let cancel_effect = if run.is_committed(server) {
         "completes its remaining steps"
     } else {
-        "reverts it"
+        "undoes its reversible steps"
     };
     let reason = Diagnostic::new(
         ErrorKind::Conflict,
