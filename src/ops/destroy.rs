@@ -70,6 +70,9 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     summary.warn(WarningKind::DataLoss, &pool.name, message);
     summary.cautions.push(describe_contents(context, pool));
     summary
+        .notes
+        .push("disks are not wiped: files in hostPath volumes stay on the servers".to_owned());
+    summary
         .cautions
         .extend(removal::maintenance_notes(context, &names));
     if request.without_drain {
