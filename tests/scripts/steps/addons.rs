@@ -215,7 +215,6 @@ fn assert_removed(host: &Host) {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn upgrade_records_its_objects_and_keeps_the_volume_after_any_fault() {
     let mut host = installed(install(&[DATABASE]));
     host.system.cluster.add(owned_claim());
@@ -234,7 +233,6 @@ fn upgrade_records_its_objects_and_keeps_the_volume_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn chart_upgrade_keeps_the_volume_after_any_fault() {
     FaultSearch::new(installed(install_chart(&[CLAIM])), [install_chart(&[WEB])])
         .always(assert_volume_exists)

@@ -51,7 +51,6 @@ fn assert_unclaimed(host: &Host) {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn adoption_can_be_finished_after_any_fault() {
     FaultSearch::new(control_plane(), [adopt()])
         .slow()
@@ -70,7 +69,6 @@ fn adoption_can_be_finished_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn adoption_can_be_undone_after_any_fault() {
     let host = control_plane();
     let system = host.system.clone();

@@ -31,7 +31,6 @@ fn assert_kubelet_unchanged(host: &Host) {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn upgrades_named_packages_after_any_fault() {
     FaultSearch::new(host_with_outdated_runc(), [upgrade_runc()])
         .slow()
@@ -50,7 +49,6 @@ fn os_update_spares_kubernetes_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn containerd_upgrade_keeps_the_configuration_after_any_fault() {
     let host = Host::rhel();
     host.root().write(CONFIG, "site\n");

@@ -170,7 +170,6 @@ fn components_use_the_new_endpoint_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn lists_a_new_control_plane_after_any_fault() {
     FaultSearch::new(node(), [configure(OLD_API)])
         .always(|host| {

@@ -95,7 +95,6 @@ fn host_failed_after(phase: &str) -> Host {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn creates_a_complete_cluster_after_any_fault() {
     FaultSearch::new(prepared_host(), [init()])
         .slow()

@@ -156,7 +156,6 @@ fn assert_control_plane_joined(host: &Host) {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn worker_joins_after_any_fault() {
     FaultSearch::new(prepared_host(), [join_worker()])
         .slow()
@@ -169,7 +168,6 @@ fn worker_joins_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn control_plane_joins_after_any_fault() {
     let host = prepared_host();
     let join = join_control_plane(&host);

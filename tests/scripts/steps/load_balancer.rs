@@ -107,7 +107,6 @@ fn virtual_ips(host: &Host) -> Vec<&str> {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn starts_both_services_after_any_fault() {
     FaultSearch::new(server(), [balance(VIP)])
         .when_done(|host| assert_serves(host, &[VIP]))
@@ -117,7 +116,6 @@ fn starts_both_services_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn adds_a_backend_and_keeps_the_earlier_address_after_any_fault() {
     FaultSearch::new(running_server(), [balance(NEW_VIP)])
         .when_done(|host| assert_serves(host, &[VIP, NEW_VIP]))
@@ -139,7 +137,6 @@ fn releases_the_address_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn refuses_an_address_that_is_in_use() {
     for address in [USED_ADDRESS, ADDRESS] {
         FaultSearch::new(server(), [balance(address).with("NEW_VIP", address)])

@@ -52,7 +52,6 @@ fn restoration_check() -> impl Fn(&Host) {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn leaves_a_warm_spare_after_any_fault() {
     let assert_restored = restoration_check();
     FaultSearch::new(spare(), [prewarm()])

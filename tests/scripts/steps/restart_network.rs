@@ -78,7 +78,6 @@ fn assert_moved_to_new_cidr(host: &Host) {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn keeps_pods_in_the_current_cidr_after_any_fault() {
     FaultSearch::new(node(CURRENT), [restart()])
         .slow()
@@ -88,7 +87,6 @@ fn keeps_pods_in_the_current_cidr_after_any_fault() {
 }
 
 #[test]
-#[ignore = "slow; `tests/long scripts` runs it"]
 fn restarts_pods_in_a_stale_cidr_after_any_fault() {
     FaultSearch::new(node(STALE), [restart()])
         .slow()
