@@ -328,6 +328,9 @@ fn suspend_and_resume() {
     pty.wait_for("the alternate screen", || pty.screen().alternate_screen());
     pty.press("2");
     pty.until(SERVERS);
+    // The dashboard is the shell's child, so killing the shell could leave it behind.
+    pty.press("q");
+    pty.wait_for("the main screen", || !pty.screen().alternate_screen());
 }
 
 #[test]
