@@ -129,7 +129,9 @@ fn cluster() -> Host {
     host
 }
 
-/// Creates the pod of a `DaemonSet`, with the same name. It records the kubeconfig that it read.
+/// Creates a Ready pod from the `DaemonSet` `name`, and gives it the same name.
+///
+/// The pod's `data` field is a copy of the kube-proxy `ConfigMap`, so a test can see which endpoint it started with.
 fn replace_pod(name: &str, system: &mut System) {
     let cluster = &mut system.cluster;
     let daemon_set = cluster.get("DaemonSet", name).unwrap();

@@ -49,7 +49,7 @@ fn server() -> Host {
     host
 }
 
-/// Returns a server that balances [`VIP`] over its own API server only.
+/// Returns a control plane that holds [`VIP`], and whose `HAProxy` has the local API server as its only backend.
 fn running_server() -> Host {
     let mut host = server();
     let step = balance(VIP).with("ENDPOINT_IP", ADDRESS);

@@ -196,7 +196,8 @@ impl TestSite {
         })
     }
 
-    /// Returns the options of a captain, and applies the site's rates to the simulator.
+    /// Returns the options for a captain that polls at `self.rates`. Also sets how often the simulated
+    /// Kubernetes watches poll.
     pub fn options(&self) -> ControllerOptions {
         self.sim
             .with(|world| world.watch_interval = self.rates.background);
