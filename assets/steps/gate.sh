@@ -89,7 +89,10 @@ object_state() {
         say "$type ($(tail -n 1 "$work/error"))"
         return 0
     }
-    [ -s "$work/objects" ] || say "$type/${name#-} (not found)" | sed 's|/ | |'
+    scope=
+    [ "$namespace" = - ] || scope=" in namespace $namespace"
+    [ "$selector" = - ] || scope="$scope with labels $selector"
+    [ -s "$work/objects" ] || say "$type/${name#-} (not found$scope)" | sed 's|/ | |'
     while read -r object dots actual; do
         case $dots:$kind:$actual in
             "=:$kind:" | "=.:$kind:") say "$type/$object ($path is not set)" ;;

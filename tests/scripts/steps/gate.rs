@@ -81,10 +81,14 @@ fn stays_closed_while_one_object_fails() {
 #[test]
 fn stays_closed_if_nothing_matches() {
     let mut host = host_with([volume("data", &json!({"robustness": "degraded"}))]);
-    for selection in ["volume -n longhorn", "volume -l tier=bd", "volume/date"] {
+    for (selection, reason) in [
+        ("volume -n longhorn", "(not found in namespace longhorn)"),
+        ("volume -l tier=bd", "(not found with labels tier=bd)"),
+        ("volume/date", "/date (not found)"),
+    ] {
         for comparison in ["!=degraded", "=healthy"] {
             let text = format!("{selection} --for jsonpath={{.status.robustness}}{comparison}");
-            host.execute(&gate(&[&text])).assert_stopped("(not found)");
+            host.execute(&gate(&[&text])).assert_stopped(reason);
         }
     }
 }
