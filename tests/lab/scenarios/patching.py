@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Component upgrades under load, gates, waiting for a Job, and a maintenance window.
 
-Both components move to a later upstream patch release. `upgrades/` pins the versions that the mirror lacks.
+containerd moves to the next series, and Flannel to a later patch release. `upgrades/` pins the versions that the mirror lacks.
 """
 
 import datetime
@@ -15,7 +15,7 @@ from reboot import PUBLISH_UPDATES
 
 CONTROL_PLANE, WORKERS = "s01", ["s02", "s03"]
 PREVIOUS_FLANNEL, NEXT_FLANNEL = "previous.example/flannel:v0.28.4", f"{IMAGES}/flannel:v0.28.11"
-NEXT_CONTAINERD = "2.3.8"
+PREVIOUS_CONTAINERD, NEXT_CONTAINERD = "2.3.8", "2.4.3"
 BUSYBOX = f"{IMAGES}/busybox:1"
 
 # The client runs on the control plane's node, which is drained too, so it belongs to a DaemonSet.
@@ -124,13 +124,13 @@ class Patching(Scenario):
         return self.on_all("cat /proc/sys/kernel/random/boot_id")
 
     def publish_containerd(self, version: str | None = None):
-        """Adds the mirror's containerd.io to the pool's repository, or a package of the later `version`."""
+        """Adds the mirror's containerd.io to the pool's repository, or a package of the earlier `version`."""
         (package,) = (self.lab.dir / "www/containerd/pool").glob("*.deb")
         repository, tree = self.lab.dir / "www/containerd-releases", self.lab.dir / f"containerd-{version}"
         repository.mkdir(exist_ok=True)
         run("dpkg-deb", "-R", package, tree)
         if version:
-            programs = run(ARTIFACTS / "compile", "containerd-next", timeout=1800)[0].strip()
+            programs = run(ARTIFACTS / "compile", "containerd-previous", timeout=1800)[0].strip()
             run("cp", "-rT", programs, tree / "usr/bin")
             run("sed", "-i", f"s/^Version: .*/Version: {version}-1/", tree / "DEBIAN/control")
         run("dpkg-deb", "-Znone", "--root-owner-group", "--build", tree, repository)
@@ -147,7 +147,7 @@ class Patching(Scenario):
         self.kubectl("apply", "-f", "-", stdin=json.dumps(storage | {"status": {"health": health}}))
 
     def test_1_create(self):
-        self.publish_containerd()
+        self.publish_containerd(PREVIOUS_CONTAINERD)
         registry = run(ARTIFACTS / "previous-flannel", env=self.lab.env, timeout=1800)[0].strip()
         self.lab.configure({
             "containerd_packages": f"http://{IMAGES.split(':')[0]}:8080/containerd-releases",
@@ -166,7 +166,7 @@ class Patching(Scenario):
         self.kubectl("rollout", "status", "deployment/page", "--timeout=120s")
 
     def test_2_containerd_and_flannel_are_upgraded_without_a_failed_request(self):
-        self.publish_containerd(NEXT_CONTAINERD)
+        self.publish_containerd()
         self.lab.configure({"flannel_image": NEXT_FLANNEL})
 
         def offers():

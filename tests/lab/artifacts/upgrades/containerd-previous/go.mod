@@ -1,4 +1,4 @@
-module lab/containerd-next
+module lab/containerd-previous
 
 go 1.26.8
 
