@@ -1,5 +1,5 @@
 name: metallb
-version: v0.15.2
+version: v0.16.2
 description: Addresses for LoadBalancer Services, announced with ARP
 provides: [load-balancer]
 settings:
@@ -11,14 +11,14 @@ settings:
     description: more addresses, given only to Services that ask for them
     default: ""
 images:
-  - quay.io/metallb/controller:v0.15.2
-  - quay.io/metallb/speaker:v0.15.2
+  - quay.io/metallb/controller:v0.16.2
+  - quay.io/metallb/speaker:v0.16.2
 nodes:
   # The speakers detect failed nodes through memberlist.
   ports: [7946/tcp, 7946/udp]
 manifests:
-  - url: https://raw.githubusercontent.com/metallb/metallb/v0.15.2/config/manifests/metallb-native.yaml
-    sha256: a1b04c376fb39c93265f551fe23716a3ae6e09b790edb3bf257d3fc784c35a18
+  - url: https://raw.githubusercontent.com/metallb/metallb/v0.16.2/config/manifests/metallb-native.yaml
+    sha256: e5f7c268f114c446dc60aaad71b7cabf861f637743e033e354d7d48592807c6d
 configure: |
   {% for name, ranges in [["default", settings.addresses], ["reserved", settings.reserved]] if ranges %}
   apiVersion: metallb.io/v1beta1

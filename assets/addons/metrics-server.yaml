@@ -1,9 +1,9 @@
 name: metrics-server
-version: v0.8.1
+version: v0.9.1
 description: Resource metrics for `kubectl top` and autoscalers
 provides: [metrics]
 images:
-  - registry.k8s.io/metrics-server/metrics-server:v0.8.1
+  - registry.k8s.io/metrics-server/metrics-server:v0.9.1
 nodes:
   serving_certificates: true
 wait:
@@ -68,7 +68,7 @@ template: |
           seccompProfile: {type: RuntimeDefault}
         containers:
           - name: metrics-server
-            image: registry.k8s.io/metrics-server/metrics-server:v0.8.1
+            image: registry.k8s.io/metrics-server/metrics-server:v0.9.1
             # Without --kubelet-insecure-tls, kubelets are verified against the cluster's CA.
             args:
               - --cert-dir=/tmp
