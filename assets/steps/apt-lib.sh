@@ -58,16 +58,26 @@ END
 
 apt_add_repository() {
     case $2 in *' '*) apt_source=$2 ;; *) apt_source="$2 /" ;; esac
-    if [ -n "$3" ]; then apt_trust=signed-by=$3; else apt_trust=trusted=yes; fi
+    apt_trust=trusted=yes
+    if [ -n "$3" ]; then
+        # gpgv uses the first copy of a key, and sqv the one that was valid when the repository was signed.
+        add_original_key "$3"
+        cat "$3.selected" "$3.earlier" >"$3.copies"
+        pgp_armor "$3.copies" >"$3"
+        apt_trust=signed-by=$3
+    fi
     apt_fetch_list "$1" "$apt_trust" && return 0
     # If only the unverified fetch succeeds, the signature is the problem.
     [ -n "$3" ] && apt_fetch_list "$1" trusted=yes || download_failed "failed to fetch the package list from $2"
     find "$PACKAGE_DIR/lists" -type f -delete
     apt_fetch_list "$1" "$apt_trust" && return 0
     [ "${expired_repository:-}" != "$1" ] || fail_if_key_expired
+    apt_hint="check that \`$1_key\` is the key that signed the repository, and that its subkey has not expired;"
     fail "$(packages_error "signature verification failed for $2")" \
-        "check \`$1_key\` and \`$1_key_fingerprint\`; a subkey may have expired, or the repository was tampered with"
+        "$apt_hint if the key was extended since, append the earlier copy to that file"
 }
+# The signature of the package list covers the checksum of each package.
+apt_verify() { :; }
 # apt_fetch_list ID OPTION. Without Error-Mode=any, apt only warns about an unreachable repository.
 apt_fetch_list() {
     say "deb [$2] $apt_source" >"$PACKAGE_DIR/sources/$1.list"

@@ -1,14 +1,12 @@
 # shellcheck shell=sh
 # Reports what the package repositories offer, for src/model/packages.rs. It prints the report's size first. It works on
 # private copies of the package lists, so it changes nothing and takes no lock of the package manager.
-# POOLDECK_CHECK lists the parts: `kubernetes` and `containerd` read the pool's repositories, and `updates` the server's
-# own.
-# include: packages-lib sources-lib
-export PACKAGE_DIR="$PACKAGE_CHECK_DIR/packages" PACKAGE_LOG="$PACKAGE_CHECK_DIR/log"
+# POOLDECK_CHECK lists the parts: `kubernetes` and `containerd` read the pool's repositories, `keys` their signing keys,
+# and `updates` the server's own repositories.
+# include: packages-lib signing-key-lib sources-lib
+export PACKAGE_DIR="$PACKAGE_CHECK_DIR/packages" PACKAGE_LOG="$PACKAGE_CHECK_DIR/log" PACKAGES_READ_ONLY=1
 
 needs_proxy() { true; }
-# Reading a package list does not need the key in rpm's database.
-dnf_import_key() { :; }
 checks() { case " $POOLDECK_CHECK " in *" $1 "*) ;; *) return 1 ;; esac; }
 
 fetch() {
@@ -21,6 +19,7 @@ fetch() {
     report=$(
         ! checks kubernetes || offers packages kubeadm
         ! checks containerd || offers containerd_packages containerd.io
+        ! checks keys || keys
         ! checks updates || updates
     )
     say $((${#report} + 1))
@@ -40,6 +39,12 @@ offers() {
     packages_begin
     attempt repository-error packages_add_repository "$1" || return 0
     packages_offered "$2" | tail -n 100 | while read -r version _; do say "$2 $version"; done
+}
+keys() {
+    for name in packages containerd_packages; do
+        DOWNLOAD_TIMEOUT=20 signing_key_problem "$name" "$PACKAGE_CHECK_DIR" | sed 's/^/signing-key /' &
+    done
+    wait
 }
 # newest_version PACKAGE: prints the version that an upgrade would install, or else the installed one.
 newest_version() { packages candidate "$1" | grep . || packages_version "$1"; }

@@ -25,6 +25,7 @@ dnf_download() {
 dnf_private() {
     dnf_limit=$1 dnf_description=$2
     shift 2
+    [ -z "${PACKAGES_READ_ONLY:-}" ] || set -- --setopt=logdir="$PACKAGE_DIR" --setopt=persistdir="$PACKAGE_DIR" "$@"
     run_logged "$dnf_limit" "$dnf_description" "$PACKAGE_LOG" \
         dnf -y --setopt=reposdir="$PACKAGE_DIR/sources,/etc/yum.repos.d" --setopt=cachedir="$PACKAGE_DIR/lists" \
         --setopt=timeout=20 --setopt=retries=2 --disableexcludes=main --disableplugin=versionlock "$@"
@@ -34,8 +35,11 @@ dnf_add_repository() {
         printf '[pooldeck-%s]\nname=%s\nbaseurl=%s\npriority=1\nmodule_hotfixes=1\nskip_if_unavailable=0\n' \
             "$1" "$1" "$2"
         if [ -n "$3" ]; then printf 'gpgcheck=1\ngpgkey=file://%s\n' "$3"; else say gpgcheck=0; fi
+        [ -z "${ca_bundle:-}" ] || say "sslcacert=$ca_bundle"
     } >"$PACKAGE_DIR/sources/$1.repo"
-    [ -z "$3" ] || dnf_import_key "$3"
+    # rpm keeps one copy of each key.
+    [ -z "$3" ] || pgp_armor "$3.selected" >"$3"
+    [ -z "$3" ] || [ -n "${PACKAGES_READ_ONLY:-}" ] || dnf_import_key "$3"
     dnf_private 180 "fetching the package list from $2" --repo="pooldeck-$1" repoquery --arch="$(uname -m),noarch" \
         --qf 'package %{name} %{version}-%{release}' || download_failed "failed to fetch the package list from $2"
     cat "$PACKAGE_LOG" >>"$PACKAGE_DIR/available"
@@ -63,6 +67,23 @@ dnf_remove_outdated_key() {
     say "replacing the installed key $key_id with its extended copy"
     packages_wait
     rpm -e --allmatches "gpg-pubkey-$key_id"
+}
+# dnf checks signatures only while it installs, so this downloads the package and checks it with a private database.
+dnf_verify() {
+    key_file=$PACKAGE_DIR/$1.asc package_file=$PACKAGE_DIR/package.rpm
+    [ -e "$key_file" ] || return 0
+    dnf_private 180 "locating $2" -q --repo="pooldeck-$1" repoquery --arch="$(uname -m),noarch" --location "$2" &&
+        DOWNLOAD_TIMEOUT=300 dnf_download "$(grep -m 1 -E '^[a-z]+://' "$PACKAGE_LOG")" "$package_file" ||
+        download_failed "failed to download $2"
+    dnf_id=$1 dnf_spec=$2
+    set -- --define '_pkgverify_level signature' --checksig --verbose "$package_file"
+    # dnf would also accept a key that is already installed.
+    ! rpmkeys "$@" >/dev/null 2>&1 || return 0
+    { rpmkeys --dbpath "$PACKAGE_DIR/keys" --import "$key_file" && rpmkeys --dbpath "$PACKAGE_DIR/keys" "$@"; } \
+        >"$PACKAGE_LOG" 2>&1 && return 0
+    ! key_has_expired || fail "$(describe_key_expiry)" "$(key_remedy)"
+    fail "$(with_cause "signature verification failed for $dnf_spec" "$PACKAGE_LOG" 'error|NOKEY|BAD|NOTFOUND')" \
+        "check that \`${dnf_id}_key\` is the key that signed the packages, and the server's crypto policy"
 }
 dnf_available() { awk -v name="$1" '$1 == "package" && $2 == name {print $3, name "-" $3}' "$PACKAGE_DIR/available"; }
 dnf_install() {

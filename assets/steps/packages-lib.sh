@@ -7,7 +7,8 @@
 #   ships FILE                    whether a configuration file has the content that its package ships
 #   lock_files                    prints the files that a running transaction locks
 #   download URL FILE
-#   add_repository ID SOURCE KEY  fetches the package list; KEY is an armored key file, or empty if unsigned
+#   add_repository ID SOURCE KEY  fetches the package list; KEY is a FILE of fetch_key, or empty if unsigned
+#   verify ID SPEC                checks a package's signature, if add_repository has not covered it
 #   available NAME                prints `VERSION SPEC` for each version in the added repositories
 #   install SPEC...               takes missing dependencies from the host's sources
 #   hold, is_held                 keeps routine upgrades away from HELD_PACKAGES
@@ -18,7 +19,8 @@
 #   candidate NAME                prints the version that an upgrade would install
 #   upgrade_named NAME...         upgrades from the added repositories and the host's sources
 #
-# Repositories exist only in PACKAGE_DIR while a step runs, so they cannot conflict with the host's own.
+# Repositories exist only in PACKAGE_DIR while a step runs, so they cannot conflict with the host's own. A script that
+# installs nothing sets PACKAGES_READ_ONLY, and then nothing is written outside PACKAGE_DIR.
 # include: apt-lib containerd-lib dnf-lib signing-key-lib
 PACKAGE_DIR=/var/cache/pooldeck
 export PACKAGE_CHECK_DIR=/var/cache/pooldeck-check
@@ -98,7 +100,6 @@ packages_add_repository() {
         fetch_key "$key_file"
         ! key_expires_soon || say "warning: $(describe_key_expiry)"
         ! key_has_expired || export expired_repository="$1"
-        pgp_armor "$key_file.selected" >"$key_file"
     elif [ "${POOLDECK_ALLOW_UNSIGNED:-}" != 1 ]; then
         fail "the repository ${repository_source:?} has no signing key" \
             "set \`$1_key\` or \`allow_unsigned_packages\` in \`pooldeck_kubernetes\`"

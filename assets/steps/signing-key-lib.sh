@@ -3,6 +3,7 @@
 # Facts: extending a key adds a newer self-signature and keeps the fingerprint. pkgs.k8s.io has one copy of its key for
 # each minor version, which changes only when that version gets a release. gpgv rejects an expired key, but sqv accepts
 # the signatures that predate the expiry, so only the package manager can tell whether a repository is still usable.
+# An extended copy has only the new self-signature, and sqv needs one that is older than the repository's signature.
 # include: packages-lib
 # include: pgp-keys.awk
 KEY_NOTICE_DAYS=30
@@ -12,23 +13,42 @@ load_repository() {
     repository=$1 prefix=POOLDECK_$(say "$1" | tr '[:lower:]' '[:upper:]')
     repository_source=$(printenv "$prefix") key_url=$(printenv "${prefix}_KEY") || :
     key_pin=$(printenv "${prefix}_KEY_FINGERPRINT") key_copies=$(printenv "${prefix}_KEY_COPIES") || :
+    key_original=$(printenv "${prefix}_KEY_ORIGINAL") || :
     export repository_source
 }
 
-# fetch_key FILE: writes the loaded repository's key to FILE.selected. Sets key_expiry to its expiry in Unix time, or
-# to 0 if it has none.
+# fetch_key FILE: writes the loaded repository's key to FILE.selected, and earlier copies of it to FILE.earlier. Sets
+# key_expiry to its expiry in Unix time, or to 0 if it has none.
 fetch_key() {
     download_key "$key_url" "$1" || download_failed "failed to download the signing key $key_url"
     if [ ! -s "$1.selected" ]; then
-        key_settings="\`${repository}_key\` and \`${repository}_key_fingerprint\`"
+        key_hint="check \`${repository}_key\` and \`${repository}_key_fingerprint\`; if the repository has a new key,"
         fail "$key_url does not contain the signing key${key_pin:+ $key_pin}
-keys found: $(pgp_keys "$1.all" | cut -d ' ' -f 1 | grep . || say none)" \
-            "check $key_settings; the key was replaced, or the download was tampered with"
+keys found: $(pgp_keys "$1.all" | cut -d ' ' -f 1 | tr a-f A-F | grep . || say none)" \
+            "$key_hint confirm it with the publisher, and set its fingerprint in \`pooldeck_kubernetes\`"
     fi
     key_expiry=$(pgp_expiry "$1.selected")
+    : >"$1.earlier"
     # Without a fingerprint, nothing would show that a copy is the same key.
-    [ -z "$key_pin" ] || ! key_expires_soon || prefer_extended_copy "$1"
+    [ -n "$key_pin" ] || return 0
+    ! key_expires_soon || prefer_extended_copy "$1"
 }
+# add_original_key FILE: adds the repository's own copy to FILE.earlier, if the inventory names another one.
+add_original_key() {
+    [ -n "$key_original" ] && [ -n "$key_pin" ] && download_key "$key_original" "$1.original" || return 0
+    cat "$1.original.selected" >>"$1.earlier"
+}
+# signing_key_problem packages|containerd_packages DIRECTORY: prints `MESSAGE<tab>REMEDY` if the repository's key was
+# replaced or expires soon. A failed download is ignored, because other checks report an unreachable repository.
+signing_key_problem() (
+    load_repository "$1"
+    [ -n "$key_url" ] || exit 0
+    export PACKAGE_LOG="$2/$1.log"
+    output=$(fetch_key "$2/$1" && key_expires_soon && fail "$(describe_key_expiry)" "$(key_remedy)")
+    [ $? != 75 ] && say "$output" | grep -q '^::error:: ' || exit 0
+    printf '%s\t%s\n' "$(say "$output" | sed -n 's/^::error:: //p' | sed '$!s/$/;/' | paste -sd ' ')" \
+        "$(say "$output" | sed -n 's/^::hint:: //p')"
+)
 # download_key URL FILE
 download_key() {
     packages download "$1" "$2.download" || return
@@ -49,6 +69,7 @@ prefer_extended_copy() {
     for url in $key_copies; do
         number=$((number + 1))
         [ -s "$1.$number.selected" ] && pgp_outlasts "$1.$number.selected" "$1.selected" || continue
+        [ -s "$1.earlier" ] || cp "$1.selected" "$1.earlier"
         mv "$1.$number.selected" "$1.selected"
         say "using the extended signing key from $url"
     done
@@ -64,8 +85,9 @@ describe_key_expiry() {
         redact_urls
 }
 key_remedy() {
-    say "set \`${repository}_key\` in \`pooldeck_kubernetes\` to the URL of an extended copy," \
-        "or \`$repository\` to a mirror with its own key; then run \`pooldeck pool set-sources\` for each pool"
+    say "set \`${repository}_key\` in \`pooldeck_kubernetes\` to the URL of an extended copy; if there is none, set" \
+        "\`$repository\` to a mirror with its own key, or to an HTTPS URL with \`allow_unsigned_packages\` and" \
+        'no key; then run `pooldeck pool set-sources` for each pool'
 }
 # Ends the step after the package manager has rejected a signature, if a key has expired.
 fail_if_key_expired() {
