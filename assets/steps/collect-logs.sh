@@ -6,6 +6,9 @@
 # include: events.gotmpl
 POD_LOGS=/var/log/pods
 
+# A server that was rolled back has no claim, but its logs explain the failure.
+may_run_unclaimed() { [ -n "${POOLDECK_OUTSIDE_POOL:-}" ]; }
+
 # newer_than TIME: prints the lines whose first field sorts at or after TIME.
 newer_than() { awk -v time="$1" '$1 >= time'; }
 
@@ -21,6 +24,32 @@ static_pod_log() {
     done | newer_than "$(date -d "@$since" +%FT%T)"
 }
 
+kernel_log() { journalctl _TRANSPORT=kernel --since "@$since" --utc --output short-iso-precise --quiet --no-pager; }
+
+# Prints what AppArmor and SELinux denied. The kernel logs these unless auditd runs, whose records have Unix times.
+denials() {
+    lines=$(
+        journalctl _TRANSPORT=kernel _TRANSPORT=audit --since "@$since" --utc --output short-iso-precise --quiet \
+            --no-pager
+    ) || return
+    {
+        say "$lines"
+        [ ! -e /var/log/audit/audit.log ] ||
+            awk -F 'audit[(]' -v since="$since" '$2 + 0 >= since' /var/log/audit/audit.log
+    } | grep -aE 'apparmor="DENIED"|avc: +denied' || :
+}
+
+# Prints the package manager's recent output, and then the versions of the node's software.
+packages_log() {
+    for file in /var/log/apt/term.log /var/log/dnf.log; do
+        [ -z "$(find "$file" -newermt "@$since" 2>/dev/null)" ] || tail -n 300 "$file"
+    done
+    say '--- installed versions'
+    uname -srm
+    set -- kubelet kubeadm kubectl kubernetes-cni containerd.io containerd runc iptables systemd apt dnf rpm
+    if has dpkg-query; then dpkg-query -W "$@" 2>/dev/null; else rpm -q "$@"; fi || :
+}
+
 events() {
     # kubectl would otherwise write its discovery cache.
     lines=$(k_local --cache-dir=/dev/null get events --all-namespaces -o "go-template=$EVENTS_GOTMPL") || return
@@ -31,6 +60,9 @@ read_log() {
     case $POOLDECK_SOURCE in
         kubelet | containerd) unit_log "$POOLDECK_SOURCE" ;;
         events) events ;;
+        kernel) kernel_log ;;
+        denials) denials ;;
+        'packages') packages_log ;;
         *) static_pod_log "$POOLDECK_SOURCE" ;;
     esac
 }

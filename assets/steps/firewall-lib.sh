@@ -2,8 +2,8 @@
 # The firewall interface. ufw and firewalld each implement `missing` (prints the required rules that do not exist),
 # `add RULE` and `remove RULE`. Only rules that were missing are recorded and later removed. A firewall is never
 # reloaded, which would discard its runtime rules.
-# Facts: the ports are from "Ports and Protocols" in the Kubernetes reference; Flannel's VXLAN uses 8472/udp. NodePort
-# traffic is translated before it is filtered, so the rules for the pod CIDR cover it.
+# Facts: the ports are from "Ports and Protocols" in the Kubernetes reference. NodePort traffic is translated before it
+# is filtered, so the rules for the pod CIDR cover it.
 # include: firewalld-zones.awk
 
 # Prints `firewalld`, `ufw`, or nothing if neither is active. systemctl exits 1 if it cannot reach systemd, and
@@ -23,7 +23,7 @@ firewall_ports() {
         # ufw lists rules in these short forms.
         network=${network%/32} && network=${network#0.0.0.0/0}
         say "10250/tcp $network"
-        [ "${POOLDECK_CNI:-flannel}" != flannel ] || say "8472/udp $network"
+        [ "${POOLDECK_CNI:-flannel}" != flannel ] || say "$(flannel_port)/udp $network"
         for addon_port in ${POOLDECK_ADDON_PORTS:-}; do say "$addon_port $network"; done
         [ "$POOLDECK_ROLE" = worker ] || printf '%s\n' "2379/tcp $network" "2380/tcp $network"
     done

@@ -59,11 +59,16 @@ note_newer_patch() {
     newest=$(packages_offered kubelet | grep "^${node_version%.*}\." | tail -n 1)
     [ "${newest%%-*}" = "$node_version" ] || say "the repository also offers Kubernetes ${newest%%-*}"
 }
-# select_containerd_package [PREFIX]: selects the newest containerd.io with that version prefix, or else of the default
-# series.
+has_containerd_repository() { [ "${POOLDECK_CONTAINERD_PACKAGES%/}" != "${POOLDECK_PACKAGES%/}" ]; }
+# select_containerd_package [PREFIX]: adds containerd's repository, and selects a version from it.
 # shellcheck disable=SC2120 # upgrades pass a prefix
 select_containerd_package() {
-    [ "${POOLDECK_CONTAINERD_PACKAGES%/}" = "${POOLDECK_PACKAGES%/}" ] || packages_add_repository containerd_packages
+    ! has_containerd_repository || packages_add_repository containerd_packages
+    select_containerd_version "$@"
+}
+# select_containerd_version [PREFIX]: selects the newest containerd.io with that version prefix. The default is the
+# series that the site prefers, if there is one. Docker's repository updates only its newest series.
+select_containerd_version() {
     series=${POOLDECK_CONTAINERD_SERIES:-2}.
     packages_offered containerd.io | grep -q "^${series%.}\." || series=2.
     packages_select containerd.io "${1:-$series}"
@@ -116,6 +121,13 @@ install_node() {
         rm -f /run/systemd/system/kubelet.service
         systemctl -q disable --now kubelet
     fi
+}
+
+# After an automatic update, needrestart would restart the unit of a running step, which then lacks its secrets.
+exclude_steps_from_needrestart() {
+    [ -d /etc/needrestart ] || return 0
+    replace_file /etc/needrestart/conf.d/pooldeck.conf 644 "# $MARK
+\$nrconf{override_rc}{qr(^pooldeck-)} = 0;"
 }
 
 # install_containerd WORKDIR: installs and starts everything that is needed to pull images.

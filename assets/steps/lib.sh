@@ -249,6 +249,9 @@ save_hosts() {
     write_file "$STATE/kept/hosts" 644 "$(sed -n '/^# pooldeck-begin /,/^# pooldeck-end /p' /etc/hosts)"
 }
 
+# Prints the UDP port of Flannel's VXLAN traffic.
+flannel_port() { say "${POOLDECK_FLANNEL_PORT:-8472}"; }
+
 # Monotonic time in seconds since boot.
 uptime_seconds() { read -r up _ </proc/uptime && printf '%s' "${up%.*}"; }
 # wait_until SECONDS COMMAND...: polls every 200 ms; returns 1 on timeout.

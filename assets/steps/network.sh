@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Installs Flannel from the objects in POOLDECK_MANIFEST (src/plan/flannel.rs). Runs on a control plane.
-# `pool set-sources` applies them again only if POOLDECK_FLANNEL_IMAGES or POOLDECK_FLANNEL_ROUTING (`direct` or empty)
-# changes.
+# `pool set-sources` applies them again only if POOLDECK_FLANNEL_IMAGES or POOLDECK_FLANNEL_ROUTING changes. The latter
+# names the backend's settings that differ from the defaults.
 # POOLDECK_FLANNEL_STRATEGY is the DaemonSet's update strategy, which is OnDelete during `pool upgrade --flannel`.
 check() {
     flannel_fields='{.metadata.annotations.pooldeck/images}|{.spec.template.metadata.annotations.pooldeck/routing}'

@@ -4,7 +4,8 @@
 # (root, OS, clock, disk and listeners) are checked in src/model/preflight.rs.
 # Facts: every supported system has bash and util-linux, but may lack curl.
 # tests/lab/scenarios/hosts.py cites bug reports.
-# include: cleanup-lib containerd-lib firewall-lib install-lib packages-lib signing-key-lib sources-lib
+# include: cleanup-lib containerd-lib firewall-lib install-lib packages-lib signing-key-lib source-check-lib
+# include: sources-lib
 needs_proxy() { true; }
 
 # blocker|warning ID MESSAGE REMEDY. The IDs are stable and listed in docs/guides/servers.md.
@@ -12,12 +13,13 @@ blocker() { finding error "$@"; }
 warning() { finding warning "$@"; }
 finding() { report finding "$(printf '%s\t%s\t%s\t%s' "$@" | tr '\n' ' ')"; }
 
+# list_findings SOURCE_CHECK...
 list_findings() {
     set +e
     # The probe reports missing root access, without which these results would be wrong.
     [ "$(id -u)" = 0 ] || return 0
     check_programs || return 0
-    check_sources &
+    ("$@") &
     [ -z "${POOLDECK_CHECK_KEYS:-}" ] || for repository in packages containerd_packages; do
         check_signing_key $repository &
     done
@@ -29,6 +31,8 @@ list_findings() {
     check_packages
     check_resolver
     check_routing
+    check_node_address
+    check_offload
     check_firewall
     check_kubelet_flags
     # What this pool's own init or join created is not a conflict.
@@ -149,85 +153,12 @@ check_packages() {
     packages_problems | while IFS= read -r problem; do blocker package-manager "${problem%; *}" "${problem##*; }"; done
 }
 
-# url_address URL: prints HOST:PORT, without credentials.
-url_address() {
-    host=${1#*://} && host=${host%%/*} && host=${host##*@}
-    case ${host##*]}/$1 in
-        *:*/"$1") say "$host" ;;
-        */https:*) say "$host:443" ;;
-        *) say "$host:80" ;;
-    esac
-}
-# connect URL: opens a TCP connection. On failure, sets `cause`.
-connect() {
-    address=$(url_address "$1" | tr -d '[]')
-    # shellcheck disable=SC2016 # for the inner shell
-    cause=$(timeout 6 bash --norc -c ': <"/dev/tcp/$1/$2"' - "${address%:*}" "${address##*:}" 2>&1) && return 0
-    cause=$(say "${cause:-Connection timed out}" | sed 's/.*: //; q')
-    return 1
-}
-# Checks the sources of whatever is not installed yet. POOLDECK_MIRRORS has the package repository, then the registry.
-check_sources() {
-    [ -n "${POOLDECK_MIRRORS:-}" ] || return 0
-    # Outside a run the pool is not known. It may not use the extra images, and a spare that has other software than the
-    # inventory names may be warm for it.
-    if [ -n "${POOLDECK_POOL:-}" ]; then extra=blocker; else extra=warning; fi
-    if present_images | grep -q /kube-proxy:; then severity=$extra; else severity=blocker; fi
-    # In parallel, so that all connection timeouts fit into the captain's limit of 15 s.
-    { [ -z "$(missing_packages)" ] || check_source "${POOLDECK_MIRRORS%% *}" "$severity"; } &
-    { ! needs_containerd || check_source "${POOLDECK_CONTAINERD_PACKAGES:-}" "$severity"; } &
-    { has_kubeadm_images || check_source "${POOLDECK_MIRRORS##* }" "$severity"; } &
-    for url in $(extra_registries); do check_source "$url" "$extra" & done
-    wait
-}
-# check_signing_key packages|containerd_packages. A failed download is ignored: check_source covers the connection, and
-# the CA and credentials are not installed yet. The timeout keeps two rounds of downloads within the captain's limit.
+# check_signing_key packages|containerd_packages. The timeout keeps two rounds of downloads within the captain's limit.
 check_signing_key() {
-    load_repository "$1"
-    [ -n "${key_url:-}" ] && directory=$(mktemp -d) || return 0
-    export DOWNLOAD_TIMEOUT=4 PACKAGE_LOG="$directory/log"
-    (
-        fetch_key "$directory/key" >/dev/null && key_expires_soon &&
-            warning signing-key "$(describe_key_expiry)" "$(key_remedy)"
-    )
+    directory=$(mktemp -d) || return 0
+    problem=$(DOWNLOAD_TIMEOUT=4 signing_key_problem "$1" "$directory")
+    [ -z "$problem" ] || report finding "$(printf 'warning\tsigning-key\t%s' "$problem")"
     rm -rf "$directory"
-}
-has_kubeadm_images() {
-    present_images | grep -q . && load_image_list && [ -z "$(kubeadm_images | without_present_images)" ]
-}
-# Prints the URL of the registry, or of its first mirror, for the missing images that are not in kubeadm's registry.
-extra_registries() {
-    for image in $(extra_images | without_present_images); do
-        host=${image%%/*}
-        [ "$host" != "${POOLDECK_IMAGES%%/*}" ] || continue
-        say "${POOLDECK_REGISTRY_MIRRORS:-}" | awk -v host="$host" '$1 == host {print $2}' | grep . ||
-            say "https://$host"
-    done | sed 's|//docker.io$|//registry-1.docker.io|' | sort -u
-}
-# check_source URL [blocker|warning]
-# Tests only the connection: the CA and credentials are not installed before the prepare step.
-check_source() {
-    url=${1%% *}
-    case $url in
-        https:*) proxy=${https_proxy:-${HTTPS_PROXY:-}} ;;
-        http:*) proxy=${http_proxy:-${HTTP_PROXY:-}} ;;
-        *) return 0 ;;
-    esac
-    if [ -n "$proxy" ]; then
-        # no_proxy may exempt the URL.
-        connect "$proxy" || (connect "$url") ||
-            "${2:-blocker}" source-unreachable "proxy $address is unreachable: $cause" \
-                'check `proxy` in `pooldeck_kubernetes`, and /etc/environment'
-        return 0
-    fi
-    # The package manager and containerd may have proxy settings of their own.
-    ! grep -rqsiE '^[^#/]*proxy[ ="]+(http|socks)' \
-        /etc/apt/apt.conf /etc/apt/apt.conf.d /etc/dnf/dnf.conf /etc/systemd/system/containerd.service.d || return 0
-    ! connect "$url" || return 0
-    # An insecure registry may still serve only HTTPS.
-    case $url in http://*/v2/) ! (connect "https://${url#http://}") || return 0 ;; esac
-    "${2:-blocker}" source-unreachable "$address is unreachable: $cause" \
-        'check DNS and the firewall, or set a mirror or `proxy` in `pooldeck_kubernetes`'
 }
 
 # CoreDNS forwards to the node's resolvers. With systemd-resolved, kubeadm selects its list of upstream servers.
@@ -259,6 +190,20 @@ check_routing() {
             'remove the ip_forward, forwarding and bridge-nf-call-iptables settings from it'
     done
 }
+# Certificates, etcd and /etc/hosts keep a node's address for as long as it is in its pool.
+check_node_address() {
+    [ -n "${POOLDECK_NODE_IP:-}" ] && ip -o addr show to "$POOLDECK_NODE_IP" | grep -qw dynamic || return 0
+    warning dynamic-address 'the node address is assigned by DHCP, and the node breaks if it changes' \
+        'configure a static address, or reserve this one on the DHCP server'
+}
+# See https://github.com/flannel-io/flannel/issues/2152 and 2388.
+check_offload() {
+    [ "${POOLDECK_CNI:-flannel}" = flannel ] || return 0
+    readlink /sys/class/net/*/device/driver 2>/dev/null | grep -q '/vmxnet3$' || return 0
+    remedy='if the smoke test fails, turn off tx-checksum-ip-generic for flannel.1'
+    warning vmxnet3 "VMware's vmxnet3 driver can lose Flannel's VXLAN traffic" \
+        "$remedy (see \"Run on VMware\" in the networking guide); on NSX, set \`flannel_port\`"
+}
 # The prepare step opens ufw and firewalld. Other rules are not interpreted; the smoke test shows their effect.
 check_firewall() {
     [ -z "$(firewall_manager)" ] || return 0
@@ -268,7 +213,7 @@ check_firewall() {
     { nft list ruleset; ! grep -q filter /proc/net/ip_tables_names || iptables-legacy-save; } 2>/dev/null |
         grep -qE "$nftables_drop|$iptables_drop" || return 0
     warning firewall 'a custom firewall drops traffic by default' \
-        'allow 6443, 2379-2380 and 10250/tcp and 8472/udp between nodes, and all pod traffic'
+        "allow 6443, 2379-2380 and 10250/tcp and $(flannel_port)/udp between nodes, and all pod traffic"
 }
 
 # Common flags that the kubelet no longer has (Kubernetes changelogs 1.15 to 1.35). The join reports any other.
@@ -341,7 +286,7 @@ check_ports() {
     ss -Hltunp | while read -r protocol _ _ _ socket _ users; do
         port=${socket##*:}/$protocol process=${users#*\"} && process=${process%%\"*}
         case $port in
-            6443/tcp | 2379/tcp | 238[01]/tcp | 1024[89]/tcp | 1025[0679]/tcp | 8472/udp)
+            6443/tcp | 2379/tcp | 238[01]/tcp | 1024[89]/tcp | 1025[0679]/tcp | "$(flannel_port)/udp")
                 blocker port-in-use "port $port is in use by ${process:-the kernel}" \
                     'Kubernetes needs this port; stop or move what uses it'
                 ;;
@@ -349,16 +294,38 @@ check_ports() {
     done
 }
 
-# Prints the findings and sets `errors` to the blocking ones.
-check() {
-    findings=$(list_findings) || inconclusive 'preflight did not finish'
-    [ -z "$findings" ] || say "$findings" | sort -u
+# run_checks SOURCE_CHECK...: prints the findings and sets `errors` to the blocking ones.
+run_checks() {
+    findings=$(list_findings "$@") || inconclusive 'preflight did not finish'
     errors=$(say "$findings" | grep '^::finding:: error' | sort -u)
+    # The captain would take any other line, such as a version that was found, for the cause of an error.
+    say "$findings" | grep "^${errors:+::finding::}." | sort -u
     [ -z "$errors" ]
 }
 
+# Verifying the sources takes credentials and more time than a check has, so `apply` does it and records the result.
+passed=/run/pooldeck/preflight
+verifies_sources() { [ -n "${POOLDECK_RUN:-}" ] && [ -n "${POOLDECK_MIRRORS:-}" ] && [ -n "$POOLDECK_PACKAGES" ]; }
+check() {
+    if verifies_sources && needs_sources; then
+        file_equals "$passed" "$POOLDECK_FLEET $POOLDECK_RUN" || unsatisfied 'the sources are not verified yet'
+    else
+        run_checks check_connections
+    fi
+}
+
 apply() {
-    ! check || return 0
+    if verifies_sources; then set -- verify_sources missing error; else set -- check_connections; fi
+    ! run_checks "$@" || { write_file "$passed" 644 "$POOLDECK_FLEET $POOLDECK_RUN"; return 0; }
     if say "$errors" | cut -f 2 | grep -qvx source-unreachable; then stop=fail; else stop=retry_later; fi
     $stop "$(say "$errors" | cut -f 3)" "$(say "$errors" | cut -f 4 | uniq | paste -s | sed 's/\t/; /g')"
+}
+
+# Verifies all sources for `server check`, and prints the report's size first. See src/model/source_report.rs.
+may_run_unclaimed() { [ "${verb:?}" = fetch ]; }
+fetch() {
+    if needs_sources; then severity=error; else severity=warning; fi
+    report=$( (verify_sources all "$severity") | sort -u)
+    say $((${#report} + 1))
+    say "$report"
 }

@@ -18,6 +18,14 @@ add_host_names() {
     [ -z "$names" ] || { hosts_put name "127.0.1.1$names"; say "added$names to /etc/hosts"; }
 }
 
+# On cgroup v2, containerd uses an inotify instance for each container, and the kernel allows a user only 128. An entry
+# in sysctl.d would also lower a higher limit, so this command raises them now and whenever the kubelet starts.
+# raise_limit_command NAME MINIMUM
+raise_limit_command() { say "! xargs test $2 -gt </proc/sys/fs/inotify/$1 || echo $2 >/proc/sys/fs/inotify/$1"; }
+raise_inotify="$(raise_limit_command max_user_instances 8192); $(raise_limit_command max_user_watches 1048576)"
+# A container may have to live with the limits of its host.
+raise_inotify_limits() { sh -c "$raise_inotify" 2>/dev/null || say 'warning: cannot raise the inotify limits'; }
+
 kubelet_dropin=/etc/systemd/system/kubelet.service.d/20-pooldeck.conf
 # At boot, cloud-init (`manage_etc_hosts`) can rewrite /etc/hosts, and /etc/sysctl.conf can override our sysctls.
 # Swap can return under a new unit name, which the masks do not cover.
@@ -31,6 +39,7 @@ After=cloud-init.service cloud-init-network.service
 EnvironmentFile=-${proxy_env:?}
 ExecStartPre=-/bin/sh -c '$restore_hosts'
 ExecStartPre=-/lib/systemd/systemd-sysctl /etc/sysctl.d/90-pooldeck.conf
+ExecStartPre=-/bin/sh -c '$raise_inotify'
 ExecStartPre=-/sbin/swapoff -a"
 }
 # A device section, unlike `unmanaged-devices`, does not replace the site's own list (NetworkManager.conf(5)).
@@ -188,12 +197,14 @@ apply() {
     [ -z "$problems" ] || fail "${problems%%;*}" "${problems#*; }"
     rm -rf "$work" "$STATE/kept/prepared"
     mkdir -p "$work" "$STATE/kept"
+    exclude_steps_from_needrestart
     add_host_names
     hosts_put endpoint "$(endpoint_hosts)"
     disable_swap
     load_modules
     save_sysctls
     set_sysctls
+    raise_inotify_limits
     configure_network_manager
     configure_kubelet_unit
     install_containerd "$work"

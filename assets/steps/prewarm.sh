@@ -21,6 +21,7 @@ check() {
 apply() {
     rm -rf "$work"
     mkdir -p "$work" "$STATE/kept"
+    exclude_steps_from_needrestart
     install_containerd "$work"
     start_pulls
     install_node

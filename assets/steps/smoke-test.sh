@@ -32,8 +32,10 @@ apply() {
     say 'testing pod, Service and DNS traffic'
     await_progress "$limit" test_traffic proxy_progress || case $status in
         11)
-            hint="allow the CNI's traffic between the nodes (Flannel: UDP port 8472) and forwarding from the pod CIDR;"
-            hint="$hint for a new subnet, check \`node_networks\` and run \`pooldeck pool set-sources $POOLDECK_POOL\`"
+            hint="allow the CNI's traffic between the nodes (Flannel: UDP port $(flannel_port)) and forwarding from the"
+            hint="$hint pod CIDR; for a new subnet, check \`node_networks\` and run"
+            hint="$hint \`pooldeck pool set-sources $POOLDECK_POOL\`; on VMware, each node may need"
+            hint="$hint \`ethtool -K flannel.1 tx-checksum-ip-generic off\`, and NSX needs another \`flannel_port\`"
             test_failed 'the test pod cannot reach a pod on another node' "$hint"
             ;;
         12) service_failed ;;

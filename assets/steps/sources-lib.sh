@@ -52,8 +52,9 @@ os_placeholders() (
 resolve_repositories() {
     # shellcheck disable=SC2046 # word splitting is intended
     set -- $(os_placeholders "$1")
-    for setting in MIRRORS PACKAGES PACKAGES_KEY PACKAGES_KEY_FINGERPRINT PACKAGES_KEY_COPIES \
-        CONTAINERD_PACKAGES CONTAINERD_PACKAGES_KEY CONTAINERD_PACKAGES_KEY_FINGERPRINT; do
+    for setting in MIRRORS PACKAGES PACKAGES_KEY PACKAGES_KEY_FINGERPRINT PACKAGES_KEY_COPIES PACKAGES_KEY_ORIGINAL \
+        CONTAINERD_PACKAGES CONTAINERD_PACKAGES_KEY CONTAINERD_PACKAGES_KEY_FINGERPRINT \
+        CONTAINERD_PACKAGES_KEY_ORIGINAL; do
         eval "resolved=\${POOLDECK_$setting:-}"
         [ "$1" = deb ] || eval "resolved=\${POOLDECK_${setting}_RPM:-\$resolved}"
         # dnf has no suites or components.
@@ -68,15 +69,17 @@ resolve_repositories() {
     done
 }
 
+uses_https() {
+    source_urls="$POOLDECK_PACKAGES ${POOLDECK_PACKAGES_KEY:-} ${POOLDECK_CONTAINERD_PACKAGES:-}"
+    case "$source_urls ${POOLDECK_REGISTRY_MIRRORS:-}" in *https:*) return 0 ;; esac
+    [ "${POOLDECK_INSECURE_REGISTRY:-}" != 1 ] || [ -n "${POOLDECK_CA_CERTIFICATES:-}" ]
+}
+has_trust_store() { has update-ca-trust || has update-ca-certificates; }
 trust_ca() {
     if [ -z "${POOLDECK_CA_CERTIFICATES:-}" ] && has_marker ca; then set_marker containerd-restart; remove_ca; fi
     # HTTPS needs ca-certificates, and none of the other packages depends on it.
-    source_urls="$POOLDECK_PACKAGES ${POOLDECK_PACKAGES_KEY:-} ${POOLDECK_CONTAINERD_PACKAGES:-}"
-    case "$source_urls ${POOLDECK_REGISTRY_MIRRORS:-}" in
-        *https:*) ;;
-        *) [ "${POOLDECK_INSECURE_REGISTRY:-}" != 1 ] || [ -n "${POOLDECK_CA_CERTIFICATES:-}" ] || return 0 ;;
-    esac
-    has update-ca-trust || has update-ca-certificates || { packages_begin; packages install ca-certificates; }
+    uses_https || return 0
+    has_trust_store || { packages_begin; packages install ca-certificates; }
     [ -n "${POOLDECK_CA_CERTIFICATES:-}" ] || return 0
     set_marker ca
     # containerd reads the trust store only once.

@@ -32,11 +32,11 @@ pub(super) const ADOPT: StepSpec = StepSpec {
 };
 
 pub(super) const PREFLIGHT: StepSpec = StepSpec {
-    description: "Check that the server meets the node requirements",
+    description: "Check the node requirements, the repositories and the images",
     label: "preflight",
     hint: "fix the reported problem and retry; nothing was installed",
-    // Allows for three attempts while a mirror is unreachable.
-    timeout_s: 180,
+    // Allows for three attempts to verify a slow repository.
+    timeout_s: 900,
     waits_only: true,
     applies_to: AppliesTo::Joining,
     after: &[Action::Claim],

@@ -13,7 +13,7 @@ export DEBIAN_FRONTEND=noninteractive POOLDECK_FLEET=5f2a91c2 POOLDECK_EPOCH=1 P
     POOLDECK_CONTAINERD_PACKAGES="$mirror/containerd {codename} stable" POOLDECK_CONTAINERD_PACKAGES_KEY=$mirror/containerd/gpg POOLDECK_CONTAINERD_MIN=2.2.0 \
     POOLDECK_IMAGES=$registry POOLDECK_INSECURE_REGISTRY=1 POOLDECK_EXTRA_IMAGES=$registry/busybox:1 \
     POOLDECK_ENDPOINT=web.pooldeck.internal POOLDECK_ENDPOINT_IP=$2 POOLDECK_POD_CIDR=10.244.0.0/16 \
-    POOLDECK_NODE_NETWORKS=198.51.100.0/24 POOLDECK_CONTAINERD_SERIES=2.3
+    POOLDECK_NODE_NETWORKS=198.51.100.0/24 POOLDECK_CONTAINERD_SERIES=2
 
 die() { echo "FAILED at line ${BASH_LINENO[*]}: $*" >&2; exit 1; }
 not() { ! "$@" || die "$* succeeded"; }
@@ -298,6 +298,7 @@ case_firewalld() {
 }
 
 # make_rpm DIRECTORY NAME VERSION [TAG]: packages the files in tree/NAME, if any, and signs the package.
+# SIGNER names the key, and SIGN_AT is the Unix time of the signature.
 make_rpm() {
     mkdir -p "$1" "tree/$2"
     {
@@ -306,7 +307,8 @@ make_rpm() {
         find "tree/$2" -type f -printf '/%P\n' | sed 's|^/etc|%config(noreplace) &|'
     } >spec
     rpmbuild --quiet -bb -D "_rpmdir $1" -D '_binary_payload w0.ufdio' -D '__os_install_post %nil' -D '_build_id_links none' spec
-    rpmsign -D '_gpg_name vendor' -D '__gpg /usr/bin/gpg' --addsign "$1"/*/"$2-$3"-1.*.rpm >/dev/null 2>&1
+    rpmsign -D "_gpg_name ${SIGNER:-vendor}" -D '__gpg /usr/bin/gpg' ${SIGN_AT:+-D "_gpg_sign_cmd_extra_args --faked-system-time=$SIGN_AT"} \
+        --addsign "$1"/*/"$2-$3"-1.*.rpm >/dev/null 2>&1
     rm -r "tree/$2"
 }
 # Turns this Debian server into one that identifies as Rocky Linux, with bash as sh and the lab's binaries as RPMs.
@@ -324,8 +326,8 @@ imitate_rhel() {
     for name in kubeadm kubectl kubernetes-cni; do make_rpm /srv/kubernetes $name "$version"; done
     make_rpm /srv/kubernetes kubectl 1.99.0
     make_rpm /srv/kubernetes kubelet "$version" 'Requires: site-library'
-    make_rpm /srv/containerd containerd.io 2.3.0 'Conflicts: runc'
-    make_rpm /srv/containerd containerd.io 2.4.0
+    make_rpm /srv/containerd containerd.io 2.4.0 'Conflicts: runc'
+    for name in 2.3.0 3.0.0; do make_rpm /srv/containerd containerd.io $name; done
     install -D -t tree/tar/usr/bin /usr/bin/tar
     for name in tar=1 kernel-modules-extra=6.12.0 kernel-modules-extra=6.12.9; do make_rpm /srv/site "${name%=*}" "${name#*=}"; done
     make_rpm /srv/site site-tool 1 'Requires: runc'
@@ -365,7 +367,7 @@ case_rhel() {
     undo
     POOLDECK_PACKAGES_KEY_FINGERPRINT=$attacker POOLDECK_CONTAINERD_PACKAGES_KEY_FINGERPRINT=$attacker expect 75 prepare apply '::error::.*GPG check FAILED'
     prepare
-    contains "kubectl-$version" rpm -q kubectl site-library containerd.io-2.3.0 tar
+    contains "kubectl-$version" rpm -q kubectl site-library containerd.io-2.4.0 tar
     is_open 10250
     not is_open 8000
     contains '198.51.100.0/24.*10250' firewall-cmd --permanent --list-rich-rules
@@ -404,46 +406,102 @@ END
 
 # gpg_at DAYS ARGUMENT...: runs gpg as if it were this many days from now.
 gpg_at() { gpg -q --batch --passphrase '' --faked-system-time "$(($(date +%s) + $1 * 86400))!" "${@:2}" 2>/dev/null; }
-# Installs a package from a repository whose key has expired and is then extended, with apt and with dnf.
-case_key_expiry() {
-    local pin manager
+# publish_signed DIRECTORY DAYS KEY: creates an apt and a dnf repository, signed this many days from now.
+publish_signed() {
+    local name
+    for name in kubernetes-cni kubelet kubeadm kubectl; do
+        make_deb "$1/apt" $name "$version-1"
+        SIGN_AT=$(($(date +%s) + $2 * 86400)) SIGNER=$3 make_rpm "$1/dnf" $name "$version"
+    done
+    printf 'Date: %s\nSHA256:\n %s %s Packages\n' "$(date -Rud "$2 days")" "$(sha256sum <"$1/apt/Packages" | cut -c -64)" \
+        "$(stat -c %s "$1/apt/Packages")" | gpg_at "$2" -u "$3" --clearsign >"$1/apt/InRelease"
+    createrepo_c -q "$1/dnf"
+}
+# expect_state works|PATTERN: the source check and an installation must agree. PATTERN is the cause of their failure.
+expect_state() {
+    rpm -e --allmatches gpg-pubkey kubectl 2>/dev/null || rpm -e --allmatches gpg-pubkey 2>/dev/null || :
+    dpkg -P kubectl &>/dev/null
+    snapshot /etc /var/cache /var/lib/{apt,dnf} /var/log/dnf* >before 2>/dev/null || :
+    expect 0 sources fetch
+    { snapshot /etc /var/cache /var/lib/{apt,dnf} /var/log/dnf* 2>/dev/null || :; } | diff before -
+    [ -z "$(rpm -qa gpg-pubkey)" ] || die 'the check imported a key'
+    if [ "$1" = works ]; then
+        not grep '^::finding:: error' output
+        contains "^package kubectl $version-1" cat output
+        expect 0 example apply
+    else
+        contains "^::finding:: error.signing-key.*$1" cat output
+        expect 1 example apply "^::error:: .*$1"
+    fi
+}
+# What can happen to the key of pkgs.k8s.io once it has expired, with apt and with dnf. Debian 12 has gpgv and rpm's
+# internal OpenPGP parser, like release 9 of the RHEL family. Debian 13 has sqv and rpm-sequoia, like release 10.
+case_key_states() {
+    local pin manager url=http://$address:8000 expired
+    expired="expired on $(date -ud '3 days ago' +%F)"
     gpg_at -100 --quick-gen-key vendor rsa2048 sign never
     pin=$(fingerprint vendor)
     mkdir -p /etc/{rpm,yum.repos.d,dnf/vars}
     echo '%_dbpath /var/lib/rpm' >/etc/rpm/macros
     echo 10 >/etc/dnf/vars/releasever
-    make_deb /srv/apt example 1
-    printf 'Date: %s\nSHA256:\n %s %s Packages\n' "$(date -Ru)" "$(sha256sum </srv/apt/Packages | cut -c -64)" "$(stat -c %s /srv/apt/Packages)" |
-        gpg -q --clearsign >/srv/apt/InRelease
-    make_rpm /srv/dnf example 1
-    createrepo_c -q /srv/dnf
     gpg_at -50 --quick-set-expire "$pin" seconds=$((47 * 86400))
-    gpg -q --armor --export >/srv/expired.key
-    gpg_at -1 --quick-set-expire "$pin" 2y
-    gpg -q --armor --export >/srv/extended.key
+    publish_signed /srv/old -20 vendor
+    gpg -q --armor --export vendor >/srv/expired.key
+    gpg_at -10 --quick-set-expire "$pin" 2y
+    gpg -q --armor --export vendor >/srv/extended.key
+    publish_signed /srv/new -1 vendor
+    gpg_at -5 --quick-gen-key successor rsa2048 sign never
+    gpg -q --armor --export successor >/srv/successor.key
+    publish_signed /srv/replaced -1 successor
     systemd-run -q python3 -m http.server -d /srv 8000
     await_port 8000
     cat >steps/example.sh <<'END'
-apply() { mkdir -p "$STATE/kept"; packages_begin; packages_add_repository packages; packages install example; }
+# include: packages-lib
+apply() { mkdir -p "$STATE/kept"; packages_begin; packages_add_repository packages; packages install kubectl; }
 END
-    export POOLDECK_PACKAGES_KEY=http://$address:8000/expired.key POOLDECK_PACKAGES_KEY_FINGERPRINT=$pin
+    cat steps/preflight.sh - >steps/sources.sh <<'END'
+fetch() {
+    directory=$(mktemp -d) severity=error
+    chmod 755 "$directory" && mkdir "$directory/logs" && verify_repository packages
+}
+END
+    export POOLDECK_PACKAGES_KEY_FINGERPRINT=$pin POOLDECK_ALLOW_CGROUP_V1=1
     for manager in apt dnf; do
         [ $manager = apt ] || printf 'ID=rocky\nID_LIKE="rhel"\nVERSION_ID=10.0\n' >/etc/os-release
-        export POOLDECK_PACKAGES=http://$address:8000/$manager
-        POOLDECK_CHECK_KEYS=1 POOLDECK_ALLOW_CGROUP_V1=1 expect 0 preflight check "^::finding:: warning.signing-key.*expired on $(date -ud '3 days ago' +%F)"
-        POOLDECK_CHECK_KEYS=1 POOLDECK_ALLOW_CGROUP_V1=1 POOLDECK_PACKAGES_KEY_COPIES=http://$address:8000/extended.key expect 0 preflight check
+        echo "$manager, A: extended, and published again"
+        POOLDECK_PACKAGES=$url/new/$manager POOLDECK_PACKAGES_KEY=$url/extended.key expect_state works
+
+        echo "$manager, B: extended only in another repository"
+        export POOLDECK_PACKAGES=$url/old/$manager POOLDECK_PACKAGES_KEY=$url/expired.key
+        POOLDECK_PACKAGES_KEY_COPIES=$url/extended.key expect_state works
+        POOLDECK_PACKAGES_KEY=$url/extended.key POOLDECK_PACKAGES_KEY_ORIGINAL=$url/expired.key expect_state works
+        POOLDECK_CHECK_KEYS=1 POOLDECK_PACKAGES_KEY_COPIES=$url/extended.key expect 0 preflight check
         not grep signing-key output
-        if [ $manager = dnf ] && ! ldd /usr/bin/rpm | grep sequoia >/dev/null; then
-            # rpm's internal OpenPGP parser, as in release 9 of the RHEL family, ignores the expiry.
-            expect 0 example apply '^warning: .* expired on'
-            rpm -e example
-        else
-            expect 1 example apply "^::error:: the signing key .* expired on $(date -ud '3 days ago' +%F)"
-        fi
-        POOLDECK_PACKAGES_KEY_COPIES=http://$address:8000/extended.key expect 0 example apply 'using the extended signing key'
+
+        echo "$manager, C: not extended"
+        POOLDECK_CHECK_KEYS=1 expect 0 preflight check "^::finding:: warning.signing-key.*$expired"
+        POOLDECK_CHECK=keys expect 0 check-packages fetch "^signing-key .*$expired"
+        # Only gpgv rejects a signature that predates the expiry, and only rpm's internal parser accepts a later one.
+        case $manager/$(type -P sqv || :) in apt/) expect_state "$expired" ;; *) expect_state works ;; esac
+        export POOLDECK_PACKAGES=$url/new/$manager
+        case $manager/$(type -P sqv || :) in dnf/) expect_state works ;; *) expect_state "$expired" ;; esac
+        POOLDECK_PACKAGES_KEY='' POOLDECK_PACKAGES_KEY_FINGERPRINT='' POOLDECK_ALLOW_UNSIGNED=1 expect_state works
+
+        echo "$manager, D: replaced"
+        export POOLDECK_PACKAGES=$url/replaced/$manager POOLDECK_PACKAGES_KEY=$url/successor.key
+        POOLDECK_CHECK_KEYS=1 expect 0 preflight check "^::finding:: warning.signing-key.*keys found: $(fingerprint successor)"
+        expect_state 'does not contain the signing key'
+        POOLDECK_PACKAGES_KEY_FINGERPRINT=$(fingerprint successor) expect_state works
     done
-    contains 'replacing the installed key' cat output
-    rpm -q example
+
+    # An installed key is replaced with its extended copy.
+    export POOLDECK_PACKAGES=$url/new/dnf POOLDECK_PACKAGES_KEY=$url/expired.key
+    rpm -e --allmatches gpg-pubkey kubectl
+    rpm --import /srv/expired.key
+    POOLDECK_PACKAGES_KEY_COPIES=$url/extended.key expect 0 example apply 'replacing the installed key'
+    # rpm has no signed package list, so the check must look at a package.
+    rpm -e --allmatches gpg-pubkey kubectl
+    POOLDECK_PACKAGES=$url/replaced/dnf POOLDECK_PACKAGES_KEY=$url/extended.key expect 0 sources fetch 'error.signing-key.signature verification failed'
 }
 
 # Debian's policy confines HAProxy but not keepalived, and has other rules than the RHEL family's.

@@ -24,7 +24,7 @@ use super::{
 /// The real programs that scripts can use. They only compute, or act on the paths that they are given.
 const TOOLS: &str = "awk base64 basename cat chmod cksum cmp comm cp cut date diff dirname du echo env find \
     flock grep gzip head install ln ls md5sum mkdir mkfifo mktemp mv od paste printenv readlink realpath rm rmdir sed seq \
-    sh sha256sum sort stat tac tail tar tee touch tr uniq wc xargs";
+    sh sha256sum sort stat tac tail tar tee test touch tr uniq wc xargs";
 
 /// Precedes every script. A real timeout could expire on a busy machine.
 const PRELUDE: &str = r#"id() { echo 0; }

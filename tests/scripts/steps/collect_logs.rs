@@ -97,3 +97,27 @@ fn events_are_sorted_and_limited_to_the_range() {
     let error = collect(&mut host, "events", 9999).unwrap_err();
     assert_eq!(error, "connection refused");
 }
+
+#[test]
+fn denials_come_from_the_journal_and_from_auditd() {
+    let mut host = Host::new();
+    let journal = [
+        "kernel: eth0 is up",
+        "audit: apparmor=\"DENIED\" operation=signal",
+    ];
+    host.reply("journalctl", Reply::lines(journal));
+    let record = |age, text| {
+        format!(
+            "type=AVC msg=audit({}.123:4): {text}\n",
+            ago(&host, age).as_second()
+        )
+    };
+    let log = [
+        record(4000, "avc:  denied old"),
+        record(60, "avc:  denied recent"),
+        record(30, "avc:  granted other"),
+    ];
+    host.root().write("/var/log/audit/audit.log", &log.concat());
+    let denials = collect(&mut host, "denials", 4096).unwrap();
+    assert_eq!(last_words(&denials), ["operation=signal", "recent"]);
+}

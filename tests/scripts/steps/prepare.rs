@@ -199,3 +199,36 @@ fn repeated_containerd_installation_keeps_the_latest_site_configuration() {
         assert_eq!(host.root().read(config).unwrap(), expected);
     }
 }
+
+#[test]
+fn inotify_limits_are_raised_and_never_lowered() {
+    let mut host = spare();
+    let path = |name| format!("/proc/sys/fs/inotify/max_user_{name}");
+    let reset = |root: &Root| {
+        root.write(&path("instances"), "128\n");
+        root.write(&path("watches"), "4000000\n");
+    };
+    let limits = |root: &Root| ["instances", "watches"].map(|name| root.read(&path(name)).unwrap());
+    reset(host.root());
+    host.execute(&prepare()).assert_done();
+    assert_eq!(limits(host.root()), ["8192\n", "4000000\n"]);
+
+    // After a reboot, the kubelet's unit raises them again.
+    reset(host.root());
+    let unit = "/etc/systemd/system/kubelet.service.d/20-pooldeck.conf";
+    let start = format!("eval \"$(sed -n '/inotify/s/^ExecStartPre=-[^ ]*/sh/p' {unit})\"");
+    assert_eq!(host.shell(&prepare(), &start).code, 0);
+    assert_eq!(limits(host.root()), ["8192\n", "4000000\n"]);
+}
+
+#[test]
+fn needrestart_is_told_to_leave_steps_alone_until_the_undo() {
+    const FILE: &str = "/etc/needrestart/conf.d/pooldeck.conf";
+    let mut host = spare();
+    host.root().create_dir("/etc/needrestart/conf.d");
+    host.execute(&prepare()).assert_done();
+    let settings = host.root().read(FILE).unwrap();
+    assert!(settings.contains("$nrconf{override_rc}{qr(^pooldeck-)} = 0;"));
+    host.execute(&prepare().undo()).assert_done();
+    assert!(!host.root().exists(FILE));
+}

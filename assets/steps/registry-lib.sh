@@ -1,0 +1,121 @@
+# shellcheck shell=sh
+# Asks registries whether they have an image, through the mirrors, proxy and credentials that containerd would use.
+# It works before containerd is installed, with curl or wget. Credentials and tokens stay out of argv and off the disk.
+# Facts: the requests are from the OCI Distribution Specification and Docker's "Token Authentication Specification".
+# HEAD requests do not count towards Docker Hub's rate limit. containerd's docs/hosts.md describes the mirrors' URLs.
+# include: containerd-lib
+MANIFEST_TYPES='application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json'
+MANIFEST_TYPES="$MANIFEST_TYPES, application/vnd.oci.image.manifest.v1+json"
+MANIFEST_TYPES="$MANIFEST_TYPES, application/vnd.docker.distribution.manifest.v2+json, */*"
+
+url_host() { say "$1" | cut -d / -f 3; }
+
+# resolve_image IMAGE: succeeds if a mirror or the registry has the image. Otherwise sets `problem` to `login`,
+# `missing`, `denied` or `unreachable`, in this order of precedence, and `problem_host` and `problem_cause` to match.
+resolve_image() {
+    image_registry=${1%%/*} image_path=${1#*/}
+    image_reference=${image_path##*:}
+    case $image_path in *@*) image_reference=${image_path#*@} ;; esac
+    image_path=${image_path%%[:@]*}
+    problems=
+    for endpoint in $(image_endpoints); do
+        request_manifest "$endpoint"
+        case $http_status in
+            200) return 0 ;;
+            401 | 403) if [ -n "$login_rejected" ]; then problem='1 login'; else problem='3 denied'; fi ;;
+            404) problem='2 missing' ;;
+            # An insecure registry is tried with both protocols, and the wrong one gives no status or 400.
+            '' | 400) problem='5 unreachable' ;;
+            *) problem='4 unreachable' ;;
+        esac
+        problems="$problems$problem $(url_host "$endpoint") ${http_status:+HTTP $http_status}$http_error
+"
+    done
+    # shellcheck disable=SC2034 # for the caller
+    read -r _ problem problem_host problem_cause <<END
+$(printf %s "$problems" | sort -s -k 1,1)
+END
+    return 1
+}
+# Prints the API URLs that containerd tries for image_registry: its mirrors, then the registry itself.
+image_endpoints() {
+    {
+        registry_endpoints | awk -v name="$image_registry" '$1 == name { for (i = 2; i <= NF; i++) print $i }'
+        say "https://$image_registry" | sed 's|//docker.io$|//registry-1.docker.io|'
+    } | sed 's|/*$||; \|/v2/.|b; \|/v2$|b; s|$|/v2|' | awk '!seen[$0]++'
+}
+# request_manifest ENDPOINT: sets http_status as for http_request, and login_rejected if the password was refused.
+request_manifest() {
+    manifest_url=$1/$image_path/manifests/$image_reference login_rejected=
+    [ "$(url_host "$1")" = "$image_registry" ] || manifest_url="$manifest_url?ns=$image_registry"
+    http_request HEAD "$manifest_url"
+    [ "$http_status" = 401 ] || return 0
+    manifest_url=$http_url challenge=$(http_header www-authenticate) login=$(registry_login "$(url_host "$http_url")")
+    case $challenge in
+        [Bb]earer*)
+            token_url=$(challenge_value realm)
+            case $token_url in *'?'*) token_url="$token_url&" ;; *) token_url="$token_url?" ;; esac
+            token_url=$(say "${token_url}service=$(challenge_value service)&scope=repository:$image_path:pull" |
+                sed 's/ /%20/g')
+            http_request GET "$token_url" "${login:+Basic $login}"
+            [ "$http_status" != 401 ] || login_rejected=${login:+yes}
+            [ "$http_status" = 200 ] || return 0
+            token=$(printf %s "$http_body" | tr -d '\r\n' | sed 's/\\u003d/=/g; s|\\/|/|g' |
+                sed -nE 's/.*"(access_)?token" *: *"([^"\\]*)".*/\2/p')
+            http_request HEAD "$manifest_url" "Bearer $token"
+            ;;
+        *)
+            [ -n "$login" ] || return 0
+            http_request HEAD "$manifest_url" "Basic $login"
+            [ "$http_status" != 401 ] || login_rejected=yes
+            ;;
+    esac
+}
+challenge_value() { say "$challenge" | sed -n "s/.*[ ,]$1=\"\([^\"]*\)\".*/\1/p"; }
+# registry_login HOST: prints the inventory's `USER:PASSWORD` for this host in base64, if it has one.
+registry_login() {
+    say "${registry_auth:-}" | sed 's/^docker\.io /registry-1.&/' | awk -v host="$1" '$1 == host { print $2; exit }'
+}
+
+# http_request HEAD|GET URL [AUTHORIZATION]: follows redirects, and sets http_url to the last URL. Sets http_status and
+# http_body, or else empties them and sets http_error. Only the first origin receives the authorization.
+http_request() {
+    http_url=$2 authorization=${3:-}
+    for _ in 1 2 3 4 5 6; do
+        http_status='' http_error=''
+        case $http_url in http://* | https://*) ;; *) http_error='invalid URL in the response'; return 0 ;; esac
+        http_body=$(http_send "$1" "$http_url" 2>"${http_log:?}")
+        http_status=$(sed -n 's|^ *HTTP/[0-9.]* \([0-9]*\).*|\1|p' "$http_log" | tail -n 1)
+        [ -n "$http_status" ] || http_error=$(grep . "$http_log" | head -n 1 | redact_urls | grep . || say 'timed out')
+        case $http_status in 30[12378]) ;; *) return 0 ;; esac
+        origin=$(say "$http_url" | cut -d / -f -3) http_url=$(http_header location)
+        case $http_url in "$origin"/*) ;; /*) http_url=$origin$http_url ;; *) authorization= ;; esac
+    done
+}
+http_header() { tr -d '\r' <"$http_log" | sed -n "s/^ *$1: *//Ip" | head -n 1; }
+# http_send METHOD URL: prints the body, and writes the response headers or the error to stderr.
+http_send() {
+    export http_proxy="${http_proxy:-${HTTP_PROXY:-}}" https_proxy="${https_proxy:-${HTTPS_PROXY:-}}"
+    ! is_in_no_proxy_network "$(url_host "$2")" || unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
+    if has curl; then
+        [ "$1" = GET ] || set -- "$@" --head -o /dev/null
+        shift
+        say "${authorization:+header = \"Authorization: $authorization\"}" |
+            curl -q -K - -gsS --connect-timeout 10 -m 30 --suppress-connect-headers -D /dev/fd/2 \
+                -H "Accept: $MANIFEST_TYPES" "$@"
+    else
+        # wget cannot read its configuration from a pipe, so it gets a file in memory that has no name.
+        wget_config=$(mktemp -p /dev/shm) && exec 5>"$wget_config" && rm "$wget_config" || return
+        say "${authorization:+header = Authorization: $authorization}" >&5
+        timeout 30 wget --config=/dev/fd/5 -nv -S -O - -t 1 --connect-timeout=10 --max-redirect=0 --no-hsts \
+            --no-netrc ${ca_bundle:+"--ca-certificate=$ca_bundle"} --header "Accept: $MANIFEST_TYPES" --method "$@"
+    fi
+}
+# is_in_no_proxy_network HOST[:PORT]. containerd accepts CIDRs in no_proxy, unlike wget and older versions of curl.
+is_in_no_proxy_network() {
+    say "${no_proxy:-}" | tr , '\n' | awk -F '[./]' -v host="${1%:*}" '
+        function network(a, b, c, d) { return int((((a * 256 + b) * 256 + c) * 256 + d) / 2 ^ (32 - $5)) }
+        /^[0-9.]+\/[0-9]+$/ && host ~ /^[0-9.]+$/ && split(host, part, ".") == 4 &&
+            network($1, $2, $3, $4) == network(part[1], part[2], part[3], part[4]) { found = 1 }
+        END { exit !found }'
+}
