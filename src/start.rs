@@ -103,8 +103,9 @@ fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult {
         options.settings.scoped = token.is_some_and(|it| !it.pools.is_empty());
     }
     if !options.settings.demo {
-        options.pool_command = pool_command(ctx)?;
+        options.pool_command = own_command(ctx, "pool")?;
     }
+    options.bundle_command = own_command(ctx, "support-bundle")?;
     tui::dashboard(Arc::clone(&opened.store), options).map_err(terminal_error)?;
 
     let snapshot = opened.snapshot()?;
@@ -132,12 +133,12 @@ fn dashboard_options(
     Ok(options)
 }
 
-/// Returns the command line `pooldeck [flags] pool`. The dashboard runs it as a child process to fetch
-/// kubeconfigs, because it opens no SSH connections itself.
-fn pool_command(ctx: &CliContext<'_>) -> io::Result<Vec<OsString>> {
+/// Returns the command line `pooldeck [flags] SUBCOMMAND`. The dashboard runs it as a child process,
+/// because it opens no SSH connections itself.
+fn own_command(ctx: &CliContext<'_>, subcommand: &str) -> io::Result<Vec<OsString>> {
     let mut command = vec![env::current_exe()?.into_os_string()];
     command.extend(ctx.global.fleet_args());
-    command.push("pool".into());
+    command.push(subcommand.into());
     Ok(command)
 }
 
@@ -172,6 +173,7 @@ fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
         let mut options = dashboard_options(ctx, &args.display)?;
         options.settings.demo = true;
         options.operator = "you".into();
+        options.bundle_command = own_command(ctx, "support-bundle")?;
         tui::dashboard(Arc::clone(&demo.store), options).map_err(terminal_error)?;
     }
     Ok(CliExit::Success)

@@ -12,9 +12,9 @@ use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    automation, cache_writer::CacheWriter, inspections::Inspections, jobs::Job, logs::Collection,
+    automation, cache_writer::CacheWriter, inspections::Inspections, jobs::Job,
     options::ControllerOptions, package_checks::PackageChecks, power::PowerControl, prober::Prober,
-    retention, state::ControllerState, transfer, vms::VmControl,
+    retention, source_checks, state::ControllerState, transfer, vms::VmControl,
 };
 use crate::{
     commands::{Work, permit},
@@ -28,7 +28,7 @@ use crate::{
     },
     ops::Plan,
     rules::hold::JobKind,
-    services::automation::Scanner,
+    services::{automation::Scanner, logs::Collection},
     store::{
         Commit, StoreError,
         command::{BackupQuery, CONFIRM_PROBE_TIMEOUT, Command, CommandKind, CommandResult},
@@ -53,6 +53,7 @@ struct Progress {
     job: Option<Job<Answer>>,
     has_downloads: bool,
     has_requested_packages: bool,
+    has_sources: bool,
 }
 
 /// A command waiting for fresh probe results.
@@ -65,6 +66,7 @@ struct ProbeWait {
 /// The result of a command's job.
 enum Answer {
     Downloaded,
+    Sources(source_checks::Reports),
     Logs(LogManifest, Vec<u8>),
     Result(CommandResult),
 }
@@ -111,14 +113,18 @@ impl CommandQueue {
                 command.kind,
                 CommandKind::ReadBackups(_) | CommandKind::CollectLogs(_)
             );
-            // Queries have few slots, so a token gets only one of them.
+            // Queries and source checks have few slots, so a token gets only one of them.
             let is_own_job = |(other, it): (&String, &Progress)| {
                 let other = handler.state.snapshot.commands.get(other);
                 it.job.is_some() && other.is_some_and(|it| it.by == command.by)
             };
-            if is_query
+            let checks_sources = matches!(command.kind, CommandKind::CheckSources(_));
+            if (is_query || checks_sources)
                 && command.by.token().is_some()
-                && !self.0.contains_key(&key)
+                && self
+                    .0
+                    .get(&key)
+                    .is_none_or(|progress| progress.job.is_none())
                 && self.0.iter().any(is_own_job)
             {
                 continue;
@@ -178,6 +184,10 @@ impl Handler<'_> {
             None if progress.job.is_some() => return Ok(()),
             None => (),
             Some(Ok(Answer::Downloaded)) => progress.has_downloads = true,
+            Some(Ok(Answer::Sources(reports))) => {
+                source_checks::record(self.state, self.cache, reports);
+                progress.has_sources = true;
+            }
             Some(Ok(Answer::Logs(manifest, archive))) => {
                 return self.store_logs(key, &command.by, manifest, &archive);
             }
@@ -204,24 +214,8 @@ impl Handler<'_> {
             CommandKind::Confirm(_)
             | CommandKind::Resume(_)
             | CommandKind::Check(_)
-            | CommandKind::RetrySudo(_) => {
-                let wait = progress
-                    .probes
-                    .get_or_insert_with(|| self.start_probes(command, now));
-                if !self.probes_finished(command, wait, now) {
-                    return Ok(());
-                }
-                if is_check(command) {
-                    // The client reads the probe results as soon as it sees the command result.
-                    self.cache.flush(self.state.store.as_ref())?;
-                    return done(self.state, probe_summary(&command.kind, &wait.unprobed));
-                }
-                let obstacle = automation::obsolete_action(self.scanner, self.state, command, now);
-                match obstacle.or_else(|| self.stale_data_error(command, &wait.unprobed, now)) {
-                    Some(reason) => self.state.reject(key, reason),
-                    None => self.commit(key, command, now),
-                }
-            }
+            | CommandKind::CheckSources(_)
+            | CommandKind::RetrySudo(_) => self.advance_probes(key, command, progress, now),
             CommandKind::CheckPackages(name) => {
                 let Some(pool) = self.state.snapshot.fleet.pools.get(name) else {
                     return self.state.reject(key, Diagnostic::not_found("pool", name));
@@ -263,14 +257,11 @@ impl Handler<'_> {
                 Ok(())
             }
             CommandKind::CollectLogs(request) => {
-                let collection = Collection::new(self.state, request, now);
+                let collection =
+                    Collection::new(&self.state.snapshot.fleet, self.state.epoch, request, now);
                 let transport = Arc::clone(self.transport);
                 progress.job = self.state.start_job(JobKind::LogCollection, async move {
-                    let (manifest, archive) =
-                        collection?.run(&*transport).await.map_err(|error| {
-                            Diagnostic::new(ErrorKind::Internal, "failed to build the archive")
-                                .with_cause(error)
-                        })?;
+                    let (manifest, archive) = collection?.run(&*transport).await?;
                     Ok(Answer::Logs(manifest, archive))
                 });
                 Ok(())
@@ -282,6 +273,43 @@ impl Handler<'_> {
                 Ok(())
             }
             _ => self.commit(key, command, now),
+        }
+    }
+
+    /// Waits for the probes of a command. Then finishes a check, or admits any other command.
+    fn advance_probes(
+        &mut self,
+        key: &str,
+        command: &Command,
+        progress: &mut Progress,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let wait = progress
+            .probes
+            .get_or_insert_with(|| self.start_probes(command, now));
+        if !self.probes_finished(command, wait, now) {
+            return Ok(());
+        }
+        if let CommandKind::CheckSources(names) | CommandKind::RetrySudo(names) = &command.kind
+            && !progress.has_sources
+        {
+            if self.state.room_for(JobKind::SourceCheck) > 0 {
+                let reports = source_checks::check(self.state, self.transport, names, now);
+                let work = async move { Ok(Answer::Sources(reports.await)) };
+                progress.job = self.state.start_job(JobKind::SourceCheck, work);
+            }
+            return Ok(());
+        }
+        if is_check(command) {
+            // The client reads the probe results as soon as it sees the command result.
+            self.cache.flush(self.state.store.as_ref())?;
+            let result = CommandResult::Done(probe_summary(&command.kind, &wait.unprobed));
+            return self.state.complete(key, result, Commit::default());
+        }
+        let obstacle = automation::obsolete_action(self.scanner, self.state, command, now);
+        match obstacle.or_else(|| self.stale_data_error(command, &wait.unprobed, now)) {
+            Some(reason) => self.state.reject(key, reason),
+            None => self.commit(key, command, now),
         }
     }
 
@@ -515,7 +543,11 @@ fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String 
             let missing = unprobed.iter().map(ServerName::as_str);
             ("no response yet from", missing.collect())
         }
-        CommandKind::Check(names) | CommandKind::RetrySudo(names) if !names.is_empty() => {
+        CommandKind::Check(names)
+        | CommandKind::CheckSources(names)
+        | CommandKind::RetrySudo(names)
+            if !names.is_empty() =>
+        {
             let probed = names.iter().map(ServerName::as_str);
             ("probed", probed.collect())
         }
@@ -527,7 +559,7 @@ fn probe_summary(kind: &CommandKind, unprobed: &BTreeSet<ServerName>) -> String 
 const fn is_check(command: &Command) -> bool {
     matches!(
         command.kind,
-        CommandKind::Check(_) | CommandKind::RetrySudo(_)
+        CommandKind::Check(_) | CommandKind::CheckSources(_) | CommandKind::RetrySudo(_)
     )
 }
 
@@ -546,7 +578,9 @@ fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerNam
                 .cloned()
                 .collect()
         }
-        CommandKind::Check(servers) | CommandKind::RetrySudo(servers) => servers.clone(),
+        CommandKind::Check(servers)
+        | CommandKind::CheckSources(servers)
+        | CommandKind::RetrySudo(servers) => servers.clone(),
         _ => Vec::new(),
     }
 }

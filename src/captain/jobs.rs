@@ -22,6 +22,8 @@ const fn limits(kind: JobKind) -> (usize, Duration) {
         Kind::BackupInspection => (2, 45 * 60),
         Kind::LogCollection => (2, 6 * 60),
         Kind::BackupListing | Kind::DownloadCheck => (8, 45 * 60),
+        // Each covers all servers of its command.
+        Kind::SourceCheck => (4, 10 * 60),
         // These must not compete with steps for connections.
         Kind::ManualUpload | Kind::CertificateApproval | Kind::PackageCheck => (8, 10 * 60),
         // Each pool has at most two.

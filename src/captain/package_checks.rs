@@ -135,7 +135,7 @@ fn is_due(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timestam
         RETRY_INTERVAL
     };
     let predates_run = released > Some(&report.at);
-    predates_run && report.needed_since.is_some()
+    predates_run && (report.needed_since.is_some() || !report.signing_keys.is_empty())
         || has_settled && (predates_run || now.duration_since(report.at).abs() >= interval)
 }
 
@@ -155,9 +155,9 @@ fn scripts(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timesta
         state.bind_to_machine(script, name)
     };
     if !pool.is_control_plane(name) {
-        return vec![script(pool, "updates")];
+        return vec![script(pool, "keys updates")];
     }
-    let mut scripts = vec![script(pool, "kubernetes containerd updates")];
+    let mut scripts = vec![script(pool, "kubernetes containerd keys updates")];
     if let Ok(Version { major, minor, .. }) = release::parse_version(&pool.version) {
         let version = format!("v{major}.{}.0", minor + 1);
         let next = script(
@@ -180,19 +180,10 @@ async fn check(
     at: Timestamp,
 ) -> Result<PackageReport, Diagnostic> {
     let mut reports = Vec::new();
-    for mut script in scripts {
-        secrets::attach(&mut script)?;
-        let mut received = Vec::new();
-        let stream = Stream::Download {
-            sink: &mut received,
-            max_bytes: MAX_OUTPUT_BYTES,
-        };
-        let result = transport.transfer(&server, &script, stream).await?;
-        let redact = |text| secrets::redact(&script, text);
-        reports.push(if result.code == 0 {
-            PackageReport::parse(&redact(String::from_utf8_lossy(&received).into_owned()), at)
-        } else {
-            PackageReport::failed(at, &diagnose(&redact(result.output)).message)
+    for script in scripts {
+        reports.push(match read_report(&*transport, &server, script).await? {
+            Ok(output) => PackageReport::parse(&output, at),
+            Err(cause) => PackageReport::failed(at, &cause),
         });
     }
     // The repository of the next minor version does not exist until its release, so its errors are ignored.
@@ -201,4 +192,29 @@ async fn check(
         report
     });
     Ok(merged.unwrap_or_else(|| PackageReport::parse("", at)))
+}
+
+/// Runs a script that reads from the sources, with their passwords. Returns its report, or else its error
+/// message, without those passwords.
+///
+/// # Errors
+/// If a password is unreadable or the connection fails.
+pub(super) async fn read_report(
+    transport: &dyn Transport,
+    server: &Server,
+    mut script: Script,
+) -> Result<Result<String, String>, Diagnostic> {
+    secrets::attach(&mut script)?;
+    let mut received = Vec::new();
+    let stream = Stream::Download {
+        sink: &mut received,
+        max_bytes: MAX_OUTPUT_BYTES,
+    };
+    let result = transport.transfer(server, &script, stream).await?;
+    let redact = |text| secrets::redact(&script, text);
+    Ok(if result.code == 0 {
+        Ok(redact(String::from_utf8_lossy(&received).into_owned()))
+    } else {
+        Err(diagnose(&redact(result.output)).message)
+    })
 }

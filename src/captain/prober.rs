@@ -523,6 +523,15 @@ async fn run_probe(
     let sent = clock();
     let output = with_timeout(transport.probe(server)).await?;
     let received = clock();
+    let facts = (preflight.is_some() || discovery.is_some())
+        .then(|| probe::parse(&output.text, received).ok())
+        .flatten()
+        .map(|(facts, _)| facts);
+    let address = (server.node_address).or_else(|| facts.as_ref()?.ssh_address);
+    let preflight = preflight.map(|script| match address {
+        Some(address) => script.with("POOLDECK_NODE_IP", &address),
+        None => script,
+    });
     let preflight = match preflight {
         None => None,
         Some(script) => Some(
@@ -534,10 +543,8 @@ async fn run_probe(
             },
         ),
     };
-    let is_control_plane = || {
-        probe::parse(&output.text, received).is_ok_and(|(facts, _)| facts.has_admin_kubeconfig())
-    };
-    let discovery = match discovery.filter(|_| is_control_plane()) {
+    let is_control_plane = facts.is_some_and(|facts| facts.has_admin_kubeconfig());
+    let discovery = match discovery.filter(|_| is_control_plane) {
         None => None,
         Some(script) => Some(Box::new(Discovery {
             at: received,
@@ -589,7 +596,8 @@ fn is_denied_and_unused(state: &ControllerState, server: &ServerName) -> bool {
     failure.is_some_and(|it| denied.contains(&it.kind)) && is_unused(state, server)
 }
 
-fn is_unused(state: &ControllerState, server: &ServerName) -> bool {
+/// Whether the server is in no pool, run or pending cleanup.
+pub(super) fn is_unused(state: &ControllerState, server: &ServerName) -> bool {
     let fleet = &state.snapshot.fleet;
     !fleet.busy.contains_key(server)
         && !fleet.pending_cleanups.contains_key(server)

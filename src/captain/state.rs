@@ -309,10 +309,7 @@ impl ControllerState {
     /// Makes the script verify the host's machine ID, in case its address now leads to another
     /// machine.
     pub fn bind_to_machine(&self, script: Script, host: &ServerName) -> Script {
-        match self.snapshot.fleet.machines.get(host) {
-            Some(machine) => script.with("POOLDECK_HOST_MACHINE", machine),
-            None => script,
-        }
+        self.snapshot.fleet.bind_to_machine(script, host)
     }
 
     /// Pins a server name to the machine ID first seen under it.

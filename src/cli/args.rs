@@ -281,6 +281,12 @@ pub enum FleetCommand {
     /// Changes nothing. Exits with 1 if a check fails.
     #[command(arg = flags::output(), after_help = example("doctor"))]
     Doctor,
+    /// Collect versions, settings, alerts, runs and logs into an archive for a bug report
+    ///
+    /// Masks secrets. Changes nothing, and works while the captain or a pool is down: what cannot be
+    /// read is reported and skipped.
+    #[command(arg = flags::output(), after_help = example("support-bundle --mask-names"))]
+    SupportBundle(super::support_bundle::SupportBundleArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -308,7 +314,7 @@ pub enum PoolCommand {
     #[command(arg = flags::output().value_parser(["table", "json", "csv"]))]
     #[command(after_help = example("pool usage web --by label --range 30d -o csv"))]
     Usage(super::pool_usage::PoolUsageArgs),
-    /// Collect kubelet, containerd and control-plane logs and events into an archive
+    /// Collect kubelet, containerd, kernel and control-plane logs and events into an archive
     ///
     /// Changes nothing on the servers. Logs that cannot be read are reported and skipped. Exits with
     /// 1 if none can be read.

@@ -60,7 +60,7 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
             }
             _ => Err(session::unexpected_result()),
         },
-        CommandKind::Check(names) | CommandKind::RetrySudo(names) => {
+        CommandKind::CheckSources(names) | CommandKind::RetrySudo(names) => {
             server::check(ctx, names, &kind)
         }
         CommandKind::CheckPackages(name) => pool::list_upgrades(ctx, &opened, name),

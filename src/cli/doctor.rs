@@ -75,7 +75,8 @@ struct Inspection {
     standbys: Option<String>,
 }
 
-fn open(ctx: &CliContext<'_>) -> Result<OpenStore, StoreError> {
+/// Opens the existing store for reading.
+pub(super) fn open(ctx: &CliContext<'_>) -> Result<OpenStore, StoreError> {
     match &ctx.global.api {
         Some(urls) => OpenStore::remote(urls),
         None => OpenStore::read_only(ctx.global.store.as_deref()),

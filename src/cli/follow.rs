@@ -88,6 +88,9 @@ pub fn follow(
         } else if run.outcome.is_some() {
             ctx.print_all(events::result_lines(run))?;
         }
+        if let Some(hint) = events::support_hint(run) {
+            ctx.hint(hint)?;
+        }
         return Ok(run.outcome.as_ref().map_or(CliExit::NeedsOperator, exit));
     }
     let snapshot = opened.snapshot()?;

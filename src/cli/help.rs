@@ -16,7 +16,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Monitor", &["status", "alert", "timeline", "top", "what-if", "wall"]),
     ("Manage pools", &["pool", "addon", "apply", "diff", "run"]),
     ("Manage servers", &["server", "vm"]),
-    ("Troubleshoot", &["doctor", "stop", "resume", "recover"]),
+    ("Troubleshoot", &["doctor", "support-bundle", "stop", "resume", "recover"]),
     ("Administer", &["captain", "fleet", "store", "token", "notify"]),
     ("Generate files", &["completions", "man", "schema"]),
 ];
@@ -34,6 +34,7 @@ const GUESSES: &[(&[&str], &[&str])] = &[
     (&["node", "nodes"], &["server list"]),
     (&["cluster", "clusters"], &["pool list"]),
     (&["logs"], &["pool logs NAME", "run logs ID"]),
+    (&["bugreport", "diagnostics", "must-gather", "sosreport"], &["support-bundle"]),
     (&["usage"], &["top", "pool usage NAME"]),
     (&["history"], &["timeline"]),
     (&["pool top", "server top"], &["top --pool NAME", "top --server NAME"]),

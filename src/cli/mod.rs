@@ -39,6 +39,7 @@ mod slow_steps;
 mod status;
 mod store;
 mod style;
+mod support_bundle;
 mod table;
 mod timeline;
 mod token;
@@ -82,5 +83,6 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::WhatIf(failure) => what_if::what_if(ctx, failure),
         FleetCommand::Timeline(args) => timeline::timeline(ctx, args),
         FleetCommand::Doctor => doctor::doctor(ctx),
+        FleetCommand::SupportBundle(args) => support_bundle::support_bundle(ctx, args),
     }
 }

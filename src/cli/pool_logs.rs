@@ -1,6 +1,6 @@
 //! `pooldeck pool logs`: collects the logs and events of a pool into an archive.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use schemars::JsonSchema;
@@ -31,17 +31,25 @@ pub struct PoolLogsJson {
     manifest: LogManifest,
 }
 
-pub fn logs(ctx: &mut CliContext<'_>, args: &PoolLogsArgs) -> CliResult {
-    args.request.validate().map_err(CliError::Usage)?;
-    if let Some(file) = args.file.as_ref().filter(|it| it.exists()) {
+/// Fails if `file` exists, so that the operator learns this before a long collection.
+pub(super) fn require_new_file(file: &Path) -> CliResult<()> {
+    if file.exists() {
         let message = format!("{} already exists", file.display());
         return Err(CliError::usage(
             message,
             "remove it, or choose another file",
         ));
     }
+    Ok(())
+}
+
+pub fn logs(ctx: &mut CliContext<'_>, args: &PoolLogsArgs) -> CliResult {
+    args.request.validate().map_err(CliError::Usage)?;
+    args.file.as_deref().map_or(Ok(()), require_new_file)?;
     let opened = session::open_writable(ctx)?;
-    pool::find(&opened.snapshot()?.fleet, &args.request.pool)?;
+    if let Some(name) = &args.request.pool {
+        pool::find(&opened.snapshot()?.fleet, name)?;
+    }
     // The archive arrives through the active captain's cache.
     client::require_observations(&*opened.store)?;
     let command = CommandKind::CollectLogs(args.request.clone());

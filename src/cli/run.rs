@@ -201,6 +201,7 @@ fn detail_lines(snapshot: &Snapshot, run: &Run, progress: &RunProgress) -> Vec<S
     if run.is_stuck() {
         lines.push(format!("hint: {}", manual_hint(id)));
     }
+    lines.extend(events::support_hint(run).map(|hint| format!("hint: {hint}")));
     lines
 }
 

@@ -6,6 +6,7 @@ use super::{
     pool_logs::PoolLogsJson,
     recover::RecoverOutput,
     store::{MigrationJson, StoreStatusJson, StoreUpgradeJson},
+    support_bundle::SupportBundleJson,
 };
 use crate::{
     client::access::{GrantListJson, KubeconfigJson},
@@ -39,6 +40,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<ApplyJson>(),
         generator.subschema_for::<PoolUsageJson>(),
         generator.subschema_for::<PoolLogsJson>(),
+        generator.subschema_for::<SupportBundleJson>(),
         generator.subschema_for::<AvailableUpgrades>(),
         generator.subschema_for::<BackupListJson>(),
         generator.subschema_for::<AddonListJson>(),

@@ -1,5 +1,7 @@
 //! `pooldeck server`: inspects and probes servers.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 
 use super::{
@@ -15,8 +17,10 @@ use crate::{
     client,
     json::{ServerCheckJson, ServerDetailJson, ServerListJson},
     model::{
-        Facts, PreflightFinding, Server, ServerName, ServerState, name::natural_cmp, plural::count,
+        Facts, PreflightFinding, Server, ServerName, ServerState, SourceReport, name::natural_cmp,
+        plural::count,
     },
+    plan::format,
     status::{
         FleetStatus, ServerRow, format::exact_age, hardware, power::describe_bmc, runbook,
         upgrades::describe_updates,
@@ -146,6 +150,14 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     if findings.is_empty() && row.is_spare() && observed.is_some_and(|it| it.preflight.is_some()) {
         lines.push(field("Preflight", "passed"));
     }
+    if let Some(report) = status.source_report(row) {
+        let age = exact_age(report.at, now);
+        lines.extend(
+            report
+                .summary()
+                .map(|found| field("Sources", format!("{found}; checked {age} ago"))),
+        );
+    }
     for finding in &findings {
         lines.extend([
             field("Preflight", finding),
@@ -272,6 +284,27 @@ fn fact_lines(facts: &Facts) -> Vec<String> {
     ]
 }
 
+/// Lists what the servers would install, once for all servers with the same result.
+fn source_lines<'r>(
+    status: &FleetStatus,
+    rows: impl Iterator<Item = &'r ServerRow>,
+) -> Vec<String> {
+    let mut groups: BTreeMap<String, Vec<&ServerName>> = BTreeMap::new();
+    for row in rows {
+        if let Some(summary) = status.source_report(row).and_then(SourceReport::summary) {
+            groups.entry(summary).or_default().push(&row.name);
+        }
+    }
+    let describe = |(summary, names): (String, Vec<_>)| {
+        [
+            String::new(),
+            format!("Available to {}:", format::list(&names, 6)),
+            format!("  {summary}"),
+        ]
+    };
+    groups.into_iter().flat_map(describe).collect()
+}
+
 /// Submits `command`, which probes `names`, and prints the results.
 pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKind) -> CliResult {
     let opened = session::open_for_planning(ctx)?;
@@ -288,6 +321,7 @@ pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKi
     let status = client::await_probes(&opened, is_selected, since)?;
     let rows = status.servers.iter().filter(|row| is_selected(&row.name));
     let mut lines = server_table(rows.clone(), ctx.now());
+    lines.extend(source_lines(&status, rows.clone()));
     let mut failed = false;
     // Unless the operator named them, these are allowed to be down.
     let is_exempt = |row: &ServerRow| {
@@ -298,7 +332,8 @@ pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKi
         let error = observed.and_then(|it| it.error.as_ref());
         let findings = status.findings(row);
         // Likewise, a server is allowed to be used for something else.
-        let must_pass = !names.is_empty() || matches!(row.state, ServerState::Ineligible(_));
+        let must_pass = !names.is_empty()
+            || matches!(row.state, ServerState::Ineligible(_) | ServerState::Spare);
         failed |= error.is_some()
             || observed.is_none_or(|it| it.last_seen.is_none())
             || must_pass && findings.iter().any(PreflightFinding::is_error);

@@ -403,12 +403,18 @@ pub(super) fn submit_for_result(
     // These are harmless to another fleet, and the last two may be urgent.
     if !matches!(
         submission.kind,
-        CommandKind::Check(_) | CommandKind::Pause(_) | CommandKind::Stop { .. }
+        CommandKind::Check(_)
+            | CommandKind::CheckSources(_)
+            | CommandKind::Pause(_)
+            | CommandKind::Stop { .. }
     ) {
         wrong_fleet::refuse(ctx, opened)?;
     }
     let subject = match submission.kind {
-        CommandKind::Check(_) | CommandKind::RetrySudo(_) => "probes and preflight checks",
+        CommandKind::Check(_) => "probes and preflight checks",
+        CommandKind::CheckSources(_) | CommandKind::RetrySudo(_) => {
+            "preflight checks, repositories and registries"
+        }
         CommandKind::Confirm(_) | CommandKind::Resume(_) => {
             "the captain to check the servers and the Kubernetes API again"
         }

@@ -21,27 +21,50 @@ pub fn save_logs(
     command_key: &str,
     file: Option<&Path>,
 ) -> Result<(PathBuf, LogManifest), Diagnostic> {
-    let (manifest, archive) = log_archive::read(store, command_key)?.ok_or_else(|| {
+    let (manifest, archive) = take_logs(store, command_key)?;
+    let file = file.map_or_else(
+        || format!("{}.tar.gz", manifest.name()).into(),
+        Path::to_owned,
+    );
+    Ok((write_private(&file, &archive)?, manifest))
+}
+
+/// Removes the archive of a completed command from the store, and returns it with its manifest.
+///
+/// # Errors
+/// If the archive has expired.
+pub fn take_logs(
+    store: &dyn Store,
+    command_key: &str,
+) -> Result<(LogManifest, Vec<u8>), Diagnostic> {
+    let logs = log_archive::read(store, command_key)?.ok_or_else(|| {
         Diagnostic::new(ErrorKind::NotFound, "the collected logs have expired")
             .with_hint("collect them again")
     })?;
     // If this fails, the captain deletes the archive within an hour.
     drop(log_archive::delete(store, command_key));
-    let file = file.map_or_else(
-        || format!("{}.tar.gz", manifest.name()).into(),
-        Path::to_owned,
-    );
+    Ok(logs)
+}
+
+/// Writes a new file with mode 0600, and returns its absolute path.
+///
+/// # Errors
+/// If the file exists or cannot be written.
+pub fn write_private(file: &Path, contents: &[u8]) -> Result<PathBuf, Diagnostic> {
     let options = WriteOptions {
         mode: 0o600,
         group: None,
         overwrite: false,
         sync: true,
     };
-    let written = atomic_write::write(&file, &archive, options);
-    let file = written.and_then(|()| path::absolute(&file)).map_err(|error| {
-        Diagnostic::new(ErrorKind::Io, format!("failed to write {}", file.display()))
-            .with_cause(error)
-            .with_hint("choose a new file in a writable directory with `pooldeck pool logs NAME --file FILE`")
-    })?;
-    Ok((file, manifest))
+    let written = atomic_write::write(file, contents, options);
+    written
+        .and_then(|()| path::absolute(file))
+        .map_err(|error| {
+            Diagnostic::new(ErrorKind::Io, format!("failed to write {}", file.display()))
+                .with_cause(error)
+                .with_hint(
+                    "choose a new file in a writable directory with the command's `--file FILE`",
+                )
+        })
 }

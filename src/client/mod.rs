@@ -24,7 +24,7 @@ pub use self::{
     command::{plan, preview, send, submit, withdraw},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
-    logs::save_logs,
+    logs::{save_logs, take_logs, write_private},
     open::{OpenStore, StatusReader},
     stale_facts::{MAX_FACTS_AGE, stale_among, stale_for_preview},
 };

@@ -306,7 +306,7 @@ impl Arguments for Check {
         {
             return command(CommandKind::RetrySudo(servers));
         }
-        command(CommandKind::Check(servers))
+        command(CommandKind::CheckSources(servers))
     }
 }
 

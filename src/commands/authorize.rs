@@ -9,6 +9,7 @@ use crate::{
     model::{
         Diagnostic, ErrorKind, Pool, PoolName, RunId, ServerName,
         addon::{AddonName, Assignment},
+        logs::LogRequest,
         pool_update::BackupUpdate,
         token::{Token, TokenRole},
     },
@@ -111,7 +112,9 @@ impl Authorizer<'_> {
             | CommandKind::Cancel(run)
             | CommandKind::Rollback(run)
             | CommandKind::Decide(AnswerRequest { run, .. }) => self.run(*run),
-            CommandKind::Check(servers) => self.probes(servers),
+            CommandKind::Check(servers) | CommandKind::CheckSources(servers) => {
+                self.probes(servers)
+            }
             CommandKind::SetPool(update) => {
                 self.token.require_pool(&update.pool)?;
                 if update.backups != BackupUpdate::default() {
@@ -126,8 +129,10 @@ impl Authorizer<'_> {
                 }
                 Ok(())
             }
-            CommandKind::CheckPackages(pool) => self.token.require_pool(pool),
-            CommandKind::CollectLogs(request) => self.token.require_pool(&request.pool),
+            CommandKind::CheckPackages(pool)
+            | CommandKind::CollectLogs(LogRequest {
+                pool: Some(pool), ..
+            }) => self.token.require_pool(pool),
             CommandKind::ReadBackups(BackupQuery::List { pool, location })
                 if (self.pool(pool).and_then(|it| it.backups.as_ref()))
                     .is_some_and(|it| it.target.destination == *location) =>

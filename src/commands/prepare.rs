@@ -96,6 +96,7 @@ pub(super) fn prepare(
         CommandKind::Rollback(run) => return runs::roll_back(context, *run, false),
         CommandKind::Decide(answer) => return runs::decide(context, answer),
         CommandKind::Check(_)
+        | CommandKind::CheckSources(_)
         | CommandKind::CheckPackages(_)
         | CommandKind::RetrySudo(_)
         | CommandKind::Trust(_)

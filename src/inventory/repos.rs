@@ -15,7 +15,7 @@ use ipnet::Ipv4Net;
 use super::{
     InventoryError, nearest,
     overrides::parse_overrides,
-    value::{Errors, boolean, duplicate_key, entries, text},
+    value::{Errors, boolean, duplicate_key, entries, number, text},
     yaml::{YamlKey, YamlNode, YamlValue},
 };
 use crate::model::{
@@ -71,6 +71,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
         allow_cgroup_v1: fields.get("allow_cgroup_v1", boolean) == Some(true),
         node_networks: fields.get("node_networks", networks),
         flannel_direct_routing: fields.get("flannel_direct_routing", boolean) == Some(true),
+        flannel_port: fields.get("flannel_port", number),
         cluster_configuration: fields.get("cluster_configuration", parse_overrides),
         kubelet_configuration: fields.get("kubelet_configuration", parse_overrides),
         kube_proxy_configuration: fields.get("kube_proxy_configuration", parse_overrides),
@@ -223,11 +224,14 @@ fn releases(key: &str, node: &YamlNode, errors: &mut Errors) -> Releases {
         let parse = || {
             let version = semver(version).filter(|it| it.major == 1 && it.pre.is_empty())?;
             let containerd = semver(containerd).filter(|it| it.major >= 2)?;
-            let series = series.unwrap_or_else(|| release::minor(&containerd));
+            let series = match series {
+                Some(series) => semver(Some(format!("{series}.0"))).map(|_| series)?,
+                None => containerd.major.to_string(),
+            };
             Some(Release {
                 version,
                 end_of_life: end_of_life?.parse().ok()?,
-                containerd_series: semver(Some(format!("{series}.0"))).map(|_| series)?,
+                containerd_series: series,
                 containerd,
                 images: Vec::new(),
             })

@@ -1,5 +1,7 @@
 //! JSON output of `pooldeck server`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -48,6 +50,18 @@ struct CheckedServerJson {
     preflight_at: Option<Timestamp>,
     /// Errors first. Empty for pool members and unreachable servers.
     findings: Vec<PreflightFinding>,
+    /// `null` unless `server check` has verified the sources of this spare with its current settings.
+    sources: Option<SourcesJson>,
+}
+
+/// What a server can download. Anything that it cannot is in `findings`.
+#[derive(Serialize, JsonSchema)]
+struct SourcesJson {
+    checked_at: Timestamp,
+    /// The version of each package that it would install. `containerd` is an installed version that is kept.
+    packages: BTreeMap<String, String>,
+    /// The images that a mirror or registry has.
+    images: BTreeSet<String>,
 }
 
 impl CheckedServerJson {
@@ -60,6 +74,11 @@ impl CheckedServerJson {
                 .and_then(|it| it.preflight.as_ref())
                 .map(|it| it.at),
             findings: status.findings(row),
+            sources: status.source_report(row).map(|report| SourcesJson {
+                checked_at: report.at,
+                packages: report.packages.clone(),
+                images: report.images.clone(),
+            }),
         }
     }
 }

@@ -10,8 +10,9 @@ use super::{Diagnostic, PoolName, ServerName, automation::parse_duration, plural
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
 pub struct LogRequest {
     /// Pool name
-    #[arg(value_name = "NAME")]
-    pub pool: PoolName,
+    // A support bundle omits it to read the logs of `servers` that are in no pool.
+    #[arg(value_name = "NAME", required = true)]
+    pub pool: Option<PoolName>,
     /// Collect only entries newer than this, up to 168h
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
     pub since: SignedDuration,
@@ -32,7 +33,7 @@ impl LogRequest {
     /// Returns a request for all members with the default size limit.
     pub const fn new(pool: PoolName, since: SignedDuration) -> Self {
         Self {
-            pool,
+            pool: Some(pool),
             since,
             limit_bytes: Self::MAX_SOURCE_BYTES,
             servers: Vec::new(),
@@ -78,6 +79,11 @@ impl LogRequest {
 pub enum LogSource {
     Kubelet,
     Containerd,
+    Kernel,
+    /// What AppArmor and SELinux denied.
+    Denials,
+    /// The package manager's output, and the installed versions.
+    Packages,
     KubeApiserver,
     KubeControllerManager,
     KubeScheduler,
@@ -88,8 +94,9 @@ pub enum LogSource {
 /// The contents of an archive, which includes this as `manifest.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogManifest {
-    #[schemars(with = "String")]
-    pub pool: PoolName,
+    /// `null` only within a support bundle, for servers outside pools.
+    #[schemars(with = "Option<String>")]
+    pub pool: Option<PoolName>,
     pub collected_at: Timestamp,
     /// How far the logs reach back, by each server's own clock.
     pub since_seconds: i64,
@@ -123,7 +130,8 @@ impl LogManifest {
     /// Returns the name of the archive's directory: `web-logs-20261121T120000Z`.
     pub fn name(&self) -> String {
         let time = self.collected_at.strftime("%Y%m%dT%H%M%SZ");
-        format!("{}-logs-{time}", self.pool)
+        let pool = self.pool.as_ref().map_or("spares", PoolName::as_str);
+        format!("{pool}-logs-{time}")
     }
 
     /// Counts the logs: `12 logs, 1 truncated, 2 missing`.

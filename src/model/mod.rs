@@ -56,6 +56,7 @@ pub mod server;
 pub mod server_state;
 pub mod serving_request;
 pub mod settings;
+mod source_report;
 mod ssh_option;
 mod sudo_password;
 pub mod tenancy;
@@ -101,6 +102,7 @@ pub use self::{
     server::{ExpectedHardware, FileLocation, Server, SshAccess},
     server_state::{PendingCleanup, ServerState, server_state, state_if_enabled},
     settings::{FleetSettings, FleetSettingsUpdate, ReadyTimeout},
+    source_report::SourceReport,
     ssh_option::SshOption,
     sudo_password::SudoPassword,
 };
@@ -149,6 +151,14 @@ pub struct Fleet {
 }
 
 impl Fleet {
+    /// Makes `script` refuse to run on another machine than the one that is pinned for `server`.
+    pub fn bind_to_machine(&self, script: Script, server: &ServerName) -> Script {
+        match self.machines.get(server) {
+            Some(machine) => script.with("POOLDECK_HOST_MACHINE", machine),
+            None => script,
+        }
+    }
+
     /// Returns the inventory's `pooldeck_kubernetes` for a pool, which is that of its first enabled
     /// control plane. Without one, returns the pool's own settings.
     pub fn inventory_repos<'a>(&'a self, pool: &'a Pool) -> &'a Repos {

@@ -32,6 +32,7 @@ use super::{
     power::BmcStatus,
     preflight::{PreflightFinding, PreflightReport, check_facts},
     scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
+    source_report::SourceReport,
     usage::CpuTimes,
 };
 
@@ -206,6 +207,9 @@ pub struct ServerStatus {
     /// Only refreshed while the server is in a pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub packages: Option<Arc<PackageReport>>,
+    /// Only refreshed by `server check`, while the server is enabled and in no pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<Arc<SourceReport>>,
 }
 
 impl ServerStatus {

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
-use super::Diagnostic;
+use super::{Diagnostic, PreflightFinding, preflight::SIGNING_KEY};
 
 /// How many pending updates are stored by name.
 const NAMED_UPDATES: usize = 8;
@@ -39,6 +39,9 @@ pub struct PackageReport {
     pub containerd: BTreeSet<ContainerdVersion>,
     /// Why one of the pool's repositories could not be read.
     pub repository_error: Option<String>,
+    /// The signing keys of the pool's two repositories that were replaced or expire soon.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub signing_keys: Vec<PreflightFinding>,
 }
 
 /// Pending updates from a server's own package sources.
@@ -67,6 +70,7 @@ impl PackageReport {
             kubernetes: BTreeSet::new(),
             containerd: BTreeSet::new(),
             repository_error: Some(short(reason)),
+            signing_keys: Vec::new(),
         }
     }
 
@@ -87,6 +91,11 @@ impl PackageReport {
                 }
                 ("updates-error", _) => report.updates = Err(short(value)),
                 ("repository-error", _) => report.repository_error = Some(short(value)),
+                ("signing-key", _) if report.signing_keys.len() < 2 => {
+                    let (message, remedy) = value.split_once('\t').unwrap_or((value, ""));
+                    let finding = PreflightFinding::warning(SIGNING_KEY, message, remedy);
+                    report.signing_keys.push(finding);
+                }
                 ("installed", [name, version, candidate])
                     if DISTRIBUTION_PACKAGES.contains(name) =>
                 {
@@ -135,7 +144,7 @@ fn keep_newest<T: Ord>(versions: &mut BTreeSet<T>) {
     }
 }
 
-fn short(text: &str) -> String {
+pub(super) fn short(text: &str) -> String {
     text.chars()
         .filter(|it| !it.is_control())
         .take(200)

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Bytes, Facts, Fleet, Observed,
+    Bytes, Facts, Fleet, Observed, Pool,
     script::exit,
     script_output::{self, RecordTag},
 };
@@ -18,7 +18,7 @@ use super::{
 /// workload images.
 pub const MIN_DISK: Bytes = Bytes::gib(5);
 
-/// ID of the finding that a repository's signing key has expired or will within 30 days.
+/// ID of the finding that a repository's signing key was replaced, has expired or will within 30 days.
 pub const SIGNING_KEY: &str = "signing-key";
 
 /// Larger skew breaks certificate validation and leases.
@@ -37,7 +37,7 @@ const SUPPORTED_SYSTEMS: [(&str, &[&str]); 7] = [
 const RHEL_VERSIONS: &[&str] = &["9", "10"];
 
 /// The script's output is untrusted, so what is stored of it is bounded.
-const MAX_FINDINGS: usize = 64;
+pub(super) const MAX_FINDINGS: usize = 64;
 const MAX_FIELD_CHARS: usize = 400;
 
 /// Whether a finding keeps the server out of pools.
@@ -132,6 +132,16 @@ pub fn expiring_keys<'a>(fleet: &Fleet, observed: &'a Observed) -> BTreeSet<&'a 
         }));
     }
     found
+}
+
+/// Returns the distinct [`SIGNING_KEY`] findings of a pool's members, which concern its own repositories.
+pub fn pool_keys<'a>(pool: &Pool, observed: &'a Observed) -> BTreeSet<&'a PreflightFinding> {
+    let statuses = pool
+        .members
+        .keys()
+        .filter_map(|name| observed.servers.get(name));
+    let reports = statuses.filter_map(|status| status.packages.as_deref());
+    reports.flat_map(|report| &report.signing_keys).collect()
 }
 
 /// The result of running `preflight.sh` outside a run.

@@ -25,7 +25,7 @@ pub struct Release {
     pub end_of_life: Date,
     /// The minimum containerd version for this Kubernetes release.
     pub containerd: Version,
-    /// The containerd minor version to install if the repository has it, such as `2.3`.
+    /// The containerd series to install if the repository has it, such as `2.3`, or `2` for the newest.
     pub containerd_series: String,
     /// kubeadm's images for `version` that have tags of their own, without the registry. Empty for a
     /// site's release.

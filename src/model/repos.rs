@@ -78,6 +78,9 @@ pub struct Repos {
     /// Flannel's `DirectRouting`: nodes in the same subnet exchange pod traffic without VXLAN.
     #[serde(skip_serializing_if = "is_default")]
     pub flannel_direct_routing: bool,
+    /// The UDP port of Flannel's VXLAN traffic. See [`Self::vxlan_port`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub flannel_port: Option<u16>,
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_configuration: Overrides,
     #[serde(skip_serializing_if = "is_default")]
@@ -91,6 +94,16 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Repos {
+    /// Returns `flannel_port`, or else the Linux kernel's default port for VXLAN.
+    pub fn vxlan_port(&self) -> u16 {
+        self.flannel_port.unwrap_or(8472)
+    }
+
+    /// Returns a short hash that changes with any setting.
+    pub fn digest(&self) -> String {
+        short_digest(&json!(self).to_string())
+    }
+
     /// Returns the repositories of Kubernetes and of containerd.
     pub fn package_repos(&self) -> [PackageRepo<'_>; 2] {
         [
@@ -123,11 +136,7 @@ impl Repos {
     /// Describes the settings that differ from the defaults, by dotted name such as `proxy.url`.
     /// Omits `version` and `releases`, which concern only new pools and upgrades.
     pub fn settings(&self) -> BTreeMap<String, String> {
-        let digest = |pem: &String| {
-            let hash = Sha256::digest(pem);
-            let digits: Vec<_> = hash.iter().take(8).map(|it| format!("{it:02x}")).collect();
-            format!("PEM digest {}", digits.concat())
-        };
+        let digest = |pem: &String| format!("PEM digest {}", short_digest(pem));
         let shown = Self {
             version: None,
             releases: Releases::default(),
@@ -150,6 +159,12 @@ impl Repos {
         });
         changes.collect()
     }
+}
+
+fn short_digest(text: &str) -> String {
+    let hash = Sha256::digest(text);
+    let digits: Vec<_> = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    digits.concat()
 }
 
 fn flatten(path: &[&str], value: &Value, settings: &mut BTreeMap<String, String>) {

@@ -13,7 +13,7 @@ use crate::{
         builder::{self, StepBuilder},
         command::CommandLine,
         context::current_version,
-        env, format,
+        env, flannel, format,
         repos::{ResolvedRepos, parse_version},
     },
     steps::Action,
@@ -89,10 +89,10 @@ impl Operation for SetSources {
             .notes
             .push(format!("settings are those of {first} in the inventory"));
         describe_effects(summary, &old.repos, &pool.repos, wanted);
-        if pool.cni == Cni::Flannel
-            && old.repos.flannel_direct_routing != pool.repos.flannel_direct_routing
+        if pool.cni == Cni::Flannel && flannel::routing(&old.repos) != flannel::routing(&pool.repos)
         {
-            // Routes are asymmetric until both ends have restarted, which `rp_filter=1` rejects.
+            // Until both ends have restarted, their ports differ, or their routes are asymmetric, which
+            // `rp_filter=1` rejects.
             let message = "restarts Flannel on one node at a time; pod traffic between nodes can be interrupted until all have restarted";
             summary.warn(WarningKind::Disruption, &pool.name, message.to_owned());
         }

@@ -118,7 +118,7 @@ impl<R> Draft<R> {
         ));
         if pool.cni == Cni::Flannel {
             let mut capabilities = pool.addons.values().flat_map(|it| &it.provides);
-            let mut note = "CNI: Flannel (VXLAN, UDP port 8472)".to_owned();
+            let mut note = format!("CNI: Flannel (VXLAN, UDP port {})", pool.repos.vxlan_port());
             if pool.repos.flannel_direct_routing {
                 note.push_str(
                     " with direct routing within each subnet, which firewalld must trust",

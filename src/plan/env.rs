@@ -61,6 +61,17 @@ pub(crate) fn sources(pool: &Pool, name: &ServerName) -> Option<Env> {
     Some(variables)
 }
 
+/// Returns the variables with which preflight verifies the images of a joining server.
+pub(crate) fn preflight(pool: &Pool, creates_pool: bool) -> Env {
+    let repos =
+        parse_version(&pool.version).and_then(|version| ResolvedRepos::of(&pool.repos, &version));
+    let mut variables = repos.map(|repos| repos.image_env()).unwrap_or_default();
+    if creates_pool {
+        variables.extend(env([("CREATES_POOL", "1".to_owned())]));
+    }
+    variables
+}
+
 pub(crate) fn proxy(repos: &Repos) -> Env {
     let Some(proxy) = &repos.proxy else {
         return Env::new();
@@ -197,6 +208,7 @@ pub(crate) fn smoke_test(context: &PlanContext<'_>, pool: &Pool, name: &ServerNa
         "POOLDECK_SMOKE_IMAGE".to_owned(),
         smoke_image(&pool.repos).to_owned(),
     );
+    env.extend(flannel::port_env(&pool.repos));
     // If no other node can run CoreDNS, the test uses the replicas on its own node. kubeadm's
     // CoreDNS pods tolerate only the taint of control planes.
     let servers = &context.fleet.servers;
@@ -218,7 +230,7 @@ pub(super) fn smoke_image(repos: &Repos) -> &str {
 /// official Apache httpd image, which includes ApacheBench.
 pub fn drill_image(repos: &Repos) -> &str {
     let image = repos.drill_image.as_deref();
-    image.unwrap_or("docker.io/library/httpd:2.4.65-alpine")
+    image.unwrap_or("docker.io/library/httpd:2.4.69-alpine")
 }
 
 /// Returns the images that a new node needs besides those of kubeadm.

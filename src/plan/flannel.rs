@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 
-use super::env::{Env, env};
+use super::env::{Env, env, space_separated};
 use crate::model::{FlannelRelease, Pool, Repos};
 
 /// The variable with which an upgrade sets the update strategy. Such a step applies the new images.
@@ -37,20 +37,28 @@ pub(crate) fn tag(image: &str) -> &str {
 /// Returns the variables of `network.sh`. `strategy` is the `DaemonSet`'s update strategy.
 pub(crate) fn pool_env(pool: &Pool, strategy: Option<&str>) -> Env {
     let strategy = strategy.unwrap_or("RollingUpdate");
-    let routing = if pool.repos.flannel_direct_routing {
-        "direct"
-    } else {
-        ""
-    };
     env([
         ("MANIFEST", manifest(pool, strategy)),
         (
             "FLANNEL_IMAGES",
             images(&pool.repos, pool.flannel).join(" "),
         ),
-        ("FLANNEL_ROUTING", routing.to_owned()),
+        ("FLANNEL_ROUTING", routing(&pool.repos)),
         ("FLANNEL_STRATEGY", strategy.to_owned()),
     ])
+}
+
+/// Names the backend's settings that differ from the defaults, such as `direct port-4789`.
+pub(crate) fn routing(repos: &Repos) -> String {
+    let direct = repos.flannel_direct_routing.then(|| "direct".to_owned());
+    let port = repos.flannel_port.map(|port| format!("port-{port}"));
+    space_separated(direct.into_iter().chain(port))
+}
+
+/// Returns the variable that tells the scripts about a port other than the default.
+pub(crate) fn port_env(repos: &Repos) -> Env {
+    let port = repos.flannel_port;
+    port.map_or_else(Env::new, |port| env([("FLANNEL_PORT", port.to_string())]))
 }
 
 /// Returns one JSON object per line, with the `DaemonSet` last.
@@ -97,7 +105,9 @@ fn namespaced(api: &str, kind: &str, name: &str) -> Value {
 }
 
 fn config(pool: &Pool) -> Value {
-    let mut network = json!({"Network": pool.pod_cidr, "Backend": {"Type": "vxlan"}});
+    // Without a port, flanneld would keep a device that has another one.
+    let backend = json!({"Type": "vxlan", "Port": pool.repos.vxlan_port()});
+    let mut network = json!({"Network": pool.pod_cidr, "Backend": backend});
     if pool.repos.flannel_direct_routing {
         network["Backend"]["DirectRouting"] = json!(true);
     }
@@ -173,8 +183,9 @@ fn daemon_set(pool: &Pool, strategy: &str) -> Value {
         "template": {"metadata": {"labels": {"app": "flannel"}}, "spec": pod},
     });
     // flanneld reads its configuration only at startup, and this annotation restarts it.
-    if pool.repos.flannel_direct_routing {
-        set["spec"]["template"]["metadata"]["annotations"] = json!({"pooldeck/routing": "direct"});
+    let routing = routing(&pool.repos);
+    if !routing.is_empty() {
+        set["spec"]["template"]["metadata"]["annotations"] = json!({"pooldeck/routing": routing});
     }
     set
 }

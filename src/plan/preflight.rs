@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{PlanContext, Step, draft::Draft, format, warm::NodeSoftware};
+use super::{PlanContext, RunsOn, Step, draft::Draft, format, script::RunEnv, warm::NodeSoftware};
 use crate::{
     model::{
         PreflightFinding, Repos, Script, ScriptVerb, ServerName, ServerState,
-        preflight::{SIGNING_KEY, check_facts, expiring_keys},
+        preflight::{SIGNING_KEY, check_facts, expiring_keys, pool_keys},
         server_state,
     },
     steps::Action,
@@ -29,15 +29,31 @@ pub fn script(repos: &Repos, checks_keys: bool) -> Script {
     script
 }
 
+/// Returns the script that verifies the repositories and images of these inventory settings, or `None`
+/// if they are invalid. It needs their passwords, and prints a [`SourceReport`](crate::model::SourceReport).
+pub fn source_check(run: &RunEnv, server: &ServerName, repos: &Repos) -> Option<Script> {
+    let name = Action::Preflight.script();
+    let mut script = run.script(name, ScriptVerb::Fetch, server, RunsOn::Target);
+    script
+        .env
+        .extend(NodeSoftware::of_inventory(repos).ok()?.env());
+    Some(script.with("POOLDECK_STEP", &name))
+}
+
 /// Adds expiring signing keys, the warnings of joining servers, and the servers that only the script's findings exclude.
 pub(super) fn add_cautions<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let summary = &mut draft.summary;
     let installs = |it: &Step| matches!(it.action, Action::Prepare | Action::PrepareUpgrade);
     if draft.steps.iter().any(installs) {
-        let keys = expiring_keys(context.fleet, context.observed).into_iter();
-        summary
-            .cautions
-            .extend(keys.map(|it| format!("{}; {}", it.message, it.remedy)));
+        let mut keys = expiring_keys(context.fleet, context.observed);
+        keys.extend(
+            draft
+                .pool
+                .iter()
+                .flat_map(|pool| pool_keys(pool, context.observed)),
+        );
+        let describe = |key: &PreflightFinding| format!("{}; {}", key.message, key.remedy);
+        summary.cautions.extend(keys.into_iter().map(describe));
     }
     if draft.policy.joining.is_empty() {
         return;

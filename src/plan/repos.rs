@@ -9,6 +9,7 @@ use serde_json::json;
 use super::{
     PlanError,
     env::{self, Env, env},
+    flannel,
 };
 use crate::model::{
     Facts, Repos,
@@ -145,7 +146,10 @@ impl ResolvedRepos {
             let values = self.resolve(repo, &upstream);
             let values = ["", "_KEY", "_KEY_FINGERPRINT"].into_iter().zip(values);
             let copies = self.key_copies(repo, &upstream);
-            for (suffix, [deb, rpm]) in values.chain(copies.map(|it| ("_KEY_COPIES", it))) {
+            let copies = copies.map(|urls| ("_KEY_COPIES", urls));
+            let original = self.original_key(repo, &upstream);
+            let original = original.map(|urls| ("_KEY_ORIGINAL", urls));
+            for (suffix, [deb, rpm]) in values.chain(copies).chain(original) {
                 let name = format!("POOLDECK_{}{suffix}", repo.setting.to_ascii_uppercase());
                 variables.extend((rpm != deb).then(|| (format!("{name}_RPM"), rpm)));
                 variables.insert(name, deb);
@@ -159,7 +163,39 @@ impl ResolvedRepos {
             variables.extend(env([("RESOLV_CONF", path.to_owned())]));
         }
         variables.extend(env::proxy(repos));
+        variables.extend(flannel::port_env(repos));
         variables
+    }
+
+    /// Returns the variables with which preflight looks up kubeadm's images before kubeadm is installed.
+    pub fn image_env(&self) -> Env {
+        let release = self.repos.releases.of(&self.version);
+        let is_presumed = release.is_some_and(|release| release.version != self.version);
+        let presumed = self.tagged_images().filter(|_| is_presumed);
+        env([
+            ("KUBEADM_IMAGES", self.kubeadm_images().join(" ")),
+            ("PRESUMED_IMAGES", env::space_separated(presumed)),
+        ])
+    }
+
+    /// Returns the images that `kubeadm config images list` prints. Those with tags of their own are
+    /// exact only for the patch release in the release table, and are omitted for a site's release.
+    pub fn kubeadm_images(&self) -> Vec<String> {
+        let components = ["apiserver", "controller-manager", "scheduler", "proxy"];
+        let image = |component| format!("{}/kube-{component}:v{}", self.images, self.version);
+        let images = components.into_iter().map(image);
+        images.chain(self.tagged_images()).collect()
+    }
+
+    fn tagged_images(&self) -> impl Iterator<Item = String> {
+        let release = self.repos.releases.of(&self.version);
+        let paths = release.into_iter().flat_map(|release| &release.images);
+        paths.map(|path| {
+            // kubeadm uses the directory `coredns/` only in its default registry.
+            let short = path.strip_prefix("coredns/");
+            let short = short.filter(|_| self.images != DEFAULT_REGISTRY);
+            format!("{}/{}", self.images, short.unwrap_or(path))
+        })
     }
 
     /// Returns the URLs of the key for the other minor versions, separated by spaces, for deb and for
@@ -178,6 +214,14 @@ impl ResolvedRepos {
                 env::space_separated(others.clone().map(url))
             })
         })
+    }
+
+    /// Returns the URL of upstream's own copy of its key, for deb and for rpm, if the inventory names
+    /// another copy. sqv needs the copy that was current when the repository was signed.
+    fn original_key(&self, repo: PackageRepo<'_>, upstream: &Upstream) -> Option<[String; 2]> {
+        let minor = release::minor(&self.version);
+        (repo.url.is_none() && repo.key.is_some())
+            .then(|| upstream.key.map(|url| url.replace("{minor}", &minor)))
     }
 
     /// Returns the URL, key and fingerprint, each for deb and for rpm. Upstream's key and fingerprint

@@ -162,6 +162,10 @@ fn add_pool_env<R: PlanRequest>(
     {
         script.insert("POOLDECK_SINGLE_NODE".to_owned(), "1".to_owned());
     }
+    let creates_pool = plan.policy.joining.len() == pool.members.len();
+    if step.action == Action::Preflight {
+        script.extend(super::env::preflight(pool, creates_pool));
+    }
     let pool_env = match step.action {
         Action::Preflight
         | Action::Prepare
@@ -207,7 +211,7 @@ fn add_pool_env<R: PlanRequest>(
             variables([("NODES", nodes.join(" ")), ("ADDED", added.join(" "))])
         }
         Action::Cordon | Action::Drain | Action::RemoveNode | Action::AwaitReady
-            if plan.destroys_pool() || plan.policy.joining.len() == pool.members.len() =>
+            if plan.destroys_pool() || creates_pool =>
         {
             // Rolling back a create also destroys the pool.
             let control_planes = pool.with_role(Role::ControlPlane);

@@ -47,6 +47,7 @@ impl<'a> NodeSoftware<'a> {
     /// Returns the script variables that name this software and its sources.
     pub fn env(&self) -> env::Env {
         let mut variables = self.repos.env();
+        variables.extend(self.repos.image_env());
         variables.extend(env::env([("EXTRA_IMAGES", self.extra_images.join(" "))]));
         variables
     }

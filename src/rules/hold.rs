@@ -38,6 +38,7 @@ pub enum JobKind {
     ScheduledBackup,
     CertificateApproval,
     PackageCheck,
+    SourceCheck,
     BackupInspection,
     LogCollection,
     StateBackup,
@@ -67,6 +68,7 @@ impl JobKind {
             | Self::ManualUpload
             | Self::BackupListing
             | Self::DownloadCheck
+            | Self::SourceCheck
             | Self::BmcQuery
             | Self::ProxmoxQuery => &[],
         }

@@ -398,6 +398,17 @@ impl Run {
         })
     }
 
+    /// Returns whether a step failed for good, so that the run ended badly or is paused.
+    pub fn has_failed(&self) -> bool {
+        match &self.outcome {
+            Some(Outcome::Failed(_) | Outcome::Stuck(_)) => true,
+            Some(Outcome::SucceededWithout(_)) => !self.skipped.is_empty(),
+            Some(Outcome::RolledBack) => self.failure.is_some(),
+            Some(Outcome::Succeeded | Outcome::Cancelled) => false,
+            None => self.paused_failures().next().is_some(),
+        }
+    }
+
     /// Returns what remains to be done after the run.
     pub fn follow_up(&self) -> Option<String> {
         if let Some(next) = self.next {

@@ -80,6 +80,10 @@ pub struct SimDisk {
     pub manual: ManualFile,
     /// Conditions that preflight reports, such as a `noexec` mount.
     pub findings: Vec<PreflightFinding>,
+    /// Problems with repositories and images, which only `server check` and a run's preflight report.
+    pub source_findings: Vec<PreflightFinding>,
+    /// Further lines in the kubelet's log.
+    pub kubelet_log: Vec<String>,
     /// Installed Kubernetes version. Cleanup leaves packages in place.
     pub packages: Option<String>,
     /// The version of containerd.io, if it has been upgraded.

@@ -213,6 +213,12 @@ pub fn result_lines(run: &Run) -> Vec<String> {
     lines
 }
 
+/// Returns how to report a run that has failed.
+pub fn support_hint(run: &Run) -> Option<&'static str> {
+    run.has_failed()
+        .then_some("for a bug report, collect the logs with `pooldeck support-bundle`")
+}
+
 /// Describes the blocked drains of a run and how to resolve them.
 pub fn blocked_drain_lines(run: &Run) -> Vec<String> {
     let mut lines = Vec::new();

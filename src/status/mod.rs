@@ -34,7 +34,7 @@ pub mod vms;
 pub mod what_if;
 pub mod workloads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -51,7 +51,7 @@ pub use self::{
 use crate::{
     model::{
         Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, PreflightFinding, RunId,
-        ServerName, ServerState, ServerStatus, health::Fault, usage::Utilization,
+        ServerName, ServerState, ServerStatus, SourceReport, health::Fault, usage::Utilization,
     },
     plan::{Action, RunsOn},
     run::{Direction, Estimate, Run, StepState, StepTimings},
@@ -172,11 +172,36 @@ impl FleetStatus {
         index.ok().map(|index| &self.servers[index])
     }
 
-    /// Returns the preflight findings of a reachable server that is in no pool, errors first.
+    /// Returns the findings of preflight and of the last source check, errors first. Only a reachable
+    /// server that is in no pool has any.
     pub fn findings(&self, row: &ServerRow) -> Vec<PreflightFinding> {
         let status = self.snapshot.observed.servers.get(&row.name);
         let status = status.filter(|it| it.error.is_none() && row.pool.is_none());
-        status.map(ServerStatus::findings).unwrap_or_default()
+        let mut findings = status.map(ServerStatus::findings).unwrap_or_default();
+        let sources = self.source_report(row).into_iter();
+        findings.extend(sources.flat_map(|report| &report.findings).cloned());
+        findings.sort_by_key(|finding| finding.severity);
+        // Both checks report an unreachable source or an expiring key.
+        let mut messages = BTreeSet::new();
+        findings.retain(|finding| messages.insert(finding.message.clone()));
+        findings
+    }
+
+    /// Returns the last source check of a reachable, enabled server that is in no pool, unless its
+    /// settings have changed or a run has used it since.
+    pub fn source_report(&self, row: &ServerRow) -> Option<&SourceReport> {
+        let (fleet, name) = (&self.snapshot.fleet, &row.name);
+        let (server, status) = (
+            fleet.servers.get(name)?,
+            self.snapshot.observed.servers.get(name)?,
+        );
+        status.sources.as_deref().filter(|report| {
+            server.enabled
+                && status.error.is_none()
+                && row.pool.is_none()
+                && fleet.released_at.get(name) < Some(&report.at)
+                && report.is_about(&server.repos)
+        })
     }
 
     pub fn pool(&self, name: &PoolName) -> Option<&PoolRow> {

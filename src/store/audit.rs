@@ -83,7 +83,7 @@ impl AuditEntry {
             }
             Kind::Decide(answer) => (of_run(&answer.run), Some(&answer.server)),
             Kind::SetPool(update) => (Some(&update.pool), None),
-            Kind::CollectLogs(request) => (Some(&request.pool), None),
+            Kind::CollectLogs(request) => (request.pool.as_ref(), None),
             Kind::Trust(server)
             | Kind::Forget(server)
             | Kind::Release(server)

@@ -130,7 +130,9 @@ pub enum CommandKind {
     SetFleet(FleetSettingsUpdate),
     /// Probe these servers now, or all servers if empty.
     Check(Vec<ServerName>),
-    /// Like `Check`, but first allow one more attempt with a rejected sudo password.
+    /// Like `Check`, and then verify the repositories and images of the spares among them.
+    CheckSources(Vec<ServerName>),
+    /// Like `CheckSources`, but first allow one more attempt with a rejected sudo password.
     RetrySudo(Vec<ServerName>),
     /// Reconnect to a server whose host key was just accepted.
     Trust(ServerName),
@@ -209,6 +211,7 @@ impl CommandKind {
         let until = |at: &Timestamp| at.strftime("%-d %b %H:%M UTC").to_string();
         Some(match self {
             Self::Check(_)
+            | Self::CheckSources(_)
             | Self::CheckPackages(_)
             | Self::ReadBackups(_)
             | Self::Vm(VmCommand::Refresh)
@@ -231,7 +234,10 @@ impl CommandKind {
             Self::Cancel(run) => format!("cancel run {run}"),
             Self::Rollback(run) => format!("roll back run {run}"),
             Self::Decide(it) => format!("resolve run {} for {}", it.run, it.server),
-            Self::CollectLogs(request) => format!("collect the logs of {}", request.pool),
+            Self::CollectLogs(request) => match &request.pool {
+                Some(pool) => format!("collect the logs of {pool}"),
+                None => format!("collect the logs of {}", format::list(&request.servers, 8)),
+            },
             Self::SetFleet(update) => format!("set {update}"),
             Self::RetrySudo(names) => {
                 format!("retry the sudo password on {}", format::list(names, 8))
@@ -284,6 +290,7 @@ impl CommandKind {
             // An archive can have several gigabytes.
             Self::ReadBackups(_) => SignedDuration::from_mins(45),
             Self::CollectLogs(_) => SignedDuration::from_mins(6),
+            Self::CheckSources(_) | Self::RetrySudo(_) => SignedDuration::from_mins(12),
             Self::CheckPackages(_) => SignedDuration::from_mins(20),
             _ => COMMAND_RESULT_TIMEOUT,
         }

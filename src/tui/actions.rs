@@ -267,6 +267,9 @@ impl Target {
             actions.extend(Group::Fleet.of(settings));
             actions.extend(Group::Fleet.of(super::tokens::actions(ctx)));
         }
+        if matches!(self, Self::Fleet | Self::Pool(_, None) | Self::Run(..)) {
+            actions.push(super::logs::support_bundle().group(Group::Fleet));
+        }
         actions.extend(super::vms::actions(ctx, self));
         actions
     }
@@ -434,8 +437,8 @@ fn for_servers(
         Action::command(
             ctx,
             format!("Probe {subject} now"),
-            "Connects over SSH and reads the current state.",
-            CommandKind::Check(list),
+            "Reads the current state over SSH. On spares, also verifies the repositories and images.",
+            CommandKind::CheckSources(list),
         )
         .group(Group::Inspect),
     );

@@ -44,6 +44,10 @@ pub enum Effect {
     IssueKubeconfig(PoolName, Option<AccessRequest>, PathBuf),
     /// Revokes the grants of this user, or the grant with this ID.
     RevokeAccess(PoolName, String),
+    /// Writes a support bundle to the working directory.
+    SupportBundle {
+        masks_names: bool,
+    },
     Repaint,
     Suspend,
     Quit,
@@ -59,6 +63,7 @@ impl Effect {
                 | Self::Withdraw(_)
                 | Self::Enable(..)
                 | Self::SaveLogs(_)
+                | Self::SupportBundle { .. }
                 | Self::LaunchTool(_)
                 | Self::IssueKubeconfig(..)
                 | Self::RevokeAccess(..)

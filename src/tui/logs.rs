@@ -1,8 +1,13 @@
-//! The action that collects a pool's logs.
+//! The actions that collect a pool's logs and a support bundle.
 
 use std::path::Path;
 
-use super::{actions::Action, screens::dialog::Dialog, widgets::field::Field};
+use super::{
+    Effect,
+    actions::Action,
+    screens::dialog::{Dialog, Outcome},
+    widgets::{choice::Choice, field::Field},
+};
 use crate::{
     model::{
         PoolName,
@@ -23,6 +28,17 @@ pub fn action(pool: &PoolName) -> Action {
     });
     let since = Field::text("Since", "such as 30m").with_value("1h");
     Action::dialog(dialog.field(since.required(true).checked(parse_duration)))
+}
+
+pub fn support_bundle() -> Action {
+    const MASK: &str = "mask";
+    let text = "Writes versions, settings, alerts, runs and logs to an archive in the current directory, for a bug report. Secrets are always masked.";
+    let dialog = Dialog::new("Make a support bundle".to_owned(), text, |_, values| {
+        let masks_names = values[0] == MASK;
+        Ok(Outcome::Apply(Effect::SupportBundle { masks_names }))
+    });
+    let names = Field::choice("Names, addresses", "", Choice::one([MASK, "keep"]));
+    Action::dialog(dialog.field(names.with_value(MASK)))
 }
 
 /// Returns the notice for a saved archive.

@@ -31,7 +31,7 @@ pub fn attach(script: &mut Script) -> Result<(), Diagnostic> {
     for (host, credentials) in registries.into_iter().flatten() {
         // A check does not need the password, but reading it reveals a missing one early.
         let password = read(&credentials.password, &host)?;
-        if script.verb == ScriptVerb::Apply {
+        if matches!(script.verb, ScriptVerb::Apply | ScriptVerb::Fetch) {
             let auth = BASE64_STANDARD.encode(format!("{}:{password}", credentials.username));
             words.push(format!("registry={host}={auth}"));
         }
@@ -73,7 +73,7 @@ fn read(source: &PasswordSource, service: &str) -> Result<String, Diagnostic> {
 }
 
 /// Encodes everything but letters and digits (RFC 3986, section 2.1).
-fn percent_encode(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     let encode = |byte: u8| {
         if byte.is_ascii_alphanumeric() {
             char::from(byte).to_string()

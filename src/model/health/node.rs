@@ -346,7 +346,8 @@ impl NodeCheck<'_> {
             ""
         };
         let hint = format!(
-            "allow UDP port 8472{direct} between the nodes; `pooldeck pool set-sources {}` restores the rules of ufw and firewalld",
+            "allow UDP port {}{direct} between the nodes; `pooldeck pool set-sources {}` restores the rules of ufw and firewalld",
+            pool.repos.vxlan_port(),
             pool.name
         );
         Some((FaultKind::PodNetwork, cause, Remedy::Manual(hint)))

@@ -59,21 +59,17 @@ pub fn of_pool(version: &str) -> Result<Vec<Source>, PlanError> {
         .releases
         .of(&version)
         .filter(|it| it.version == version);
-    let release = release.ok_or_else(|| {
+    release.ok_or_else(|| {
         PlanError::invalid(
             format!("the images of Kubernetes v{version} are not known"),
             "pass a minor version such as 1.37, and compare with `kubeadm config images list`",
         )
     })?;
     let resolved = ResolvedRepos::of(&repos, &version)?;
-    let components = ["apiserver", "controller-manager", "scheduler", "proxy"];
-    let kubeadm = components.iter().map(|it| format!("kube-{it}:v{version}"));
-    let kubeadm = kubeadm.chain(release.images.clone());
     let own = flannel::images(&repos, FlannelRelease::LATEST)
         .into_iter()
         .chain([env::smoke_image(&repos), env::drill_image(&repos)]);
-    let images = kubeadm.map(|it| format!("{}/{it}", resolved.images));
-    let images = images
+    let images = (resolved.kubeadm_images().into_iter())
         .chain(own.map(str::to_owned))
         .map(|it| (SourceKind::Image, it));
     let repositories = resolved.repositories().into_iter();

@@ -287,10 +287,7 @@ fn backup_script(
         )
         .with("POOLDECK_STEP", &"copy")
         .with("POOLDECK_REVISION", &snapshot.revision);
-    match snapshot.fleet.machines.get(&server.name) {
-        Some(machine) => script.with("POOLDECK_HOST_MACHINE", machine),
-        None => script,
-    }
+    snapshot.fleet.bind_to_machine(script, &server.name)
 }
 
 impl Upload {

@@ -149,6 +149,7 @@ fn observe(world: &mut SimState, server: &Server, pool: Option<&Pool>) -> Option
         usage: Some(usage),
         preflight: None,
         discovery: None,
+        sources: None,
         packages,
     })
 }

@@ -29,7 +29,7 @@ pub fn collect(world: &SimState, call: &ScriptCall) -> Result<SecretString, Scri
                 it.count, it.message
             )
         }));
-    } else {
+    } else if source != LogSource::Denials {
         let line = |age: u32, text: &str| {
             let time = now - SignedDuration::from_secs(age.into());
             format!("{time:.0} {} {source}: {text}\n", call.server)
@@ -37,6 +37,9 @@ pub fn collect(world: &SimState, call: &ScriptCall) -> Result<SecretString, Scri
         let ages = (0..seconds).step_by(60).rev();
         lines.extend(ages.map(|age| line(age, "simulated log entry")));
         if source == LogSource::Kubelet {
+            let host = world.machines.get(&call.server);
+            let extra = host.into_iter().flat_map(|host| &host.disk.kubelet_log);
+            lines.extend(extra.map(|text| line(0, text)));
             let mut clusters = world.clusters.values();
             let cluster = clusters.find(|it| it.nodes.contains_key(call.server.as_str()));
             let tokens = cluster.into_iter().flat_map(|it| it.tokens.keys());

@@ -136,7 +136,8 @@ impl ScriptCall {
             ScriptKind::Step(Action::Claim | Action::Adopt | Action::Release)
                 | ScriptKind::Fence
                 | ScriptKind::DiscoverCluster
-        )
+        ) || self.kind == ScriptKind::Step(Action::Preflight) && self.verb == ScriptVerb::Fetch
+            || self.env.contains_key("POOLDECK_OUTSIDE_POOL")
     }
 
     fn unsupported(&self) -> ScriptExit {
@@ -259,6 +260,10 @@ pub async fn transfer(
                 Ok(Vec::new())
             }
             ScriptKind::Step(Action::InstallAddon | Action::RemoveAddon) => Ok(Vec::new()),
+            ScriptKind::Step(Action::Preflight) => Ok(preflight::source_report(
+                &world.machines[&call.server],
+                call,
+            )),
             ScriptKind::CheckPackages => packages::report(world, call),
             ScriptKind::FetchBackup => backup::kept_archive(world, call),
             _ => Err(call.unsupported()),

@@ -2,6 +2,7 @@
 
 use super::{ScriptCall, ScriptExit, Shell, generic};
 use crate::{
+    model::preflight::SIGNING_KEY,
     sim::{host::SimHost, simulator::SimState},
     steps::Action,
 };
@@ -28,6 +29,12 @@ pub fn report_text(host: &SimHost, version: Option<&str>) -> String {
         );
         lines.extend(CONTAINERD_VERSIONS.map(|it| format!("containerd.io {it}")));
     }
+    let keys = host
+        .disk
+        .findings
+        .iter()
+        .filter(|finding| finding.id == SIGNING_KEY);
+    lines.extend(keys.map(|key| format!("signing-key {}\t{}", key.message, key.remedy)));
     let updates = &host.disk.os_updates;
     lines.push(format!("updates {} {}", updates.len(), updates.join(" ")));
     lines.join("\n")

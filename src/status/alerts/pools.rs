@@ -7,6 +7,7 @@ use crate::{
     model::{
         AutomationMode, BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role,
         health::{FaultKind, PoolHealth},
+        preflight::pool_keys,
         usage::Utilization,
     },
     ops::Request,
@@ -47,6 +48,15 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         alerts.extend(incomplete_control_planes(pool, row));
         alerts.extend(version_skew(pool, row));
         alerts.extend(outdated_sources(snapshot, pool));
+        let keys = pool_keys(pool, &snapshot.observed);
+        alerts.extend(keys.first().map(|key| {
+            alert(
+                pool,
+                AlertKind::SigningKey,
+                key.message.clone(),
+                &key.remedy,
+            )
+        }));
     }
     // These operations pass through placements that the operator did not ask for.
     if !matches!(request, Some(Request::Create(_) | Request::Destroy(_))) {
@@ -250,8 +260,7 @@ fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
     Some(alert(pool, AlertKind::VersionSkew, message, &hint))
 }
 
-/// Reports package repositories and keys that `pool set-sources` would change. Preflight checks only
-/// the inventory's keys, so it does not notice when the pool's own have expired.
+/// Reports package repositories and keys that `pool set-sources` would change.
 fn outdated_sources(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     let wanted = snapshot.fleet.inventory_repos(pool).package_repos();
     let mut pairs = pool.repos.package_repos().into_iter().zip(wanted);

@@ -1,4 +1,5 @@
-//! Runs k9s, or a shell with kubectl, against a pool using a temporary admin kubeconfig.
+//! Runs programs that take over the terminal: `support-bundle`, and k9s or a shell with kubectl, which get
+//! a temporary admin kubeconfig.
 
 use std::{
     env,
@@ -17,14 +18,23 @@ use std::{
 };
 
 use super::{UiEvent, terminal};
-use crate::{model::PoolName, tui::Msg};
+use crate::{
+    model::{Diagnostic, ErrorKind, PoolName},
+    tui::Msg,
+};
 
 static RUNNING: AtomicBool = AtomicBool::new(false);
+static HAS_RUN: AtomicBool = AtomicBool::new(false);
 static KUBECONFIG_PATH: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// Returns whether an external tool has the terminal.
 pub fn is_running() -> bool {
     RUNNING.load(Ordering::SeqCst)
+}
+
+/// Returns whether an external tool has ever had the terminal.
+pub fn has_run() -> bool {
+    HAS_RUN.load(Ordering::SeqCst)
 }
 
 /// Deletes the temporary kubeconfig. Call on every exit path: it grants cluster-admin access.
@@ -43,6 +53,7 @@ pub fn start(
     job: impl FnOnce() -> Option<Msg> + Send + 'static,
     events: Sender<UiEvent>,
 ) -> io::Result<()> {
+    HAS_RUN.store(true, Ordering::SeqCst);
     RUNNING.store(true, Ordering::SeqCst);
     thread::Builder::new()
         .name("tui-tool".to_owned())
@@ -53,6 +64,27 @@ pub fn start(
             drop(events.send(UiEvent::ToolExited(message)));
         })?;
     Ok(())
+}
+
+/// Runs `command`, which is `pooldeck support-bundle`, and returns its result. Its progress goes to the
+/// terminal.
+pub fn support_bundle(command: &[OsString], masks_names: bool) -> Result<String, Diagnostic> {
+    let failed = || {
+        Diagnostic::new(ErrorKind::Io, "failed to write a support bundle")
+            .with_hint("run `pooldeck support-bundle` in a writable directory")
+    };
+    let (program, args) = command.split_first().ok_or_else(failed)?;
+    let output = Command::new(program)
+        .args(args)
+        .args(masks_names.then_some("--mask-names"))
+        .stderr(Stdio::inherit())
+        .output()
+        .map_err(|error| failed().with_cause(error))?;
+    if !output.status.success() {
+        return Err(failed().with_cause(output.status));
+    }
+    let result = String::from_utf8_lossy(&output.stdout);
+    Ok(crate::status::format::sentence(result.trim()))
 }
 
 /// Runs k9s or a shell. `fetch` is `pooldeck pool` without a subcommand.

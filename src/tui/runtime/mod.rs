@@ -84,6 +84,8 @@ pub struct DashboardOptions {
     pub now: fn() -> Timestamp,
     /// `pooldeck pool` for this fleet, without a subcommand. Empty for simulated pools.
     pub pool_command: Vec<OsString>,
+    /// `pooldeck support-bundle` for this fleet.
+    pub bundle_command: Vec<OsString>,
     /// Called after the first frame; `None` if no captain should be started.
     pub autostart: Option<AutostartFn>,
 }
@@ -103,6 +105,7 @@ impl DashboardOptions {
             slow_link: false,
             now: Timestamp::now,
             pool_command: Vec::new(),
+            bundle_command: Vec::new(),
             inventory: None,
             autostart: None,
         }
@@ -371,6 +374,15 @@ impl EventLoop {
             Effect::RevokeAccess(pool, subject) => self.change_access(move |command| {
                 access::revoke(command, &pool, &subject).map(|done| Msg::Finished(Ok(done)))
             })?,
+            Effect::SupportBundle { masks_names } => {
+                let command = self.options.bundle_command.clone();
+                self.run_in_foreground(move || {
+                    Some(Msg::Finished(external_tool::support_bundle(
+                        &command,
+                        masks_names,
+                    )))
+                })?;
+            }
             Effect::Subscribe(subscription) => {
                 drop(self.watcher.send(WatcherRequest::Subscribe(subscription)));
             }

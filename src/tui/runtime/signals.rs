@@ -82,8 +82,8 @@ async fn wait<M>(
     loop {
         tokio::select! {
             number = next_signal(&mut fatal) => {
-                // Ctrl-C belongs to the external tool while one is running.
-                if number != Name::INT.as_raw() || !external_tool::is_running() {
+                // Only an external tool's Ctrl-C is a signal, and the tool may have exited by now.
+                if number != Name::INT.as_raw() || !external_tool::has_run() {
                     exit(128 + number, pending);
                 }
             }

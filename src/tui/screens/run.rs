@@ -12,7 +12,7 @@ use crate::{
     model::{RunId, ServerName},
     run::{BlockedDrain, Outcome, PRUNED, Run},
     status::{
-        Health, drill, format,
+        Health, drill, events, format,
         progress::{PhaseState, RunProgress, ServerProgress},
         run_activity, run_health,
         workloads::WorkloadTable,
@@ -428,6 +428,9 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
     }
     if let Some(proposal) = &run.proposed {
         text.finding(Health::Degraded, &ctx.hint(&proposal.to_string()));
+    }
+    if let Some(hint) = events::support_hint(run) {
+        text.styled(&ctx.hint(&format::sentence(hint)), theme.dim);
     }
     if matches!(run.outcome, Some(Outcome::Stuck(_))) || run.is_open() && ctx.is_stale() {
         text.styled(

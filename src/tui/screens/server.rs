@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     model::{
-        Claim, Facts, NodeStatus, PreflightFinding, ServerName, ServerState,
+        Claim, Facts, NodeStatus, PreflightFinding, ServerName, ServerState, SourceReport,
         usage::{Resource, UsageScope},
     },
     status::{
@@ -236,6 +236,11 @@ fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
         );
     }
     text.field("Warm for", &row.describe_warm().unwrap_or_default());
+    let sources = ctx.status.source_report(row);
+    text.field(
+        "Sources",
+        &sources.and_then(SourceReport::summary).unwrap_or_default(),
+    );
     if let Some(pool) = snapshot.fleet.previous_pools.get(&row.name) {
         text.field("Last pool", pool.as_str());
     }

@@ -192,7 +192,7 @@ fn settings_survive_the_store_and_an_export() {
 fn only_an_outdated_containerd_is_replaced() {
     let mut fixture = fleet_with(&Repos::default());
     let previewed = create_web(&fixture);
-    for (name, version) in [("s02", "1.6.20"), ("s03", "2.2.0")] {
+    for (name, version) in [("s02", "1.6.20"), ("s03", "2.3.0")] {
         let status = fixture.observed.servers.get_mut(name).unwrap();
         status.facts.as_mut().unwrap().containerd = Some(version.to_owned());
     }
@@ -208,7 +208,7 @@ fn only_an_outdated_containerd_is_replaced() {
     assert_eq!(
         regressions(&previewed, &plan),
         [
-            "new warning: replaces containerd 1.6.20 on s02 with 2.2.0 or newer; a rollback does not restore it"
+            "new warning: replaces containerd 1.6.20 on s02 with 2.3.0 or newer; a rollback does not restore it"
         ]
     );
 }

@@ -137,7 +137,7 @@ async fn expiring_signing_key_raises_one_alert_and_is_checked_by_few_servers() {
     sleep_minutes(6).await;
     assert_eq!(alert(), None);
 
-    // A pool keeps its own key until `set-sources`, and preflight does not check that one.
+    // A pool keeps its own key until `set-sources`.
     let mut snapshot = site.snapshot();
     let id = "web/sources".parse().unwrap();
     let has_alert = |it: &Snapshot| {
@@ -149,5 +149,40 @@ async fn expiring_signing_key_raises_one_alert_and_is_checked_by_few_servers() {
         server.repos.packages_key = Some("https://keys.example/new".to_owned());
     }
     assert!(has_alert(&snapshot));
+    captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiring_key_on_a_member_alerts_only_for_its_pool() {
+    let site = TestSite::new(24, 7);
+    let captain = site.captain();
+    let request = resize("web", "+1");
+    site.plan(&request).await.unwrap();
+    let pool = site.snapshot().fleet.pools[&"web".parse().unwrap()].clone();
+    let member = pool.members.keys().next_back().unwrap();
+    let finding = PreflightFinding::warning(SIGNING_KEY, "it expires soon", "extend it");
+    for findings in [vec![finding], Vec::new()] {
+        let expected = if findings.is_empty() {
+            ""
+        } else {
+            "web/signing-key"
+        };
+        site.sim
+            .machine(member, |host| host.disk.findings = findings);
+        site.submit(CommandKind::CheckPackages(pool.name.clone()))
+            .await;
+        let status = FleetStatus::new(site.snapshot(), site.sim.clock.now());
+        let alerts = status
+            .alerts
+            .iter()
+            .filter(|alert| alert.message == "it expires soon");
+        let ids: Vec<_> = alerts.map(|alert| alert.id.to_string()).collect();
+        assert_eq!(ids.concat(), expected);
+        let cautions = site.plan(&request).await.unwrap().summary.cautions;
+        assert_eq!(
+            cautions.concat().contains("it expires soon"),
+            !expected.is_empty()
+        );
+    }
     captain.abort();
 }

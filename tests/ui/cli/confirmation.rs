@@ -99,6 +99,7 @@ const COMMANDS: [(&str, Requires); 82] = [
     ("run logs 1", Requires::Nothing),
     ("run manual 1", Requires::Nothing),
     ("doctor", Requires::Nothing),
+    ("support-bundle", Requires::Nothing),
     ("recover --from-servers", Requires::TestedElsewhere),
     ("run pause RUN", Requires::Nothing),
     ("run resume RUN", Requires::Yes),

@@ -22,10 +22,12 @@ mod progress;
 mod recover;
 mod runs;
 mod shell_support;
+mod sources;
 mod spares;
 mod status;
 mod store_upgrade;
 mod support;
+mod support_bundle;
 mod vms;
 
 use pooldeck::model::ServerName;

@@ -16,7 +16,7 @@ use super::{
 };
 
 /// Returns a fleet whose pool `web` has the control plane s01 and the worker s02.
-fn fleet() -> CliFleet {
+pub fn fleet() -> CliFleet {
     let fleet = CliFleet::new(&SIZES).probed();
     let created = fleet.run("pool create web --server s02 --yes --wait");
     assert_eq!(created.code, 0, "{created:?}");
@@ -24,7 +24,7 @@ fn fleet() -> CliFleet {
 }
 
 /// Returns the files of an archive, without the name of their directory.
-fn unpack(file: &Path) -> BTreeMap<String, String> {
+pub fn unpack(file: &Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(GzDecoder::new(fs::File::open(file).unwrap()));
     let entries = archive.entries().unwrap().map(|entry| {
         let (mut entry, mut text) = (entry.unwrap(), String::new());
@@ -100,9 +100,10 @@ fn logs_are_private_bounded_and_report_what_is_missing() {
             .map(String::as_str)
             .collect::<Vec<_>>()
             .join(" "),
-        "events.log s01/containerd.log s01/etcd.log s01/kube-apiserver.log \
-         s01/kube-controller-manager.log s01/kube-scheduler.log s01/kubelet.log \
-         s02/containerd.log s02/kubelet.log"
+        "events.log s01/containerd.log s01/denials.log s01/etcd.log s01/kernel.log \
+         s01/kube-apiserver.log s01/kube-controller-manager.log s01/kube-scheduler.log \
+         s01/kubelet.log s01/packages.log s02/containerd.log s02/denials.log s02/kernel.log \
+         s02/kubelet.log s02/packages.log"
     );
     assert!(files.values().all(|it| it.len() <= 1024));
     assert_eq!(all["files"][1]["truncated"], true);
@@ -116,7 +117,11 @@ fn logs_are_private_bounded_and_report_what_is_missing() {
     rack.power_off(&"s01".parse().unwrap());
     let partial = fleet.run("pool logs web --since 2m --file partial.tar.gz");
     assert_eq!(partial.code, 0, "{partial:?}");
-    assert!(partial.stdout.ends_with("2 logs, 0 truncated, 7 missing\n"));
+    assert!(
+        partial
+            .stdout
+            .ends_with("5 logs, 0 truncated, 10 missing\n")
+    );
     for warning in ["missing events: ", "kube-scheduler, etcd of s01: "] {
         assert!(partial.stderr.contains(warning), "{partial:?}");
     }

@@ -64,6 +64,22 @@ fn k9s_gets_the_terminal_and_kubeconfig_is_removed() {
 }
 
 #[test]
+fn support_bundle_masks_names_by_default() {
+    let folder = with_k9s();
+    let mut pty = Pty::start(dashboard(&folder));
+    pty.until(OVERVIEW);
+    pty.press(":support");
+    pty.until("Make a support bundle");
+    pty.press("\r");
+    pty.until("Secrets are always masked");
+    pty.press("\r");
+    pty.until("Wrote a bundle with --mask-names");
+    pty.press("q");
+    assert!(pty.ended().success());
+    pty.assert_restored();
+}
+
+#[test]
 fn hangup_during_k9s_removes_the_kubeconfig() {
     let folder = with_k9s();
     let mut pty = Pty::start(dashboard(&folder));

@@ -3,26 +3,59 @@
 use std::io;
 
 use flate2::{Compression, write::GzEncoder};
+use jiff::Timestamp;
 
-use super::redact::Redactor;
+use super::{KnownSecrets, Redactor};
 use crate::model::{
     Diagnostic, ServerName,
     logs::{LogFile, LogManifest, LogSource, MissingLog},
 };
 
-pub struct ArchiveBuilder {
+/// A tar.gz archive in memory, whose files are private and in one directory.
+pub struct Tarball {
     tar: tar::Builder<GzEncoder<Vec<u8>>>,
+    directory: String,
+    modified: Timestamp,
+}
+
+impl Tarball {
+    pub fn new(directory: String, modified: Timestamp) -> Self {
+        Self {
+            tar: tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default())),
+            directory,
+            modified,
+        }
+    }
+
+    pub fn append(&mut self, path: &str, contents: &[u8]) -> io::Result<()> {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(contents.len() as u64);
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(self.modified.as_second().unsigned_abs());
+        let path = format!("{}/{path}", self.directory);
+        self.tar.append_data(&mut header, path, contents)
+    }
+
+    pub fn finish(self) -> io::Result<Vec<u8>> {
+        self.tar.into_inner()?.finish()
+    }
+}
+
+pub struct ArchiveBuilder {
+    tar: Tarball,
     manifest: LogManifest,
     redactor: Redactor,
 }
 
 impl ArchiveBuilder {
     /// `manifest` lists no logs yet.
-    pub fn new(manifest: LogManifest) -> io::Result<Self> {
+    pub fn new(manifest: LogManifest, secrets: KnownSecrets) -> io::Result<Self> {
         Ok(Self {
-            tar: tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default())),
+            tar: Tarball::new(manifest.name(), manifest.collected_at),
             manifest,
-            redactor: Redactor::new().map_err(io::Error::other)?,
+            redactor: Redactor::new(secrets).map_err(io::Error::other)?,
         })
     }
 
@@ -49,7 +82,7 @@ impl ArchiveBuilder {
             Some(server) => format!("{server}/{source}.log"),
             None => format!("{source}.log"),
         };
-        self.append(&path, kept)?;
+        self.tar.append(&path, kept)?;
         self.manifest.files.push(LogFile {
             path,
             bytes: kept.len(),
@@ -64,8 +97,9 @@ impl ArchiveBuilder {
         self.manifest
             .missing
             .sort_by(|a, b| a.server.cmp(&b.server));
-        self.append("manifest.json", &serde_json::to_vec_pretty(&self.manifest)?)?;
-        Ok((self.manifest, self.tar.into_inner()?.finish()?))
+        self.tar
+            .append("manifest.json", &serde_json::to_vec_pretty(&self.manifest)?)?;
+        Ok((self.manifest, self.tar.finish()?))
     }
 
     fn add_missing(&mut self, server: Option<&ServerName>, source: LogSource, error: Diagnostic) {
@@ -85,21 +119,10 @@ impl ArchiveBuilder {
             }),
         }
     }
-
-    fn append(&mut self, path: &str, contents: &[u8]) -> io::Result<()> {
-        let mut header = tar::Header::new_gnu();
-        header.set_size(contents.len() as u64);
-        header.set_mode(0o600);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(self.manifest.collected_at.as_second().unsigned_abs());
-        let path = format!("{}/{path}", self.manifest.name());
-        self.tar.append_data(&mut header, path, contents)
-    }
 }
 
 /// Returns as many whole lines from the end as fit into `limit` bytes.
-fn last_lines(log: &[u8], limit: usize) -> &[u8] {
+pub fn last_lines(log: &[u8], limit: usize) -> &[u8] {
     let Some(start) = log.len().checked_sub(limit + 1) else {
         return log;
     };

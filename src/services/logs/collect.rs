@@ -1,4 +1,4 @@
-//! Reads the logs of a pool's servers with `collect-logs.sh`.
+//! Reads the logs of a pool's members, or of servers outside pools, with `collect-logs.sh`.
 
 use std::{io, time::Duration};
 
@@ -8,12 +8,12 @@ use jiff::Timestamp;
 use secrecy::ExposeSecret;
 use tokio::time::{Instant, timeout_at};
 
-use super::archive::ArchiveBuilder;
+use super::{KnownSecrets, archive::ArchiveBuilder};
 use crate::{
-    captain::state::ControllerState,
     external::ssh::{Transport, fence_env},
     model::{
-        ConnectErrorKind, Diagnostic, ErrorKind, Pool, Script, ScriptVerb, Server, ServerName,
+        ConnectErrorKind, Diagnostic, Epoch, ErrorKind, Fleet, Pool, Role, Script, ScriptVerb,
+        Server, ServerName,
         logs::{LogManifest, LogRequest, LogSource},
     },
 };
@@ -23,14 +23,24 @@ const MAX_TOTAL_BYTES: usize = 64 << 20;
 const CONCURRENT_SERVERS: usize = 16;
 /// What has not been read by then is reported as missing.
 const DEADLINE: Duration = Duration::from_mins(4);
+/// The logs of every server.
+const NODE_SOURCES: [LogSource; 5] = [
+    LogSource::Kubelet,
+    LogSource::Containerd,
+    LogSource::Kernel,
+    LogSource::Denials,
+    LogSource::Packages,
+];
 
-/// A collection that no longer depends on the controller's state.
+/// A collection that no longer depends on the fleet's state.
 pub struct Collection {
     manifest: LogManifest,
     /// The selected members, control planes first, with their logs.
     targets: Vec<(Target, Vec<LogSource>)>,
     /// Tried in turn for the events.
     control_planes: Vec<Target>,
+    /// Only those that the servers have anyway. Masking any other would let them test guesses of it.
+    secrets: KnownSecrets,
 }
 
 struct Target {
@@ -47,30 +57,35 @@ struct Failure {
 }
 
 impl Collection {
+    /// `epoch` is that of the latest captain.
+    ///
     /// # Errors
-    /// If the request is out of bounds, or names a pool or member that does not exist.
+    /// If the request is out of bounds, or names a pool or server that does not exist.
     pub fn new(
-        state: &ControllerState,
+        fleet: &Fleet,
+        epoch: Epoch,
         request: &LogRequest,
         now: Timestamp,
     ) -> Result<Self, Diagnostic> {
         request.validate()?;
-        let (fleet, name) = (&state.snapshot.fleet, &request.pool);
-        let pool = fleet
-            .pools
-            .get(name)
-            .ok_or_else(|| Diagnostic::not_found("pool", name))?;
-        let is_unknown = |it: &&ServerName| !pool.members.contains_key(*it);
-        if let Some(server) = request.servers.iter().find(is_unknown) {
-            let message = format!("{server} is not a member of pool \"{name}\"");
-            return Err(Diagnostic::new(ErrorKind::NotFound, message)
-                .with_hint(format!("list its members with `pooldeck pool show {name}`")));
-        }
-        let mut selected: Vec<_> = (pool.members.keys())
-            .filter(|it| request.servers.is_empty() || request.servers.contains(it))
-            .map(|it| (it, sources(pool, it)))
-            .collect();
-        selected.sort_by_key(|(it, _)| !pool.is_control_plane(it));
+        let find = |name| {
+            fleet
+                .pools
+                .get(name)
+                .ok_or_else(|| Diagnostic::not_found("pool", name))
+        };
+        let pool = request.pool.as_ref().map(find).transpose()?;
+        let mut secrets = KnownSecrets::default();
+        let selected = if let Some(pool) = pool {
+            secrets.add_sources(&pool.repos);
+            select_members(pool, &request.servers)?
+        } else {
+            let servers = request.servers.iter().map(|name| {
+                secrets.add_sources(&enabled_server(fleet, name)?.repos);
+                Ok((name, NODE_SOURCES.to_vec()))
+            });
+            servers.collect::<Result<_, Diagnostic>>()?
+        };
         let files = 1 + selected.iter().map(|(_, it)| it.len()).sum::<usize>();
         let limit_bytes = request.limit_bytes.min(MAX_TOTAL_BYTES / files);
 
@@ -78,23 +93,29 @@ impl Collection {
             .with("POOLDECK_SECONDS", &request.since.as_secs())
             // The extra byte reveals that there was more.
             .with("POOLDECK_BYTES", &(limit_bytes + 1));
-        script.env.extend(fence_env(&fleet.id, state.epoch));
+        script.env.extend(fence_env(&fleet.id, epoch));
+        if pool.is_none() {
+            script = script.with("POOLDECK_OUTSIDE_POOL", &1);
+        }
         let target = |name: &ServerName| Target {
             name: name.clone(),
             server: fleet.servers.get(name).cloned(),
-            script: state.bind_to_machine(script.clone(), name),
+            script: fleet.bind_to_machine(script.clone(), name),
         };
-        let control_planes = pool.members.keys().filter(|it| pool.is_control_plane(it));
+        let control_planes = pool
+            .into_iter()
+            .flat_map(|pool| pool.with_role(Role::ControlPlane));
         Ok(Self {
+            secrets,
             manifest: LogManifest {
-                pool: name.clone(),
+                pool: request.pool.clone(),
                 collected_at: now,
                 since_seconds: request.since.as_secs(),
                 limit_bytes,
                 files: Vec::new(),
                 missing: Vec::new(),
             },
-            control_planes: control_planes.map(target).collect(),
+            control_planes: control_planes.map(|(name, _)| target(name)).collect(),
             targets: (selected.into_iter())
                 .map(|(name, sources)| (target(name), sources))
                 .collect(),
@@ -102,9 +123,18 @@ impl Collection {
     }
 
     /// Returns the manifest and the archive. A log that cannot be read is not an error.
-    pub async fn run(self, transport: &dyn Transport) -> io::Result<(LogManifest, Vec<u8>)> {
-        let deadline = Instant::now() + DEADLINE;
-        let mut archive = ArchiveBuilder::new(self.manifest)?;
+    pub async fn run(
+        self,
+        transport: &dyn Transport,
+    ) -> Result<(LogManifest, Vec<u8>), Diagnostic> {
+        self.build_archive(transport).await.map_err(|error| {
+            Diagnostic::new(ErrorKind::Internal, "failed to build the archive").with_cause(error)
+        })
+    }
+
+    async fn build_archive(self, transport: &dyn Transport) -> io::Result<(LogManifest, Vec<u8>)> {
+        let (deadline, has_events) = (Instant::now() + DEADLINE, self.manifest.pool.is_some());
+        let mut archive = ArchiveBuilder::new(self.manifest, self.secrets)?;
         let mut servers = stream::iter(self.targets)
             .map(|(target, sources)| target.read_all(transport, sources, deadline))
             .buffer_unordered(CONCURRENT_SERVERS);
@@ -119,13 +149,45 @@ impl Collection {
         let events = read_events(transport, &self.control_planes, deadline);
         let (added, events) = tokio::join!(add_servers, events);
         added?;
-        archive.add(None, LogSource::Events, events)?;
+        if has_events {
+            archive.add(None, LogSource::Events, events)?;
+        }
         archive.finish()
     }
 }
 
+/// Returns the `named` members, or else all, with their logs. Control planes come first.
+fn select_members<'a>(
+    pool: &'a Pool,
+    named: &[ServerName],
+) -> Result<Vec<(&'a ServerName, Vec<LogSource>)>, Diagnostic> {
+    if let Some(server) = named.iter().find(|name| !pool.members.contains_key(*name)) {
+        let name = &pool.name;
+        let message = format!("{server} is not a member of pool \"{name}\"");
+        return Err(Diagnostic::new(ErrorKind::NotFound, message)
+            .with_hint(format!("list its members with `pooldeck pool show {name}`")));
+    }
+    let mut selected: Vec<_> = (pool.members.keys())
+        .filter(|name| named.is_empty() || named.contains(name))
+        .map(|name| (name, sources(pool, name)))
+        .collect();
+    selected.sort_by_key(|(name, _)| !pool.is_control_plane(name));
+    Ok(selected)
+}
+
+fn enabled_server<'a>(fleet: &'a Fleet, name: &ServerName) -> Result<&'a Server, Diagnostic> {
+    let server = fleet.servers.get(name).filter(|server| server.enabled);
+    server.ok_or_else(|| {
+        Diagnostic::new(
+            ErrorKind::NotFound,
+            format!("{name} is not enabled for pooldeck"),
+        )
+        .with_hint("read its logs on the server")
+    })
+}
+
 fn sources(pool: &Pool, member: &ServerName) -> Vec<LogSource> {
-    let mut sources = vec![LogSource::Kubelet, LogSource::Containerd];
+    let mut sources = NODE_SOURCES.to_vec();
     if pool.is_control_plane(member) {
         sources.extend([
             LogSource::KubeApiserver,
