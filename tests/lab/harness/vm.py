@@ -10,6 +10,7 @@ PLANE, VM = "s01", "v01"
 
 class VmScenario(Scenario):
     servers, named_servers = 1, (VM,)
+    plane = PLANE
 
     def go(self, *args) -> str:
         started = time.monotonic()
@@ -18,7 +19,7 @@ class VmScenario(Scenario):
         return output
 
     def k(self, *args, **options) -> str:
-        return self.lab.kubectl(PLANE, *args, **options)
+        return self.lab.kubectl(self.plane, *args, **options)
 
     def create(self):
         request = ("pool", "create", "web", "--control-plane-server", PLANE, "--server", VM)

@@ -34,6 +34,7 @@ class VmWorker(VmScenario):
         # The kubelet's `swapoff` would hide a swap unit that starts at boot.
         self.assertNotIn("Adding", self.lab.sh(VM, "dmesg | grep 'k swap' || :"))
         self.assertTrue(self.has_br_netfilter())
+        self.assertEqual(self.lab.sh(VM, "cat /proc/sys/fs/inotify/max_user_instances"), "8192")
         self.assert_traffic()
 
     def test_4_removed_server_is_restored(self):

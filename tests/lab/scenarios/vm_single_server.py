@@ -1,0 +1,45 @@
+#!/usr/bin/env python3
+"""A single-server pool with its own kernel: a control plane on cgroup v2, inotify limits and a reboot."""
+
+import unittest
+
+from harness.lab import eventually
+from harness.vm import VM, VmScenario
+
+
+class VmSingleServer(VmScenario):
+    servers, plane = 0, VM
+
+    def inotify_limits(self) -> list[int]:
+        return [int(limit) for limit in self.lab.sh(VM, "cd /proc/sys/fs/inotify; cat max_user_instances max_user_watches").split()]
+
+    def assert_runs_a_pod(self, name: str):
+        self.start_pod(name, VM, "until nslookup kubernetes.default.svc.cluster.local; do sleep 2; done")
+        self.assertEqual(self.await_exit(name), "Completed")
+
+    def test_1_create(self):
+        self.assertEqual(self.lab.sh(VM, "stat -f -c %T /sys/fs/cgroup"), "cgroup2fs")
+        instances, watches = self.inotify_limits()
+        self.assertEqual(instances, 128)
+        self.assertLess(watches, 1048576)
+        self.lab.configure({"allow_cgroup_v1": False})
+        request = ("pool", "create", "web", "--control-plane-server", VM, "--schedule-on-control-planes")
+        eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300, interval=5)
+        self.go(*request)
+        self.assertEqual(self.inotify_limits(), [8192, 1048576])
+        self.assert_runs_a_pod("before")
+
+    def test_2_reboot(self):
+        boot_id = self.lab.sh(VM, "cat /proc/sys/kernel/random/boot_id")
+        request = ("pool", "reboot", "web")
+        eventually("the reboot can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300, interval=5)
+        self.go(*request)
+        self.assertNotEqual(self.lab.sh(VM, "cat /proc/sys/kernel/random/boot_id"), boot_id)
+        self.assertTrue(self.lab.nodes(VM)[VM])
+        self.assertEqual(self.inotify_limits(), [8192, 1048576])
+        self.assert_runs_a_pod("after")
+        eventually("the pool is ready", lambda: self.lab.json("pool", "show", "web")["state"] == "ready", 300, interval=5)
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
