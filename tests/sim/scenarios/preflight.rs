@@ -158,7 +158,7 @@ async fn expiring_key_on_a_member_alerts_only_for_its_pool() {
     let captain = site.captain();
     let request = resize("web", "+1");
     site.plan(&request).await.unwrap();
-    let pool = site.snapshot().fleet.pools[&"web".parse().unwrap()].clone();
+    let pool = site.snapshot().fleet.pools["web"].clone();
     let member = pool.members.keys().next_back().unwrap();
     let finding = PreflightFinding::warning(SIGNING_KEY, "it expires soon", "extend it");
     for findings in [vec![finding], Vec::new()] {
