@@ -12,7 +12,7 @@ may_run_unclaimed() { [ -n "${POOLDECK_OUTSIDE_POOL:-}" ]; }
 # newer_than TIME: prints the lines whose first field sorts at or after TIME.
 newer_than() { awk -v time="$1" '$1 >= time'; }
 
-unit_log() { journalctl --unit "$1" --since "@$since" --utc --output short-iso-precise --quiet --no-pager; }
+journal() { journalctl "$@" --since "@$since" --utc --output short-iso-precise --quiet --no-pager; }
 
 static_pod_log() {
     set -- "$POD_LOGS/kube-system_$1"-*/"$1"
@@ -24,16 +24,12 @@ static_pod_log() {
     done | newer_than "$(date -d "@$since" +%FT%T)"
 }
 
-kernel_log() { journalctl _TRANSPORT=kernel --since "@$since" --utc --output short-iso-precise --quiet --no-pager; }
-
 # Prints what AppArmor and SELinux denied. The kernel logs these unless auditd runs, whose records have Unix times.
 denials() {
-    lines=$(
-        journalctl _TRANSPORT=kernel _TRANSPORT=audit --since "@$since" --utc --output short-iso-precise --quiet \
-            --no-pager
-    ) || return
+    # The pipeline would hide an unreadable journal.
+    journal --lines 1 >/dev/null || return
     {
-        say "$lines"
+        journal _TRANSPORT=kernel _TRANSPORT=audit
         [ ! -e /var/log/audit/audit.log ] ||
             awk -F 'audit[(]' -v since="$since" '$2 + 0 >= since' /var/log/audit/audit.log
     } | grep -aE 'apparmor="DENIED"|avc: +denied' || :
@@ -58,9 +54,9 @@ events() {
 
 read_log() {
     case $POOLDECK_SOURCE in
-        kubelet | containerd) unit_log "$POOLDECK_SOURCE" ;;
+        kubelet | containerd) journal --unit "$POOLDECK_SOURCE" ;;
         events) events ;;
-        kernel) kernel_log ;;
+        kernel) journal _TRANSPORT=kernel ;;
         denials) denials ;;
         'packages') packages_log ;;
         *) static_pod_log "$POOLDECK_SOURCE" ;;

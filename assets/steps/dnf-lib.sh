@@ -72,9 +72,13 @@ dnf_remove_outdated_key() {
 dnf_verify() {
     key_file=$PACKAGE_DIR/$1.asc package_file=$PACKAGE_DIR/package.rpm
     [ -e "$key_file" ] || return 0
-    dnf_private 180 "locating $2" -q --repo="pooldeck-$1" repoquery --arch="$(uname -m),noarch" --location "$2" &&
-        DOWNLOAD_TIMEOUT=300 dnf_download "$(grep -m 1 -E '^[a-z]+://' "$PACKAGE_LOG")" "$package_file" ||
-        download_failed "failed to download $2"
+    dnf_private 180 "locating $2" -q --repo="pooldeck-$1" repoquery --arch="$(uname -m),noarch" --location "$2" ||
+        download_failed "failed to locate $2"
+    dnf_download "$(grep -m 1 -E '^[a-z]+://' "$PACKAGE_LOG")" "$package_file" || case $? in
+        # The installation has much more time, so a slow link must not stop it.
+        124) return 1 ;;
+        *) download_failed "failed to download $2" ;;
+    esac
     dnf_id=$1 dnf_spec=$2
     set -- --define '_pkgverify_level signature' --checksig --verbose "$package_file"
     # dnf would also accept a key that is already installed.

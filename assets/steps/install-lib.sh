@@ -29,6 +29,8 @@ missing_packages() {
         case $(packages_version "$name") in "$node_version-"*) ;; *) say "$name" ;; esac
     done
 }
+# Whether select_packages requires the Kubernetes repository. For the distribution's packages it is optional.
+needs_kubernetes_repository() { [ "$(missing_packages)" != "$(missing_distribution_packages)" ]; }
 # Sets runtime_specs to the packages needed to pull images, and node_specs to the rest. The versions are chosen before
 # the host's sources are added, which may offer others.
 select_packages() {

@@ -8,7 +8,8 @@
 #   lock_files                    prints the files that a running transaction locks
 #   download URL FILE
 #   add_repository ID SOURCE KEY  fetches the package list; KEY is a FILE of fetch_key, or empty if unsigned
-#   verify ID SPEC                checks a package's signature, if add_repository has not covered it
+#   verify ID SPEC                checks a package's signature, unless add_repository covers it; returns 1 if the
+#                                 download is too slow for that
 #   available NAME                prints `VERSION SPEC` for each version in the added repositories
 #   install SPEC...               takes missing dependencies from the host's sources
 #   hold, is_held                 keeps routine upgrades away from HELD_PACKAGES

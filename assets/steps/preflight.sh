@@ -315,7 +315,7 @@ check() {
 }
 
 apply() {
-    if verifies_sources; then set -- verify_sources missing error; else set -- check_connections; fi
+    if verifies_sources; then set -- verify_sources missing; else set -- check_connections; fi
     ! run_checks "$@" || { write_file "$passed" 644 "$POOLDECK_FLEET $POOLDECK_RUN"; return 0; }
     if say "$errors" | cut -f 2 | grep -qvx source-unreachable; then stop=fail; else stop=retry_later; fi
     $stop "$(say "$errors" | cut -f 3)" "$(say "$errors" | cut -f 4 | uniq | paste -s | sed 's/\t/; /g')"
@@ -324,8 +324,7 @@ apply() {
 # Verifies all sources for `server check`, and prints the report's size first. See src/model/source_report.rs.
 may_run_unclaimed() { [ "${verb:?}" = fetch ]; }
 fetch() {
-    if needs_sources; then severity=error; else severity=warning; fi
-    report=$( (verify_sources all "$severity") | sort -u)
+    report=$( (verify_sources all) | sort -u)
     say $((${#report} + 1))
     say "$report"
 }

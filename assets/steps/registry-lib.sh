@@ -4,6 +4,7 @@
 # Facts: the requests are from the OCI Distribution Specification and Docker's "Token Authentication Specification".
 # HEAD requests do not count towards Docker Hub's rate limit. containerd's docs/hosts.md describes the mirrors' URLs.
 # include: containerd-lib
+# include: no-proxy-matches.awk
 MANIFEST_TYPES='application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json'
 MANIFEST_TYPES="$MANIFEST_TYPES, application/vnd.oci.image.manifest.v1+json"
 MANIFEST_TYPES="$MANIFEST_TYPES, application/vnd.docker.distribution.manifest.v2+json, */*"
@@ -21,7 +22,11 @@ resolve_image() {
     for endpoint in $(image_endpoints); do
         request_manifest "$endpoint"
         case $http_status in
-            200) return 0 ;;
+            # A registry's portal, a proxy and a login page all answer with HTML.
+            200)
+                http_header content-type | grep -qi html || return 0
+                problem='4 unreachable' http_status='' http_error='the response is a web page instead of a manifest'
+                ;;
             401 | 403) if [ -n "$login_rejected" ]; then problem='1 login'; else problem='3 denied'; fi ;;
             404) problem='2 missing' ;;
             # An insecure registry is tried with both protocols, and the wrong one gives no status or 400.
@@ -48,28 +53,35 @@ image_endpoints() {
 request_manifest() {
     manifest_url=$1/$image_path/manifests/$image_reference login_rejected=
     [ "$(url_host "$1")" = "$image_registry" ] || manifest_url="$manifest_url?ns=$image_registry"
-    http_request HEAD "$manifest_url"
+    head_or_get "$manifest_url"
     [ "$http_status" = 401 ] || return 0
     manifest_url=$http_url challenge=$(http_header www-authenticate) login=$(registry_login "$(url_host "$http_url")")
     case $challenge in
         [Bb]earer*)
             token_url=$(challenge_value realm)
             case $token_url in *'?'*) token_url="$token_url&" ;; *) token_url="$token_url?" ;; esac
-            token_url=$(say "${token_url}service=$(challenge_value service)&scope=repository:$image_path:pull" |
-                sed 's/ /%20/g')
+            # A mirror may keep the image under a longer path.
+            repository_path=${manifest_url#*/v2/}
+            token_scope=$(challenge_value scope | grep . || say "repository:${repository_path%/manifests/*}:pull")
+            token_url="${token_url}service=$(challenge_value service | sed 's/ /%20/g')"
+            for item in $token_scope; do token_url="$token_url&scope=$item"; done
             http_request GET "$token_url" "${login:+Basic $login}"
             [ "$http_status" != 401 ] || login_rejected=${login:+yes}
             [ "$http_status" = 200 ] || return 0
             token=$(printf %s "$http_body" | tr -d '\r\n' | sed 's/\\u003d/=/g; s|\\/|/|g' |
                 sed -nE 's/.*"(access_)?token" *: *"([^"\\]*)".*/\2/p')
-            http_request HEAD "$manifest_url" "Bearer $token"
+            head_or_get "$manifest_url" "Bearer $token"
             ;;
         *)
             [ -n "$login" ] || return 0
-            http_request HEAD "$manifest_url" "Basic $login"
+            head_or_get "$manifest_url" "Basic $login"
             [ "$http_status" != 401 ] || login_rejected=yes
             ;;
     esac
+}
+head_or_get() {
+    http_request HEAD "$@"
+    [ "$http_status" != 405 ] || http_request GET "$@"
 }
 challenge_value() { say "$challenge" | sed -n "s/.*[ ,]$1=\"\([^\"]*\)\".*/\1/p"; }
 # registry_login HOST: prints the inventory's `USER:PASSWORD` for this host in base64, if it has one.
@@ -96,7 +108,8 @@ http_header() { tr -d '\r' <"$http_log" | sed -n "s/^ *$1: *//Ip" | head -n 1; }
 # http_send METHOD URL: prints the body, and writes the response headers or the error to stderr.
 http_send() {
     export http_proxy="${http_proxy:-${HTTP_PROXY:-}}" https_proxy="${https_proxy:-${HTTPS_PROXY:-}}"
-    ! is_in_no_proxy_network "$(url_host "$2")" || unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
+    ! say "${no_proxy:-}" | tr , '\n' | awk -v url="$2" "$NO_PROXY_MATCHES_AWK" || unset http_proxy https_proxy
+    unset HTTP_PROXY HTTPS_PROXY no_proxy NO_PROXY
     if has curl; then
         [ "$1" = GET ] || set -- "$@" --head -o /dev/null
         shift
@@ -110,12 +123,4 @@ http_send() {
         timeout 30 wget --config=/dev/fd/5 -nv -S -O - -t 1 --connect-timeout=10 --max-redirect=0 --no-hsts \
             --no-netrc ${ca_bundle:+"--ca-certificate=$ca_bundle"} --header "Accept: $MANIFEST_TYPES" --method "$@"
     fi
-}
-# is_in_no_proxy_network HOST[:PORT]. containerd accepts CIDRs in no_proxy, unlike wget and older versions of curl.
-is_in_no_proxy_network() {
-    say "${no_proxy:-}" | tr , '\n' | awk -F '[./]' -v host="${1%:*}" '
-        function network(a, b, c, d) { return int((((a * 256 + b) * 256 + c) * 256 + d) / 2 ^ (32 - $5)) }
-        /^[0-9.]+\/[0-9]+$/ && host ~ /^[0-9.]+$/ && split(host, part, ".") == 4 &&
-            network($1, $2, $3, $4) == network(part[1], part[2], part[3], part[4]) { found = 1 }
-        END { exit !found }'
 }

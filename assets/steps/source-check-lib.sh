@@ -5,14 +5,12 @@
 # POOLDECK_MIRRORS has the URLs of the Kubernetes repository and of kubeadm's registry.
 # include: containerd-lib install-lib packages-lib registry-lib signing-key-lib sources-lib
 
-needs_kubernetes_repository() { missing_packages | grep -qvx containerd.io; }
 has_kubeadm_images() {
     present_images | grep -q . && load_image_list && [ -z "$(kubeadm_images | without_present_images)" ]
 }
 # Whether the server must download anything before it can join. A warm spare need not.
-needs_sources() {
-    [ -n "$(missing_packages)" ] || ! has_kubeadm_images || [ -n "$(extra_images | without_present_images)" ]
-}
+needs_sources() { needs_kubernetes_repository || needs_images; }
+needs_images() { ! has_kubeadm_images || [ -n "$(extra_images | without_present_images)" ]; }
 
 # Checks the connections to the sources of whatever is not installed yet.
 check_connections() {
@@ -82,11 +80,11 @@ connect() {
     return 1
 }
 
-# verify_sources all|missing SEVERITY: verifies all sources, or those of what is not installed yet. Besides findings,
-# prints `package NAME VERSION` for each version that a node would get, and `image NAME` for each image that exists.
+# verify_sources all|missing: verifies all sources, or those of what is not installed yet. Besides findings, prints
+# `package NAME VERSION` for each version that a node would have, and `image NAME` for each image that exists.
 # It sets traps, so call it in a subshell.
 verify_sources() {
-    scope=$1 severity=$2
+    scope=$1
     if uses_https && ! has_trust_store; then
         finding warning sources-unverified 'cannot verify the sources, because ca-certificates is not installed' \
             'install ca-certificates; otherwise pooldeck installs it when the server joins a pool'
@@ -94,7 +92,7 @@ verify_sources() {
         return 0
     fi
     if ! directory=$(mktemp -d); then
-        finding "$severity" incomplete 'cannot create a temporary directory' 'make /tmp writable, or free up space'
+        finding error incomplete 'cannot create a temporary directory' 'make /tmp writable, or free up space'
         return 0
     fi
     trap 'rm -rf "$directory"' EXIT
@@ -103,10 +101,31 @@ verify_sources() {
     chmod 755 "$directory"
     mkdir -m 700 "$directory/logs"
     trust_ca_temporarily
-    { [ "$scope" != all ] && ! needs_kubernetes_repository || verify_repository packages; } &
-    { [ "$scope" != all ] && ! needs_containerd || verify_repository containerd_packages; } &
-    verify_images &
-    wait
+    start_check verify_if needs_kubernetes_repository verify_repository packages
+    start_check verify_if needs_containerd verify_repository containerd_packages
+    start_check verify_if needs_images verify_images
+    await_checks
+}
+# verify_if CONDITION COMMAND...: a problem with a source is an error only if the server needs that source.
+verify_if() {
+    if "$1"; then severity=error; elif [ "$scope" = all ]; then severity=warning; else return 0; fi
+    shift
+    "$@"
+}
+# start_check COMMAND...: runs a check in the background. It reports problems as findings, whatever it returns.
+start_check() {
+    run_check "$@" &
+    started_checks="${started_checks:-} $!"
+}
+run_check() {
+    started_checks=
+    "$@" || :
+}
+await_checks() {
+    for check_pid in ${started_checks:-}; do
+        wait "$check_pid" ||
+            finding error incomplete 'a check of the sources ended early' 'check the free memory of the server'
+    done
 }
 # Makes the downloads of this process trust the inventory's CA certificates as well as the system's.
 trust_ca_temporarily() {
@@ -135,8 +154,13 @@ verify_repository() {
     # shellcheck disable=SC2034 # for signing-key-lib.sh
     [ -z "${key_url:-}" ] || key_expiry=$(pgp_expiry "$PACKAGE_DIR/$setting.asc.selected")
     as_finding package-version "$report_versions" || return 0
-    as_finding signing-key packages verify "$setting" "$(cat "$PACKAGE_DIR/selected")" || return 0
+    [ ! -e "$PACKAGE_DIR/selected" ] || as_finding signing-key verify_package || return 0
     [ -z "$key_url" ] || ! key_expires_soon || finding warning signing-key "$(describe_key_expiry)" "$(key_remedy)"
+}
+verify_package() {
+    packages verify "$setting" "$(cat "$PACKAGE_DIR/selected")" ||
+        finding warning sources-unverified "cannot check the signature of a package from \`$setting\` in time" \
+            'the download is slow; a mirror would speed up the installation'
 }
 # as_finding ID COMMAND...: prints the command's findings and versions. If it ends the step, reports that and fails.
 as_finding() {
@@ -155,11 +179,15 @@ report_selection() {
     say "${selected_spec:?}" >"$PACKAGE_DIR/selected"
 }
 report_kubernetes_versions() {
-    packages_select kubernetes-cni ''
-    report_selection kubernetes-cni
-    for name in kubelet kubeadm kubectl; do
-        packages_select "$name" "${node_version:?}-"
-        report_selection "$name"
+    missing=$(missing_packages)
+    for package in kubernetes-cni kubelet kubeadm kubectl; do
+        if ! say "$missing" | grep -qx $package; then
+            say "package $package $(packages_version $package)"
+            continue
+        fi
+        if [ $package = kubernetes-cni ]; then prefix=; else prefix=${node_version:?}-; fi
+        packages_select $package "$prefix"
+        report_selection $package
     done
 }
 report_containerd_version() {
@@ -169,7 +197,6 @@ report_containerd_version() {
         return 0
     fi
     installed=$(containerd_version)
-    say "$selected_spec" >"$PACKAGE_DIR/selected"
     say "package containerd $installed"
     printf '%s\n' "$selected_version" "$installed" | cut -d . -f -2 | sort -CV ||
         finding warning containerd-outdated \
@@ -196,8 +223,8 @@ verify_images() {
     fi
     caveat=
     ! has_own_registry_settings || severity=warning caveat=" (without this server's own containerd settings)"
-    for registry in $(say "$images" | registries_of); do verify_registry "$registry" & done
-    wait
+    for registry in $(say "$images" | registries_of); do start_check verify_registry "$registry"; done
+    await_checks
 }
 # Whether containerd has mirrors, credentials, certificates or a proxy that pooldeck did not give it.
 has_own_registry_settings() {
@@ -209,14 +236,13 @@ has_own_registry_settings() {
 }
 verify_registry() {
     if ! has curl && ! has wget; then check_connection "$(registry_url "$1")" "$severity"; return; fi
-    unreachable=$(check_connection "$(registry_url "$1")" "$severity") || :
     # shellcheck disable=SC2046 # one word per image
     set -- $(say "$images" | awk -F / -v registry="$1" '$1 == registry')
     # The first image goes alone, because a registry may lock an account after a few rejected logins.
     verify_image "$1" || return 0
     shift
-    for image; do verify_image "$image" & done
-    wait
+    for image; do start_check verify_image "$image"; done
+    await_checks
 }
 # verify_image IMAGE: fails if the problem affects every image of its registry.
 verify_image() {
@@ -239,9 +265,9 @@ verify_image() {
             return 1
             ;;
         *)
-            say "$unreachable" | grep . ||
-                finding "$severity" source-unreachable "cannot look up $1 at $problem_host$caveat: $problem_cause" \
-                    'check `registry_mirrors`, `ca_certificates` and `proxy` in `pooldeck_kubernetes`, and the firewall'
+            check_connection "$(registry_url "${1%%/*}")" "$image_severity" || return 1
+            finding "$image_severity" source-unreachable "cannot look up $1 at $problem_host$caveat: $problem_cause" \
+                'check `registry_mirrors`, `ca_certificates` and `proxy` in `pooldeck_kubernetes`, and the firewall'
             return 1
             ;;
     esac

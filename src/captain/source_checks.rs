@@ -16,7 +16,7 @@ use crate::{
     plan::preflight,
 };
 
-const CONCURRENT_SERVERS: usize = 64;
+const CONCURRENT_SERVERS: usize = 32;
 /// On the RHEL family, a check downloads two packages.
 const SERVER_TIMEOUT: Duration = Duration::from_mins(4);
 /// Ends the checks of all servers before their job times out.

@@ -75,6 +75,7 @@ const PROGRAMS: &[ScriptFile] = &[
     program!("hosts-without-block.awk"),
     program!("label-changes.awk"),
     program!("labels-and-taints.gotmpl"),
+    program!("no-proxy-matches.awk"),
     program!("node-allocatable.gotmpl"),
     program!("node-summary.gotmpl"),
     program!("object-references.awk"),

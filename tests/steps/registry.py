@@ -28,17 +28,22 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if kind == "proxy":
             self.reply(200 if self.headers.get("Proxy-Authorization") == LOGIN else 407)
         elif path == "/token":
-            is_valid = authorization == LOGIN and "scope=repository:team/app:pull" in self.path
+            is_valid = authorization == LOGIN and self.path.endswith(f"&scope=repository:{self.server.repository}:pull")
             # Like Docker Hub, this gives an anonymous client a token that is good for nothing.
             body = json.dumps({"token": TOKEN if is_valid else "anonymous", "expires_in": 300}, indent=1)
             self.reply(200 if authorization in (LOGIN, "-") else 401, body=body.replace("=", "\\u003d"))
         elif kind == "bearer" and authorization != f"Bearer {TOKEN}":
+            self.server.repository = path.removeprefix("/v2/").partition("/manifests/")[0]
             realm = f"http://127.0.0.1:{ports[kind]}/token"
             self.reply(401, {"Www-Authenticate": f'Bearer realm="{realm}",service="a registry"'})
         elif kind in ("basic", "redirect") and authorization != LOGIN:
             self.reply(401, {"WWW-Authenticate": 'Basic realm="registry"'})
         elif kind == "redirect":
             self.reply(307, {"Location": f"http://127.0.0.1:{ports['open']}{path}"})
+        elif kind == "portal":
+            self.reply(200, {"Content-Type": "text/html"})
+        elif kind == "headless" and self.command == "HEAD":
+            self.reply(405)
         elif kind == "busy":
             self.reply(429)
         else:
@@ -58,7 +63,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
 
-for name in ("open", "basic", "bearer", "redirect", "busy", "proxy", "tls"):
+for name in ("open", "basic", "bearer", "redirect", "portal", "headless", "busy", "proxy", "tls"):
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     server.kind, ports[name] = name, server.server_address[1]
     if name == "tls":

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use self::{
     masking::{mask_names, secrets},
-    server_logs::{add_server_logs, log_request},
+    server_logs::{add_server_logs, log_request, require_managed},
 };
 use super::{
     Cli, CliCommand, CliContext, CliError, CliExit, CliResult, GlobalFlags, doctor, session,
@@ -159,13 +159,7 @@ pub fn support_bundle(ctx: &mut CliContext<'_>, args: &SupportBundleArgs) -> Cli
     let opened = doctor::open(ctx).and_then(|opened| Ok((opened.status()?, opened)));
     let status = match opened {
         Ok((status, opened)) => {
-            if let Some(name) = args
-                .servers
-                .iter()
-                .find(|name| status.server(name).is_none())
-            {
-                return Err(CliError::not_found("server", name));
-            }
+            require_managed(&status, &args.servers)?;
             add_fleet(ctx, &mut bundle, &status);
             add_server_logs(ctx, &mut bundle, (&opened, &status), args)?;
             settings
@@ -183,7 +177,13 @@ pub fn support_bundle(ctx: &mut CliContext<'_>, args: &SupportBundleArgs) -> Cli
     };
     bundle.add("doctor.txt", output_of(ctx, "doctor"));
     let directory = store_directory(ctx);
-    add_captain_logs(&mut bundle, directory.as_deref(), now - args.since);
+    if status.is_none() && args.mask_names {
+        let message = "its names cannot be masked without the store";
+        let error = CliError::failed(ErrorKind::Unavailable, message, "omit `--mask-names`");
+        bundle.add_missing("the captain's log", error);
+    } else {
+        add_captain_logs(&mut bundle, directory.as_deref(), now - args.since);
+    }
 
     let redactor = Redactor::new(secrets(&settings, status.as_ref(), directory.as_deref()));
     let redactor = redactor.map_err(io::Error::other)?;

@@ -31,6 +31,24 @@ use crate::{
 /// How many servers' logs are collected, besides those that the operator names.
 const MAX_SERVERS: usize = 24;
 
+fn is_managed(status: &FleetStatus, name: &ServerName) -> bool {
+    let fleet = &status.snapshot.fleet;
+    let server = fleet.servers.get(name);
+    fleet.pool_of(name).is_some() || server.is_some_and(|server| server.enabled)
+}
+
+/// Fails unless each server is enabled or in a pool.
+pub fn require_managed(status: &FleetStatus, names: &[ServerName]) -> CliResult<()> {
+    match names.iter().find(|name| !is_managed(status, name)) {
+        None => Ok(()),
+        Some(name) if status.server(name).is_none() => Err(CliError::not_found("server", name)),
+        Some(name) => Err(CliError::usage(
+            format!("{name} is not enabled for pooldeck"),
+            "remove it from `--server`",
+        )),
+    }
+}
+
 /// Returns the servers whose logs are collected: those that the operator named, that failed in a run or
 /// have an alert, then control planes, then workers.
 fn select_servers(
@@ -60,13 +78,12 @@ fn select_servers(
                 .filter(move |row| row.role == Some(role));
             rows.map(|row| row.name.clone())
         });
-    let fleet = &status.snapshot.fleet;
-    let is_managed = |name: &ServerName| {
-        fleet.pool_of(name).is_some()
-            || fleet.servers.get(name).is_some_and(|server| server.enabled)
-    };
     let mut selected = BTreeSet::new();
-    for name in failed.chain(alerting).chain(members).filter(is_managed) {
+    for name in failed
+        .chain(alerting)
+        .chain(members)
+        .filter(|name| is_managed(status, name))
+    {
         if selected.len() < MAX_SERVERS {
             selected.insert(name);
         }

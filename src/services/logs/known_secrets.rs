@@ -74,11 +74,8 @@ impl KnownSecrets {
         }
     }
 
-    /// Returns the texts to remove, longest first, because one may contain another.
     pub(super) fn into_texts(self) -> Vec<String> {
-        let mut texts: Vec<_> = self.texts.into_iter().collect();
-        texts.sort_by_key(|text| std::cmp::Reverse(text.len()));
-        texts
+        self.texts.into_iter().collect()
     }
 
     fn add_settings(&mut self, key: &str, value: &Value) {
@@ -112,7 +109,7 @@ impl KnownSecrets {
         }
     }
 
-    fn add_text(&mut self, secret: &str) {
+    pub(super) fn add_text(&mut self, secret: &str) {
         if secret.len() < MIN_SECRET_BYTES {
             return;
         }

@@ -34,6 +34,8 @@ const COMMON_NAMES: [&str; 7] = [
     "root",
     "ubuntu",
 ];
+/// An escape sequence in JSON or a URL, whose letters and digits are not part of the next word.
+const ESCAPE: &str = r"\\[nrt]|\\u[0-9a-f]{4}|%[0-9A-Fa-f]{2}";
 /// A DNS name has at most 253 bytes (RFC 1035, section 2.3.4).
 const MAX_NAME_BYTES: usize = 253;
 /// Longer names are rare, and trying them would make the search quadratic.
@@ -59,6 +61,7 @@ pub struct Pseudonyms {
     placeholders: BTreeMap<String, String>,
     counts: BTreeMap<NameKind, usize>,
     url_host: Regex,
+    certificate: Regex,
     colon_address: Regex,
     word: Regex,
 }
@@ -69,9 +72,9 @@ impl Pseudonyms {
             placeholders: BTreeMap::new(),
             counts: BTreeMap::new(),
             url_host: Regex::new(r"://(?:\(redacted\)@)?([A-Za-z0-9.-]+)")?,
-            // The first alternative of each skips an escape sequence in JSON.
-            colon_address: Regex::new(r"\\[nrt]|[A-Za-z0-9]*:[A-Za-z0-9:]*")?,
-            word: Regex::new(r"\\[nrt]|[A-Za-z0-9][A-Za-z0-9._-]*")?,
+            certificate: Regex::new("-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")?,
+            colon_address: Regex::new(&format!("{ESCAPE}|[A-Za-z0-9]*:[A-Za-z0-9:]*"))?,
+            word: Regex::new(&format!("{ESCAPE}|[A-Za-z0-9][A-Za-z0-9._-]*"))?,
         })
     }
 
@@ -84,7 +87,7 @@ impl Pseudonyms {
         }
     }
 
-    /// Adds a host name and its domain, unless that is a public one. A port is ignored.
+    /// Adds a host name and its parent domains, unless that is a public one. A port is ignored.
     pub fn add_host(&mut self, host: &str) {
         let host = host.split(':').next().unwrap_or(host).trim_end_matches('.');
         let host = host.to_ascii_lowercase();
@@ -93,7 +96,7 @@ impl Pseudonyms {
             return;
         }
         self.add(NameKind::Host, &host);
-        if let Some((dot, _)) = host.rmatch_indices('.').nth(1) {
+        for (dot, _) in host.rmatch_indices('.').skip(1) {
             self.add(NameKind::Domain, &host[dot + 1..]);
         }
     }
@@ -109,10 +112,11 @@ impl Pseudonyms {
         }
     }
 
-    /// Replaces the added names, and all IP and MAC addresses except the loopback and unspecified ones.
+    /// Replaces the added names, certificates, and all IP and MAC addresses except the loopback and unspecified ones.
     pub fn mask(&mut self, text: &str) -> String {
         let (colon_address, word) = (self.colon_address.clone(), self.word.clone());
-        let text = colon_address.replace_all(text, |found: &Captures<'_>| {
+        let text = self.certificate.replace_all(text, "(certificate)");
+        let text = colon_address.replace_all(&text, |found: &Captures<'_>| {
             self.mask_colon_address(&found[0])
         });
         let text = word.replace_all(&text, |found: &Captures<'_>| self.mask_word(&found[0]));
@@ -182,7 +186,8 @@ impl Pseudonyms {
 
 fn colon_address_kind(text: &str) -> Option<NameKind> {
     let is_byte = |group: &str| group.len() == 2 && u8::from_str_radix(group, 16).is_ok();
-    if text.len() == 17 && text.split(':').all(is_byte) {
+    // The kernel's firewall log joins two addresses.
+    if text.len() >= 17 && text.split(':').all(is_byte) {
         return Some(NameKind::Mac);
     }
     let address: Ipv6Addr = text.parse().ok()?;
@@ -226,6 +231,12 @@ mod tests {
         ] {
             assert_eq!(names.mask(text), expected);
         }
+        names.add_host("a.acme.co.uk");
+        let escaped = r"name%3Dgpu-1 -\u003e10.0.0.1 b.acme.co.uk MAC=52:54:00:00:00:01:52:54:00:00:00:02:08:00";
+        assert_eq!(
+            names.mask(escaped),
+            r"name%3Dserver-1 -\u003eip-1 b.domain-3 MAC=mac-2"
+        );
         let harmless = "12:30:45 pkgs.k8s.io v1.37.3-1.1 127.0.0.1 ::1 ::error:: pooldeck::captain";
         assert_eq!(names.mask(harmless), harmless);
         assert!(names.legend().contains("server-2 gpu-10\n"));

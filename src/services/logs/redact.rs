@@ -8,79 +8,50 @@ use super::KnownSecrets;
 const SECRET_KEY: &str = "(?i-u:passw(?:or)?d|passphrase|secret|token|authorization|auth|signature|credential\
                           |(?:api|access|secret|private)[_-]?key|key-data)";
 
-/// Patterns and their replacements. Quotes may be escaped, because logs and JSON documents quote JSON.
-const RULES: [(&str, &str); 15] = [
-    // A private key in PEM format: whole, without its end, and without its start.
-    (
-        r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:(?s:.*?)-----END [A-Z ]*PRIVATE KEY-----|(?:[A-Za-z0-9+/=\n]|\\n)*)",
-        "(redacted)",
-    ),
-    (
-        r"(?:[A-Za-z0-9+/=\n]|\\n)*-----END [A-Z ]*PRIVATE KEY-----",
-        "(redacted)",
-    ),
+/// The patterns of credentials. If one has a capture group, only that is removed. Quotes may be escaped,
+/// because logs and JSON documents quote JSON.
+const RULES: [&str; 19] = [
+    // A private key in PEM format: whole, without its end, and without its start. The first cannot
+    // cross another marker, which would make the search quadratic.
+    r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[^-]|-[^-])*-----END [A-Z ]*PRIVATE KEY-----",
+    r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/=\n]|\\n)*",
+    r"(?:[A-Za-z0-9+/=\n]|\\n)*-----END [A-Z ]*PRIVATE KEY-----",
     // Any PEM block in base64, as in a kubeconfig or a Secret.
-    (r"LS0tLS1CRUdJTi[A-Za-z0-9+/=]*", "(redacted)"),
-    (r"AGE-SECRET-KEY-[A-Z0-9-]+", "(redacted)"),
+    r"LS0tLS1CRUdJTi[A-Za-z0-9+/=]*",
+    r"AGE-SECRET-KEY-[A-Z0-9-]+",
     // A token of pooldeck's API.
-    (r"pooldeck_[a-z0-9-]+_[0-9a-f]{64}", "(redacted)"),
-    (r#"(hooks\.slack\.com/)[^ \n"\\]+"#, "${1}(redacted)"),
+    r"pooldeck_[a-z0-9-]+_[0-9a-f]{64}",
+    r#"hooks\.slack\.com/([^ \n"\\]+)"#,
     // A bootstrap token. Its ID is public. No word boundary precedes it, as after an escaped `\n`.
-    (
-        r"([a-z0-9]{6})\.[a-z0-9]{16}([^a-z0-9]|$)",
-        "${1}.(redacted)${2}",
-    ),
+    r"[a-z0-9]{6}\.([a-z0-9]{16})(?:[^a-z0-9]|$)",
     // A JSON Web Token, such as that of a ServiceAccount.
-    (
-        r"eyJ[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]*",
-        "(redacted)",
-    ),
+    r"eyJ[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]*",
     // The key with which kubeadm encrypts the certificates that it uploads.
-    (
-        r#"([cC]ertificate-?[kK]ey[ =:"\\]+)[0-9a-f]{64}"#,
-        "${1}(redacted)",
-    ),
+    r#"[cC]ertificate-?[kK]ey[ =:"\\]+([0-9a-f]{64})"#,
     // The user and password in the URL of a proxy or registry.
-    (r#"://[^/ \n"]*@"#, "://(redacted)@"),
-    (
-        r"((?:Bearer|Basic) )[A-Za-z0-9._~+/-]{16,}=*",
-        "${1}(redacted)",
-    ),
+    r#"://([^/ \n"]*)@"#,
+    r"(?:Bearer|Basic) ([A-Za-z0-9._~+/-]{16,}=*)",
+    r#"(?i-u:authorization): [A-Za-z]+ ([^ \n"'\\]+)"#,
     // A quoted value, a value after `=`, and the value of a flag.
-    (
-        r#"(@KEY\\*["']? ?[=:] ?\\*["'])[^"'\\\n]+"#,
-        "${1}(redacted)",
-    ),
-    (
-        r#"(@KEY=|--[a-z-]*(?:password|secret|token) )[^-( \n"'\\&][^ \n"'\\&]*"#,
-        "${1}(redacted)",
-    ),
-    // An unquoted value in YAML or a header. After the other keys, a short word is more likely prose.
-    (
-        r#"((?i-u:passw(?:or)?d|passphrase): |(?i-u:authorization): [A-Za-z]+ )[^( \n"'\\][^ \n"'\\]*|(@KEY: )[A-Za-z0-9._~+/=-]{16,}"#,
-        "${1}${2}(redacted)",
-    ),
+    r#"@KEY\\*["']? ?[=:] ?\\*["']([^"'\\\n]+)"#,
+    r#"@KEY=([^ \n"'\\&]+)"#,
+    r#"--[a-z-]*(?:password|secret|token) ([^- \n"'\\][^ \n"'\\]*)"#,
+    // An unquoted value in YAML. After most keys, a short word is more likely prose.
+    r#"(?i-u:passw(?:or)?d|passphrase): ([^ \n"'\\]+)"#,
+    r"@KEY: ([A-Za-z0-9._~+/=-]{16,})",
     // An entry of `env` or `extraArgs`.
-    (
-        r#"("name\\*": ?\\*"[^"]*@KEY[^"]*",[ \n]*\\*"value\\*": ?\\*")[^"\\]+"#,
-        "${1}(redacted)",
-    ),
+    r#""name\\*": ?\\*"[^"]*@KEY[^"]*",[ \n]*\\*"value\\*": ?\\*"([^"\\]+)"#,
 ];
 
 /// Replaces known secrets, and whatever looks like a credential, with `(redacted)`.
 pub struct Redactor {
     secrets: Vec<String>,
-    rules: Vec<(Regex, &'static str)>,
+    rules: Vec<Regex>,
 }
 
 impl Redactor {
     pub fn new(secrets: KnownSecrets) -> Result<Self, regex::Error> {
-        let compile = |(pattern, replacement): (&str, _)| {
-            Ok((
-                Regex::new(&pattern.replace("@KEY", SECRET_KEY))?,
-                replacement,
-            ))
-        };
+        let compile = |pattern: &str| Regex::new(&pattern.replace("@KEY", SECRET_KEY));
         Ok(Self {
             secrets: secrets.into_texts(),
             rules: RULES.into_iter().map(compile).collect::<Result<_, _>>()?,
@@ -88,14 +59,25 @@ impl Redactor {
     }
 
     pub fn redact(&self, text: &str) -> String {
-        let text = (self.secrets.iter()).fold(text.to_owned(), |text, secret| {
-            text.replace(secret, "(redacted)")
-        });
-        self.rules
+        // All are found in the original text, because replacing one could hide another.
+        let known = self
+            .secrets
             .iter()
-            .fold(text, |text, (pattern, replacement)| {
-                pattern.replace_all(&text, *replacement).into_owned()
-            })
+            .flat_map(|secret| text.match_indices(secret));
+        let known = known.map(|(start, secret)| start..start + secret.len());
+        let matches = self.rules.iter().flat_map(|rule| rule.captures_iter(text));
+        let matches = matches.filter_map(|found| Some(found.get(1).or(found.get(0))?.range()));
+        let mut ranges: Vec<_> = known.chain(matches).collect();
+        ranges.sort_by_key(|range| range.start);
+
+        let (mut redacted, mut end) = (String::new(), 0);
+        for range in ranges {
+            if range.start >= end {
+                redacted.extend([&text[end..range.start], "(redacted)"]);
+            }
+            end = end.max(range.end);
+        }
+        redacted + &text[end..]
     }
 }
 
@@ -142,5 +124,16 @@ mod tests {
         let harmless = "kubelet.go:42] https://registry.k8s.io/pause@sha256:0123456789abcdef01 \
                         failed to fetch token: dial tcp \"sudo_password\": true, \"password_file\": \"/etc/a\"";
         assert_eq!(redactor.redact(harmless), harmless);
+    }
+
+    #[test]
+    fn known_secret_does_not_hide_a_pattern() {
+        let mut secrets = KnownSecrets::default();
+        secrets.add_text("password");
+        let redactor = Redactor::new(secrets).unwrap();
+        assert_eq!(
+            redactor.redact("db_password=hunter2"),
+            "db_(redacted)=(redacted)"
+        );
     }
 }

@@ -26,7 +26,7 @@ class Spares(Scenario):
         [checked] = self.lab.json("server", "check", server)["servers"]
         self.assertEqual((checked["state"], checked["availability"]), ("warm", "spare"))
         self.assertIn(pool, checked["warm_for"])
-        self.assertNotIn("source-unreachable", [it["id"] for it in checked["findings"]])
+        self.assertNotIn("error", [finding["severity"] for finding in checked["findings"]])
         self.assertEqual(self.lab.leftovers(server), [])
         self.lab.sh(server, "grep -rE 'pooldeck|auth' /etc/containerd", code=1)
         seconds = self.apply(f"pool resize {pool} --add {server}")

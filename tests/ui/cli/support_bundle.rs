@@ -176,6 +176,7 @@ fn bundle_has_the_failed_run_and_the_logs_of_its_rolled_back_server() {
     }
     assert!(!files.contains_key("logs/spares/s03/kubelet.log"));
     assert_eq!(fleet.run("support-bundle --server nobody").code, 1);
+    assert_eq!(fleet.run("support-bundle --server s05").code, 2);
 }
 
 #[test]
@@ -243,4 +244,10 @@ fn bundle_is_written_without_a_readable_store() {
         unpack(&directory.join("b.tar.gz"))["captain.log"],
         "last words\n"
     );
+    run(
+        "support-bundle --file m.tar.gz --store sqlite:store.db --mask-names",
+        &[],
+        directory,
+    );
+    assert!(!unpack(&directory.join("m.tar.gz")).contains_key("captain.log"));
 }
