@@ -19,7 +19,7 @@ check_connections() {
     # inventory names may be warm for it.
     if [ -n "${POOLDECK_POOL:-}" ]; then extra=error; else extra=warning; fi
     if present_images | grep -q /kube-proxy:; then severity=$extra; else severity=error; fi
-    # In parallel, so that all connection timeouts fit into the captain's limit of 15 s.
+    # In parallel, so that all connection timeouts fit into the captain's time limit.
     { ! needs_kubernetes_repository || check_connection "${POOLDECK_MIRRORS%% *}" "$severity"; } &
     { ! needs_containerd || check_connection "${POOLDECK_CONTAINERD_PACKAGES:-}" "$severity"; } &
     { has_kubeadm_images || check_connection "${POOLDECK_MIRRORS##* }" "$severity"; } &

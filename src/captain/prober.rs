@@ -46,6 +46,9 @@ const ACCESS_DENIED_INTERVAL: SignedDuration = SignedDuration::from_mins(3);
 /// A probe normally takes 100 ms. A server that connects but hangs counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Preflight starts a few hundred processes and waits for connections, so a slow server needs longer.
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(25);
+
 /// Longest time between two probes. See [`probe_interval`].
 const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 /// Minimum time between probes that a change triggers, as when a kubelet crash-loops or sudo keeps failing.
@@ -535,7 +538,7 @@ async fn run_probe(
     let preflight = match preflight {
         None => None,
         Some(script) => Some(
-            match timeout(PROBE_TIMEOUT, transport.preflight(server, &script)).await {
+            match timeout(PREFLIGHT_TIMEOUT, transport.preflight(server, &script)).await {
                 Ok(result) => {
                     result.map(|it| PreflightReport::parse(it.code, &it.output, received))?
                 }

@@ -174,10 +174,15 @@ impl Pty {
 
     /// Presses `Y` until `text` appears. Dialogs ignore it briefly after they change.
     pub fn confirm_until(&mut self, text: &str) {
+        self.press_until("Y", text);
+    }
+
+    /// Presses `keys` once a second until `text` appears.
+    pub fn press_until(&mut self, keys: &str, text: &str) {
         let deadline = Instant::now() + TIMEOUT;
         while !self.has_shown(text) {
             assert!(Instant::now() < deadline, "timed out waiting for `{text}`");
-            self.press("Y");
+            self.press(keys);
             thread::sleep(Duration::from_secs(1));
         }
     }

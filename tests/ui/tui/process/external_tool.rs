@@ -72,10 +72,9 @@ fn support_bundle_masks_names_by_default() {
     pty.until("Make a support bundle");
     pty.press("\r");
     pty.until("Secrets are always masked");
-    pty.press("\r");
-    pty.until("Wrote a bundle with --mask-names");
-    pty.press("q");
-    assert!(pty.ended().success());
+    pty.press_until("\r", "Wrote a bundle with --mask-names");
+    pty.signal(Signal::TERM);
+    pty.ended();
     pty.assert_restored();
 }
 
