@@ -80,7 +80,7 @@ pub enum LogSource {
     Kubelet,
     Containerd,
     Kernel,
-    /// What AppArmor and SELinux denied.
+    /// What the kernel's security modules denied.
     Denials,
     /// The package manager's output, and the installed versions.
     Packages,

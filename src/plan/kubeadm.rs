@@ -90,7 +90,8 @@ fn init_documents(
         "timeouts": {
             "controlPlaneComponentHealthCheck": "4m0s",
             "kubeletHealthCheck": "2m0s",
-            "kubernetesAPICall": "1m0s",
+            // kubeadm's first call also waits for etcd and the API server to start.
+            "kubernetesAPICall": "4m0s",
             "etcdAPICall": "2m0s",
         },
     });

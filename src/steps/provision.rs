@@ -78,7 +78,7 @@ pub(super) const INIT: StepSpec = StepSpec {
     label: "init",
     hint: "check `journalctl -u kubelet` and /var/log/pods on the server",
     // The sum of kubeadm's own timeouts, plus resetting a failed attempt.
-    timeout_s: 720,
+    timeout_s: 900,
     applies_to: AppliesTo::Joining,
     after: &[Action::Prepare],
     variables: &["KUBEADM", "KUBELET_PATCH"],

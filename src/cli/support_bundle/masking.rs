@@ -6,6 +6,7 @@ use super::{Bundle, Settings};
 use crate::{
     cli::CliResult,
     model::{Actor, Repos, Server, credentials::PasswordSource},
+    run::Run,
     services::logs::{KnownSecrets, NameKind, Pseudonyms},
     status::FleetStatus,
     store::{NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, actor::actor},
@@ -68,7 +69,7 @@ pub fn mask_names(
 fn add_fleet_names(names: &mut Pseudonyms, status: &FleetStatus) {
     let snapshot = &status.snapshot;
     // Runs also name pools and servers that no longer exist.
-    let plans = snapshot.runs.values().map(|run| run.plan());
+    let plans = snapshot.runs.values().map(Run::plan);
     for pool in plans
         .clone()
         .filter_map(|plan| plan.pool.as_ref())

@@ -357,10 +357,7 @@ fn store_directory(ctx: &CliContext<'_>) -> Option<PathBuf> {
     let file = match doctor::open(ctx) {
         Ok(opened) => opened.store.local_file(RECOVERY_KEY_FILE),
         Err(_) if ctx.global.api.is_some() => None,
-        Err(_) => session::location(ctx)
-            .ok()?
-            .file()
-            .map(|file| file.to_path_buf()),
+        Err(_) => session::location(ctx).ok()?.file(),
     };
     Some(file?.parent()?.to_owned())
 }

@@ -22,7 +22,11 @@ class VmSingleServer(VmScenario):
         instances, watches = self.inotify_limits()
         self.assertEqual(instances, 128)
         self.assertLess(watches, 1048576)
-        self.lab.configure({"allow_cgroup_v1": False})
+        # Under emulation, a lease can expire before it is renewed, which would restart these two components.
+        no_election = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
+        components = {"controllerManager": no_election, "scheduler": no_election}
+        self.lab.configure({"allow_cgroup_v1": False, "cluster_configuration": components})
+        self.lab.pooldeck("fleet", "set", "--ready-timeout", "30m")
         request = ("pool", "create", "web", "--control-plane-server", VM, "--schedule-on-control-planes")
         eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300, interval=5)
         self.go(*request)
