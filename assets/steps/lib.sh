@@ -510,7 +510,7 @@ stop_on_kubelet_crash() {
 kubelet_errors() {
     timeout 10 journalctl -qru kubelet --since "@$1" -o cat 2>/dev/null |
         sed -nE 's/^[EF][0-9]{4} [^]]*\] //p; t; /^(Error|panic):|Failed at step/p' |
-        awk '!seen[$0]++' | head -n 3 | redact | cut -c 1-500
+        awk '!seen[$0]++ && count++ < 3' | redact | cut -c 1-500
 }
 # kubeadm_failed COMMAND fail|retry_later: ends the step after kubeadm_run. The second argument applies unless the
 # cause is known to be permanent.

@@ -17,7 +17,7 @@ use super::{
     etcd_url::{self, EtcdUrl},
     memory::MemoryStore,
     migrate,
-    sqlite::{FILE_NAME, SqliteStore, companion_path},
+    sqlite::{FILE_NAME, SqliteStore, companion_path, sibling_path},
     upgrade,
 };
 
@@ -193,6 +193,14 @@ impl StoreLocation {
         match spec {
             None if readable => Ok(Self::Shared(defaults.shared.clone())),
             _ => Self::resolve(spec, defaults),
+        }
+    }
+
+    /// Like [`Store::local_file`], but works even if the store cannot be opened.
+    pub fn local_file(&self, name: &str) -> Option<PathBuf> {
+        match self {
+            Self::Etcd(location) => Some(location.local_file(name)),
+            _ => Some(sibling_path(&self.file()?, name)),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Finds the secrets and names that a support bundle must not reveal.
 
-use std::{io, path::Path};
+use std::io;
 
 use super::{Bundle, Settings};
 use crate::{
@@ -9,14 +9,14 @@ use crate::{
     run::Run,
     services::logs::{KnownSecrets, NameKind, Pseudonyms},
     status::FleetStatus,
-    store::{NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, actor::actor},
+    store::{NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, actor::actor, location::StoreLocation},
 };
 
-/// Returns the secrets of the inventory, the pools, the store's directory and the environment.
+/// Returns the secrets of the inventory, the pools, the store's local files and the environment.
 pub fn secrets(
     settings: &Settings,
     status: Option<&FleetStatus>,
-    store_directory: Option<&Path>,
+    store: Option<&StoreLocation>,
 ) -> KnownSecrets {
     let mut secrets = KnownSecrets::default();
     secrets.add_environment();
@@ -32,9 +32,11 @@ pub fn secrets(
     {
         secrets.add_sources(&pool.repos);
     }
-    if let Some(directory) = store_directory {
-        secrets.add_source(&PasswordSource::File(directory.join(RECOVERY_KEY_FILE)));
-        secrets.add_notifications(&directory.join(NOTIFICATIONS_FILE));
+    if let Some(file) = store.and_then(|store| store.local_file(RECOVERY_KEY_FILE)) {
+        secrets.add_source(&PasswordSource::File(file));
+    }
+    if let Some(file) = store.and_then(|store| store.local_file(NOTIFICATIONS_FILE)) {
+        secrets.add_notifications(&file);
     }
     secrets
 }

@@ -38,7 +38,10 @@ use crate::{
     run::Run,
     services::logs::{Redactor, Tarball, last_lines},
     status::FleetStatus,
-    store::{RECOVERY_KEY_FILE, upgrade::FORMAT},
+    store::{
+        location::{DefaultLocations, StoreLocation},
+        upgrade::FORMAT,
+    },
 };
 
 const RECENT_RUNS: usize = 10;
@@ -176,16 +179,16 @@ pub fn support_bundle(ctx: &mut CliContext<'_>, args: &SupportBundleArgs) -> Cli
         }
     };
     bundle.add("doctor.txt", output_of(ctx, "doctor"));
-    let directory = store_directory(ctx);
+    let store = local_store(ctx);
     if status.is_none() && args.mask_names {
         let message = "its names cannot be masked without the store";
         let error = CliError::failed(ErrorKind::Unavailable, message, "omit `--mask-names`");
         bundle.add_missing("the captain's log", error);
     } else {
-        add_captain_logs(&mut bundle, directory.as_deref(), now - args.since);
+        add_captain_logs(&mut bundle, store.as_ref(), now - args.since);
     }
 
-    let redactor = Redactor::new(secrets(&settings, status.as_ref(), directory.as_deref()));
+    let redactor = Redactor::new(secrets(&settings, status.as_ref(), store.as_ref()));
     let redactor = redactor.map_err(io::Error::other)?;
     bundle.add_json(
         "manifest.json",
@@ -351,20 +354,16 @@ fn recent_runs(status: &FleetStatus) -> impl Iterator<Item = &Run> {
     runs.take(RECENT_RUNS)
 }
 
-/// Returns the directory of a SQLite store, even if that cannot be opened, or that of an etcd store's
-/// local files.
-fn store_directory(ctx: &CliContext<'_>) -> Option<PathBuf> {
-    let file = match doctor::open(ctx) {
-        Ok(opened) => opened.store.local_file(RECOVERY_KEY_FILE),
-        Err(_) if ctx.global.api.is_some() => None,
-        Err(_) => session::location(ctx).ok()?.file(),
-    };
-    Some(file?.parent()?.to_owned())
+/// Returns the location of the store, unless that is behind `--api`.
+fn local_store(ctx: &CliContext<'_>) -> Option<StoreLocation> {
+    session::require_local(ctx).ok()?;
+    let defaults = DefaultLocations::detect().ok()?;
+    StoreLocation::resolve_read_only(ctx.global.store.as_deref(), &defaults).ok()
 }
 
 /// Adds the logs of a temporary captain and of the service, if there are any.
-fn add_captain_logs(bundle: &mut Bundle, store_directory: Option<&Path>, since: Timestamp) {
-    let file = store_directory.map(|directory| directory.join("captain.log"));
+fn add_captain_logs(bundle: &mut Bundle, store: Option<&StoreLocation>, since: Timestamp) {
+    let file = store.and_then(|store| Some(store.file()?.with_file_name("captain.log")));
     if let Some(file) = file.filter(|file| file.exists()) {
         bundle.add("captain.log", read_tail(&file).map_err(Into::into));
     }

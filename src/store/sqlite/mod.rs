@@ -315,7 +315,7 @@ pub(super) fn cache_path(durable: &Path) -> PathBuf {
     sibling_path(durable, "cache.db")
 }
 
-fn sibling_path(durable: &Path, name: &str) -> PathBuf {
+pub(super) fn sibling_path(durable: &Path, name: &str) -> PathBuf {
     if durable.file_name() == Some(OsStr::new(FILE_NAME)) {
         durable.with_file_name(name)
     } else {

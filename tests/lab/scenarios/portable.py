@@ -35,7 +35,7 @@ class Portable(Scenario):
         for name in SERVERS:
             self.lab.sh(name, "cd /root && pooldeck init s02=192.0.2.2")
             self.lab.sh(name, "systemd-run -q -u listener python3 -m http.server -b 127.0.0.9 8000")
-            self.lab.sh(name, "echo 'receivers: {hook: {webhook: {url: \"http://hook.example:8000/\"}}}' >/root/notifications.yaml")
+            self.lab.sh(name, "echo 'receivers: {hook: {webhook: {url: \"http://hook.example:8000/\"}}}' >/root/store.notifications.yaml")
             self.lab.sh(name, "echo 127.0.0.9 hook.example >>/etc/hosts")
             # Python's server answers a POST with 501, which shows that the request arrived.
             eventually("the webhook is reached", lambda: "501" in self.lab.sh(name, "cd /root && pooldeck --store sqlite:store.db notify test 2>&1", code=1), 30)

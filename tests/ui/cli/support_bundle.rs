@@ -24,7 +24,7 @@ const SECRET_FILES: [(&str, &str); 7] = [
     ("proxmox", "c4n4ry-0000-proxmox"),
     ("smtp", "c4n4ry-smtp"),
     ("slack", "https://chat.example/c4n4ry-hook"),
-    ("recovery.key", "c4n4ryRecoveryKey="),
+    ("store.recovery.key", "c4n4ryRecoveryKey="),
 ];
 
 /// Secrets that only their form identifies.
@@ -62,7 +62,7 @@ fn write_secret_settings(directory: &Path) {
     let notifications = format!(
         "receivers:\n  chat: {{slack: {{url_file: {path}/slack}}}}\n  mail: {{email: {{password_file: {path}/smtp}}}}\n"
     );
-    fs::write(directory.join("notifications.yaml"), notifications).unwrap();
+    fs::write(directory.join("store.notifications.yaml"), notifications).unwrap();
     let inventory = format!(
         r#"
 all:
