@@ -65,8 +65,7 @@ fn k9s_gets_the_terminal_and_kubeconfig_is_removed() {
 
 #[test]
 fn support_bundle_masks_names_by_default() {
-    let folder = with_k9s();
-    let mut pty = Pty::start(dashboard(&folder));
+    let mut pty = Pty::start(pty::dashboard("clock"));
     pty.until(OVERVIEW);
     pty.press(":support");
     pty.until("Make a support bundle");

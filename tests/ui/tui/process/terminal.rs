@@ -112,8 +112,8 @@ fn child() {
         let print = std::env::var("POOLDECK_TEST_KUBECONFIG");
         let print = print.unwrap_or_else(|_| "echo kubeconfig of $1".to_owned());
         options.pool_command = ["sh", "-c", &print].map(Into::into).into();
-        options.bundle_command = ["echo", "wrote a bundle with"].map(Into::into).into();
     }
+    options.bundle_command = ["echo", "wrote a bundle with"].map(Into::into).into();
 
     let store: Arc<dyn Store> = match mode.as_str() {
         "faulty" => Arc::new(Faulty(fixture::store(), Fault::Version)),
