@@ -281,8 +281,13 @@ fn discrepancies(sandbox: &Sandbox, results: &[Invocation]) -> Vec<String> {
         .commands
         .values()
         .filter(|command| is_client(&command.by))
-        // `doctor` and previews request probes, which their exit codes do not reflect.
-        .filter(|command| !matches!(command.kind, CommandKind::Check(_)));
+        // The exit codes of `doctor`, previews and `server check` do not reflect their probes.
+        .filter(|command| {
+            !matches!(
+                command.kind,
+                CommandKind::Check(_) | CommandKind::CheckSources(_)
+            )
+        });
     let commands: Vec<&pooldeck::store::command::Command> = commands.collect();
     let count = |predicate: fn(&CommandResult) -> bool| {
         commands
