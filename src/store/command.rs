@@ -130,7 +130,8 @@ pub enum CommandKind {
     SetFleet(FleetSettingsUpdate),
     /// Probe these servers now, or all servers if empty.
     Check(Vec<ServerName>),
-    /// Like `Check`, and then verify the repositories and images of the spares among them.
+    /// Probe these servers, or all servers if empty. Then verify that each spare among them can get
+    /// its packages and images.
     CheckSources(Vec<ServerName>),
     /// Like `CheckSources`, but first allow one more attempt with a rejected sudo password.
     RetrySudo(Vec<ServerName>),

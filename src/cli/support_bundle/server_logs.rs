@@ -37,7 +37,8 @@ fn is_managed(status: &FleetStatus, name: &ServerName) -> bool {
     fleet.pool_of(name).is_some() || server.is_some_and(|server| server.enabled)
 }
 
-/// Fails unless each server is enabled or in a pool.
+/// Checks that pooldeck may read the logs of each named server, which must be enabled in the
+/// inventory or be a pool member.
 pub fn require_managed(status: &FleetStatus, names: &[ServerName]) -> CliResult<()> {
     match names.iter().find(|name| !is_managed(status, name)) {
         None => Ok(()),

@@ -38,7 +38,8 @@ const COMMON_NAMES: [&str; 7] = [
 const ESCAPE: &str = r"\\[nrt]|\\u[0-9a-f]{4}|%[0-9A-Fa-f]{2}";
 /// A DNS name has at most 253 bytes (RFC 1035, section 2.3.4).
 const MAX_NAME_BYTES: usize = 253;
-/// Longer names are rare, and trying them would make the search quadratic.
+/// Maximum number of parts, separated by `.`, `_` or `-`, in a name that is masked. Without a limit,
+/// the search would be quadratic in the length of a word.
 const MAX_NAME_PARTS: usize = 12;
 
 /// What a placeholder stands for. `Display` gives its prefix.

@@ -16,7 +16,8 @@ use super::{
 /// Every planted secret contains this, so that a partly masked one is found too.
 const CANARY: &str = "c4n4ry";
 
-/// Secrets that only their files identify, by file name.
+/// The name and content of each password or key file. No pattern matches these secrets, so the
+/// bundle must read the files to mask them.
 const SECRET_FILES: [(&str, &str); 7] = [
     ("registry", "c4n4ry registry"),
     ("proxy", "c4n4ry/pr\"oxy"),
@@ -27,7 +28,7 @@ const SECRET_FILES: [(&str, &str); 7] = [
     ("store.recovery.key", "c4n4ryRecoveryKey="),
 ];
 
-/// Secrets that only their form identifies.
+/// Log lines with a credential that is in no settings file, so only a redaction pattern can mask it.
 const SECRET_LINES: [&str; 11] = [
     "join with abcdef.c4n4ry0123456789",
     "sent eyJhbGci.c4n4ryeyJzdWIi.c2ln",
