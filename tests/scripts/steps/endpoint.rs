@@ -129,7 +129,8 @@ fn cluster() -> Host {
     host
 }
 
-/// Creates a Ready pod from the `DaemonSet` `name`, and gives it the same name.
+/// Simulates the `DaemonSet` controller: creates one Ready pod for the `DaemonSet` called `name`.
+/// The pod is also called `name`.
 ///
 /// The pod's `data` field is a copy of the kube-proxy `ConfigMap`, so a test can see which endpoint it started with.
 fn replace_pod(name: &str, system: &mut System) {
