@@ -20,6 +20,7 @@ mod join;
 mod kubeadm_errors;
 mod load_balancer;
 mod node;
+mod preflight;
 mod prepare;
 mod prepare_addons;
 mod prewarm;
