@@ -26,11 +26,19 @@ pub struct KnownSecrets {
 }
 
 impl KnownSecrets {
-    /// Adds the passwords of the proxy and the registries.
+    /// Adds the passwords of the proxy and the registries, and the queries of URLs, which can be signatures.
     pub fn add_sources(&mut self, repos: &Repos) {
         let proxy = repos.proxy.iter().flat_map(|proxy| &proxy.credentials);
         for credentials in proxy.chain(repos.registry_credentials.values()) {
             self.add_credentials(credentials);
+        }
+        for value in repos.settings().values() {
+            let urls = value
+                .split([' ', '"', '`'])
+                .filter(|word| word.contains("://"));
+            for (_, query) in urls.filter_map(|url| url.split_once('?')) {
+                self.add_text(query);
+            }
         }
     }
 

@@ -80,6 +80,7 @@ all:
       token_file: {path}/proxmox
       ssh_public_keys: ["ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"]
     pooldeck_kubernetes:
+      containerd_packages_key: "https://mirror.example/gpg?download=c4n4ry-query"
       proxy: {{url: "http://proxy.example:3128", username: ops, password_file: {path}/proxy}}
       registry_credentials: {{harbor.example: {{username: robot, password_file: {path}/registry}}}}
       cluster_configuration: {{apiServer: {{extraEnvs: [{{name: KMS_TOKEN, value: c4n4ry-override}}]}}}}
