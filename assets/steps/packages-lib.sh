@@ -82,7 +82,7 @@ packages_error() {
 }
 download_failed() {
     retry_later "$(packages_error "$1")" \
-        'check the repository URL, and `proxy` and `ca_certificates` in `pooldeck_kubernetes`'
+        'check the URL, `proxy` and `ca_certificates` in `pooldeck_kubernetes`, and any proxy of apt or dnf itself'
 }
 
 # Starts without repositories, so that no key or package list of an earlier attempt is trusted.

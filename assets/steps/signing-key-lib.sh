@@ -22,6 +22,8 @@ load_repository() {
 fetch_key() {
     download_key "$key_url" "$1" || download_failed "failed to download the signing key $key_url"
     if [ ! -s "$1.selected" ]; then
+        ! grep -qi '<html' "$1.download" ||
+            fail "$key_url is a web page instead of a signing key" "check \`${repository}_key\` and \`proxy\`"
         key_hint="check \`${repository}_key\` and \`${repository}_key_fingerprint\`; if the repository has a new key,"
         fail "$key_url does not contain the signing key${key_pin:+ $key_pin}
 keys found: $(pgp_keys "$1.all" | cut -d ' ' -f 1 | tr a-f A-F | grep . || say none)" \

@@ -97,6 +97,12 @@ verify_sources() {
     fi
     trap 'rm -rf "$directory"' EXIT
     trap 'exit 1' HUP PIPE TERM
+    # On a full disk, every download would fail without saying why.
+    if ! error=$(head -c 1048576 /dev/zero 2>&1 >"$directory/space"); then
+        finding error incomplete "cannot write to ${directory%/*}: ${error##*: }" 'free up space there'
+        return 0
+    fi
+    rm "$directory/space"
     # apt verifies signatures as its own user, but a log may quote the proxy's password.
     chmod 755 "$directory"
     mkdir -m 700 "$directory/logs"
@@ -266,8 +272,10 @@ verify_image() {
             ;;
         *)
             check_connection "$(registry_url "${1%%/*}")" "$image_severity" || return 1
+            hint='`registry_mirrors`, `ca_certificates`, `proxy` and, without TLS, `insecure_registry`'
+            ! has_proxy || problem_cause="$problem_cause (a proxy is configured, and may be what failed)"
             finding "$image_severity" source-unreachable "cannot look up $1 at $problem_host$caveat: $problem_cause" \
-                'check `registry_mirrors`, `ca_certificates` and `proxy` in `pooldeck_kubernetes`, and the firewall'
+                "check $hint in \`pooldeck_kubernetes\`, and the firewall"
             return 1
             ;;
     esac
