@@ -122,6 +122,11 @@ template: |
             batch: {sizer: bytes, min_size: 524288, max_size: 2097152, flush_timeout: 1s}
       service:
         extensions: [health_check, file_storage]
+        # The captain reads these to check the delivery.
+        telemetry:
+          metrics:
+            readers:
+              - pull: {exporter: {prometheus: {host: "${env:POD_IP}", port: 8888}}}
         pipelines:
           logs:
             receivers:
@@ -141,7 +146,7 @@ template: |
       matchLabels: {app.kubernetes.io/name: log-collector}
     template:
       metadata:
-        labels: {app.kubernetes.io/name: log-collector}
+        labels: {app.kubernetes.io/name: log-collector, pooldeck/log-exporter: logs}
         # Restarts the pods when an upgrade or a setting changes the configuration.
         annotations:
           pooldeck/definition: "{{ digest }}"

@@ -43,7 +43,11 @@ node_summary() { k get node "$POOLDECK_NODE" --ignore-not-found -o go-template="
 apply() {
     limit=120
     found=$(node_summary) || retry_later 'cannot read from the API server'
-    if [ -z "$found" ]; then
+    if [ -n "$found" ] && [ "${POOLDECK_REJOIN:-0}" = 1 ]; then
+        # The Node has kept the status of the old installation until the new kubelet reports.
+        wait_for "jsonpath={.status.nodeInfo.machineID}=$POOLDECK_MACHINE_ID" 60 || :
+        found=$(node_summary) || retry_later 'cannot read from the API server'
+    elif [ -z "$found" ]; then
         say "waiting for node $POOLDECK_NODE"
         wait_for create "$limit" ||
             retry_later "node \`$POOLDECK_NODE\` has not registered within $limit s" \

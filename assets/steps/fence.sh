@@ -7,6 +7,7 @@
 # Facts: units are named pooldeck-FLEET-*. Each unit's script is in /run/pooldeck/UNIT/ and exports its epoch and
 # timeout.
 may_run_unclaimed() { true; }
+tracks_files() { false; }
 
 check() {
     epoch=$(recorded_epoch)

@@ -1,10 +1,12 @@
 # shellcheck shell=sh
 # Reports etcd's members and alarms, the readiness of the API servers in POOLDECK_CONTROL_PLANES, and whether the
 # endpoint POOLDECK_API answers, if that is set. With Flannel, also tests the overlay network to each node. Read-only.
+# Also evaluates the gates in POOLDECK_GATES, and counts the pods of POOLDECK_WORKLOADS (NAMESPACE/KIND/NAME).
 # src/model/control_plane.rs parses the output.
 # Facts: a member list that is not linearizable needs no quorum. Concurrent writes of up to 4096 bytes to a pipe do not
 # mix.
-# include: certificates-lib
+# include: certificates-lib gate-lib overlay-lib
+# include: gate-summary.awk
 
 # record SUBJECT COMMAND...: prints `SUBJECT ok|failed OUTPUT` as one line. Of an error, it keeps the innermost cause.
 record() {
@@ -41,25 +43,54 @@ inspect_etcd() {
     wait
 }
 
-# silent_hosts PORT ADDRESS...: prints those that neither accept nor refuse a TCP connection within two seconds.
-silent_hosts() {
-    port=$1
-    shift
-    # shellcheck disable=SC2016 # for the inner shell
-    answered=$(timeout 2 bash --norc -c 'for host; do { : <"/dev/tcp/$host/$0"; echo "$host"; } & done; wait' \
-        "$port" "$@" 2>/dev/null)
-    printf '%s\n' "$@" | grep -vxF "${answered:-none}"
-}
-# Prints this node's address in the overlay, and then those of the nodes that do not answer through it. A closed port is
-# tried first, because the kubelet logs each connection without a TLS handshake.
+# Prints this node's address in the overlay, and then those of the nodes that do not answer through it.
 inspect_overlay() {
     ip -o -4 addr show dev flannel.1 | awk '{ sub("/.*", "", $4); print $4; exit }'
     # With direct routing, the routes to some pod CIDRs use another interface.
     network=$(sed -n 's/^FLANNEL_NETWORK=//p' /run/flannel/subnet.env)
-    peers=$(ip -4 route show root "$network" | awk '$2 == "via" { sub("/.*", "", $1); print $1 }')
-    # shellcheck disable=SC2086 # one word per address
-    for port in 9 10250; do [ -z "$peers" ] || peers=$(silent_hosts $port $peers); done
-    say "$peers" | head -n 200
+    silent_nodes "$(ip -4 route show root "$network" | awk '$2 == "via" { sub("/.*", "", $1); print $1 }')"
+}
+
+# Prints `open|closed|invalid TEXT` for the gate whose fields are in variables. Fails if that is unknown.
+inspect_gate() {
+    if [ "$kind" = job ]; then
+        found=$(k -n "$namespace" get cronjob "$name" --ignore-not-found -o name) || return
+        [ -z "$found" ] || { say "exists cronjob/$name"; return; }
+        say "invalid cronjob/$name (not found in namespace $namespace)"
+        return
+    fi
+    summary=$(object_states | awk "$GATE_SUMMARY_AWK")
+    case $summary in
+        # A request that timed out printed no error.
+        'failed '*' ()') say 'timed out' && false ;;
+        # These are reasons of a Status, which kubectl prints in parentheses.
+        'failed '*'(TooManyRequests)'* | 'failed '*'(ServiceUnavailable)'* | 'failed '*'(InternalError)'* | \
+            'failed '*'(Timeout)'*) say "${summary#failed }" && false ;;
+        # An API server that still responds has rejected the gate's type or path.
+        'failed '*) k get --raw=/readyz >/dev/null && say "invalid ${summary#failed }" ;;
+        *) say "$summary" ;;
+    esac
+}
+# A slow request must not delay the report on etcd, so these have a short time limit and bypass the endpoint.
+inspect_objects() {
+    k() {
+        timeout 8 kubectl --kubeconfig /etc/kubernetes/admin.conf --server=https://127.0.0.1:6443 \
+            --tls-server-name=kubernetes "$@"
+    }
+    for workload in ${POOLDECK_WORKLOADS:-}; do
+        record "workload/$workload" k -n "${workload%%/*}" get "${workload#*/}" --ignore-not-found \
+            -o "jsonpath=$REPLICA_COUNTS" &
+    done
+    [ -z "${POOLDECK_GATES:-}" ] || say "$POOLDECK_GATES" | {
+        index=0
+        # shellcheck disable=SC2034 # object_states reads them
+        while read -r kind namespace name type selector path value; do
+            record "gate/$index" inspect_gate </dev/null &
+            index=$((index + 1))
+        done
+        wait
+    }
+    wait
 }
 
 check() {
@@ -68,6 +99,7 @@ check() {
     [ -z "$POOLDECK_API" ] ||
         record endpoint k --server="https://$POOLDECK_API" --request-timeout=5s get --raw=/livez/ping &
     [ ! -e /sys/class/net/flannel.1 ] || record overlay inspect_overlay &
+    inspect_objects &
     has_external_etcd || inspect_etcd
     wait
     say end

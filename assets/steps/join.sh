@@ -2,15 +2,19 @@
 # Runs `kubeadm join` for a worker or an additional control plane. Undo resets a partial or complete join.
 # The credentials arrive on stdin as one JSON line {token, ca, server, key, files}. They exist only in a 0600 file on
 # tmpfs while kubeadm runs, never on disk, in argv or in the output.
-# Apply never resets a node that has joined. An etcd member is removed from the cluster before it is stopped.
+# An etcd member is removed from the cluster before it is stopped.
 # Facts: POOLDECK_KUBEADM refers to discovery.conf and the kubelet drop-in; the discovery token also serves
 # the TLS bootstrap; kubelet.conf exists before a join succeeds, so the check requires kubelet's client certificate.
 # POOLDECK_ETCD lists the etcd members after a control-plane join, with this server last.
-# POOLDECK_REJOIN=1: the server is a member that was reset, so its Node may still exist.
-# include: cleanup-lib
+# POOLDECK_REJOIN=1: the server is a member whose Node may still exist. Its installation is reset once per run, after a
+# copy is made in /var/lib/pooldeck/replaced/run-RUN. Otherwise, apply never resets a node that has joined.
+# include: cleanup-lib installed-lib
 work=/run/pooldeck/join
 
+needs_reset() { [ -n "${POOLDECK_REJOIN:-}" ] && ! has_marker "rejoin-$POOLDECK_RUN"; }
+
 check() {
+    ! needs_reset || { unsatisfied 'this run has not reset the server'; return; }
     [ -s /etc/kubernetes/kubelet.conf ] && [ -e /var/lib/kubelet/pki/kubelet-client-current.pem ] ||
         { unsatisfied 'not joined yet'; return; }
     uses_our_api || { unsatisfied "this server is in the cluster \`$(local_api_url)\`"; return; }
@@ -21,6 +25,7 @@ check() {
 apply() {
     secret=$(cat)
     require_our_cluster
+    ! needs_reset || discard_installation
     if finish_previous_join; then return 0; fi
     reset_partial_join
     set_marker kubernetes
@@ -75,6 +80,28 @@ api_reachable() {
     return 1
 }
 field() { printf '%s' "$secret" | sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p"; }
+
+discard_installation() {
+    copy=$STATE/replaced/run-$POOLDECK_RUN
+    if has_marker kubernetes && [ ! -d "$copy" ]; then
+        rm -rf "$copy.partial"
+        # etcd has stopped already, because its member was removed.
+        (
+            umask 077
+            # With absolute paths, `cp -a --parents` of coreutils 9.1 fails.
+            mkdir -p "$copy.partial" && cd / &&
+                { tracked_files; ls -d /var/lib/etcd/member /var/lib/etcd/before-rebuild-* 2>/dev/null || :; } |
+                cut -c 2- | xargs -r cp -a --parents -t "$copy.partial"
+        ) && sync -f "$copy.partial" && mv -T "$copy.partial" "$copy" || {
+            rm -rf "$copy.partial"
+            fail "cannot keep a copy of the installation in $copy" 'free up disk space on this server'
+        }
+        say "kept a copy of the old installation in $copy"
+    fi
+    reset_partial_join
+    clear_marker 'rejoin-.*'
+    set_marker "rejoin-$POOLDECK_RUN"
+}
 
 # Finishes an interrupted join if kubelet already has its client certificate. A reset and second join would have to wait
 # until the old Node is no longer Ready.

@@ -7,6 +7,7 @@
 #
 # Facts: flock is from util-linux. Daemons are started by systemd, so they cannot inherit the lock (descriptor 9).
 # Without a flag, the Rust coreutils' sync ignores its operands and flushes every file system, so always pass -d or -f.
+# include: installed-lib
 # include: host-paths.awk hosts-without-block.awk
 set -u
 umask 022
@@ -119,8 +120,9 @@ require_machine_id() {
         'check the address in the inventory and the network cabling'
 }
 
-# Hook for fence.sh.
+# Hooks for fence.sh.
 before_lock() { :; }
+tracks_files() { [ "$POOLDECK_ON" = target ]; }
 take_lock() {
     exec 9>>"$STATE/lock" || fail "cannot write $STATE/lock" 'free up disk space on this server'
     flock -n 9 && return 0
@@ -160,12 +162,15 @@ main() {
     printf '%s %s %s %s\n' "$POOLDECK_RUN" "${POOLDECK_STEP:--}" "$verb" "$POOLDECK_FLEET" >>"$STATE/applied" ||
         fail "cannot write $STATE/applied" 'free up disk space on this server'
     [ "$POOLDECK_ON" = control-plane ] || update_motd
+    ! tracks_files || begin_tracking 2>/dev/null
     # Close descriptor 9 so that child processes cannot keep the lock.
     case $verb in
         apply) (set -e; apply) 9>&- ;;
         undo) (set -e; undo) 9>&- ;;
     esac
-    exit
+    step_status=$?
+    ! tracks_files || finish_tracking >/dev/null 2>&1
+    exit "$step_status"
 }
 
 # write_file FILE MODE TEXT: replaces the file atomically if its content differs, and then sets changed=yes. Syncing

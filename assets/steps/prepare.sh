@@ -24,7 +24,9 @@ add_host_names() {
 raise_limit_command() { say "! xargs test $2 -gt </proc/sys/fs/inotify/$1 || echo $2 >/proc/sys/fs/inotify/$1"; }
 raise_inotify="$(raise_limit_command max_user_instances 8192); $(raise_limit_command max_user_watches 1048576)"
 # A container may have to live with the limits of its host.
-raise_inotify_limits() { sh -c "$raise_inotify" 2>/dev/null || say 'warning: cannot raise the inotify limits'; }
+raise_inotify_limits() {
+    error=$(sh -c "$raise_inotify" 2>&1) || say "warning: cannot raise the inotify limits: ${error##*: }"
+}
 
 kubelet_dropin=/etc/systemd/system/kubelet.service.d/20-pooldeck.conf
 # At boot, cloud-init (`manage_etc_hosts`) can rewrite /etc/hosts, and /etc/sysctl.conf can override our sysctls.

@@ -327,9 +327,11 @@ certificates() {
     expiries certificate /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt
 }
 kubelet_credentials() {
-    [ -e /var/lib/pooldeck/claim ] && [ "$(id -u)" = 0 ] || return 0
-    emit restart_failed "$(first_line /run/pooldeck/restart-failed)"
+    [ "$(id -u)" = 0 ] || return 0
+    # A reinstalled member has no claim either.
     [ -s /etc/kubernetes/kubelet.conf ] || { emit kubelet_certificate no-kubeconfig; return; }
+    [ -e /var/lib/pooldeck/claim ] || return 0
+    emit restart_failed "$(first_line /run/pooldeck/restart-failed)"
     file=/var/lib/kubelet/pki/kubelet-client-current.pem
     ! grep -q "$file" /etc/kubernetes/kubelet.conf || expiries kubelet_certificate "$file" | grep . ||
         emit kubelet_certificate missing
@@ -343,6 +345,8 @@ node_services() {
         # 3 means inactive; anything else is a timeout or another error.
         [ $? != 3 ] || emit stopped_service $name
     done
+    [ "$(with_timeout 2 systemctl show kubelet -p SubState --value)" != auto-restart ] ||
+        emit kubernetes kubelet-restarting
 }
 # expiries KEY FILE...: reports when the first certificate of each file expires; private keys are skipped. openssl may
 # be missing and is slow to start, so this searches the DER encoding for the validity: two adjacent times, with

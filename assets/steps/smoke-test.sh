@@ -3,7 +3,9 @@
 # The pod on another node is a CoreDNS replica, so the test starts nothing on existing nodes.
 # The result is an annotation on the Node. It is written last, so an interrupted test is repeated and its pod removed.
 # Failed traffic is a permanent failure. A pod that does not start is a timeout, because waiting may still help.
-# include: startup-lib
+# POOLDECK_SYSTEM_PODS=1: first waits for the node's CNI, kube-proxy and control-plane pods.
+# POOLDECK_GPUS: the node must also advertise that many GPUs. POOLDECK_FORCED=1: an operator has skipped the test.
+# include: gpus-lib startup-lib
 # include: smoke-test-traffic.sh
 pod=pooldeck-smoke-$POOLDECK_NODE
 test_pod=--field-selector=metadata.namespace=kube-system,metadata.name=$pod
@@ -12,6 +14,7 @@ taint=pooldeck/startup
 test_id=$POOLDECK_RUN${POOLDECK_TEST:+-$POOLDECK_TEST}
 
 check() {
+    [ -z "${POOLDECK_FORCED:-}" ] || { say 'the operator has skipped the test'; return 0; }
     passed=$(k get node "$POOLDECK_NODE" --ignore-not-found \
         -o 'jsonpath={.metadata.annotations.pooldeck/smoke-tested}' 2>&1) || inconclusive "$passed"
     [ "$passed" = "$test_id" ] || unsatisfied "node \`$POOLDECK_NODE\` has not passed the smoke test"
@@ -20,6 +23,8 @@ check() {
 apply() {
     limit=90
     require_same_node
+    [ -z "${POOLDECK_SYSTEM_PODS:-}" ] || await_system_pods
+    [ -z "${POOLDECK_GPUS:-}" ] || await_gpus
     say "starting a test pod on $POOLDECK_NODE"
     await_progress "$limit" create_pod false || pod_was_rejected
     await_progress "$limit" pod_is_running pod_progress || pod_did_not_start
@@ -57,6 +62,23 @@ apply() {
     k_write 'annotate the node' annotate node "$POOLDECK_NODE" --overwrite "pooldeck/smoke-tested=$test_id"
     say "node $POOLDECK_NODE passed the smoke test"
 }
+
+on_node=--field-selector=spec.nodeName=$POOLDECK_NODE
+# The labels are those of the upstream manifests. Other DaemonSets are left to the workload gate.
+await_system_pods() {
+    for system_pods in 'k8s-app in (kube-proxy,calico-node,canal,cilium)' app=flannel tier=control-plane; do
+        ! await_progress "$limit" system_pods_are_ready system_pod_progress || continue
+        require_responsive_node
+        time_out "$output" "$(pod_warnings "$on_node" -l "$system_pods")" \
+            "$(pod_hint "$on_node" -l "$system_pods" || say 'check `journalctl -u kubelet` on the server')"
+    done
+}
+system_pods_are_ready() {
+    unready=$(unready_pods "$on_node" -l "$system_pods" |
+        awk '$1 ~ /^(kube-system|kube-flannel|calico-system)$/ { print $1 "/" $2; exit }')
+    [ -z "$unready" ] || unsatisfied "pod $unready is not Ready"
+}
+system_pod_progress() { starting_pod "$on_node" -l "$system_pods"; }
 
 # A pod on a node that is down has no events, like one that is about to start.
 pod_progress() { readiness | grep -qE '^(True|False)' && starting_pod "$test_pod"; }

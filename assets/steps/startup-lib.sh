@@ -17,7 +17,7 @@ await_progress() {
         progress=0
         progress_state=$("$3") || progress=$?
         inspected=$(uptime_seconds)
-        [ "$progress_state" = "$logged_state" ] || say "$progress_state"
+        [ "${progress_state:-$logged_state}" = "$logged_state" ] || say "$progress_state"
         logged_state=$progress_state
         case $progress in
             0)

@@ -126,7 +126,12 @@ impl Metrics {
             let is_up = view.status.cluster(&row.name, view.at).is_some();
             self.add(metric, &[pool], u32::from(is_up));
         }
-        if row.health != Health::Unknown {
+        if let Some(activity) = row.activity {
+            let metric = ("pool_activity", "What the pool's open run is doing");
+            self.add(metric, &[pool, ("activity", activity.label)], 1_u32);
+        }
+        let is_observed = row.state != PoolState::Changing || row.activity.is_none();
+        if row.health != Health::Unknown && is_observed {
             let metric = (
                 "pool_healthy",
                 "0 if the pool or one of its members has a fault",

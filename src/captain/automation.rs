@@ -117,6 +117,11 @@ fn command_for(
             action: PowerAction::Off,
         }
         .typed(Some(server.to_string())),
+        AutomaticChange::PowerOn(server) => CommandKind::Power {
+            server: server.clone(),
+            action: PowerAction::On,
+        }
+        .into(),
         AutomaticChange::CreateVm(request) => {
             CommandKind::Vm(VmCommand::Create((**request).clone())).into()
         }

@@ -7,7 +7,7 @@ use crate::{
     external::ssh::TransportError,
     model::{
         ClusterStatus, Diagnostic, ErrorKind, PoolName, RunId, ServerName,
-        control_plane::Inspection, script_output,
+        control_plane::Inspection, evidence::Evidence, script_output,
     },
     plan::StepId,
     run::{EventKind, Job},
@@ -48,6 +48,11 @@ pub enum ControllerInput {
     Inspected {
         pool: PoolName,
         inspection: Inspection,
+    },
+    /// A diagnosis of a node finished. It has no evidence if the script failed.
+    Diagnosed {
+        server: ServerName,
+        evidence: Option<std::sync::Arc<Evidence>>,
     },
     /// The watch failed on all of a pool's control planes.
     ClusterLost {

@@ -16,6 +16,7 @@ use super::{
     channel::ControllerInput,
     cluster_watch::ClusterWatches,
     commands::{CommandQueue, Handler},
+    diagnoses::Diagnoses,
     engine::Engine,
     expiry, external_change, fence,
     fence::FenceOutcome,
@@ -77,6 +78,7 @@ pub struct Controller {
     vms: VmControl,
     watches: ClusterWatches,
     inspections: Inspections,
+    diagnoses: Diagnoses,
     packages: PackageChecks,
     fences: JoinSet<()>,
     /// Servers pending cleanup that were not fenced at startup (disabled or in maintenance).
@@ -135,6 +137,7 @@ impl Controller {
             vms: VmControl::new(Arc::clone(&options.proxmox), Arc::clone(&transport)),
             watches: ClusterWatches::new(),
             inspections: Inspections::default(),
+            diagnoses: Diagnoses::default(),
             packages: PackageChecks::default(),
             fences: JoinSet::new(),
             deferred_fences: BTreeSet::new(),
@@ -278,8 +281,17 @@ impl Controller {
             }
             ControllerInput::Inspected { pool, inspection } => {
                 self.inspections.finish(&pool);
+                workload_outcome::record_recoveries(&mut self.state, &pool, &inspection, now)?;
                 self.state
                     .record_inspection(&mut self.cache, &pool, inspection, now);
+            }
+            ControllerInput::Diagnosed { server, evidence } => {
+                self.diagnoses.finish(
+                    &mut self.state,
+                    &mut self.cache,
+                    (&server, evidence),
+                    now,
+                )?;
             }
             ControllerInput::ClusterLost { pool, reason } => {
                 self.on_cluster_lost(&pool, reason, now);
@@ -340,6 +352,8 @@ impl Controller {
         let is_confined = |servers: &[&ServerName]| fleet.is_confined(servers);
         self.state.partition = detect_partition(statuses, is_confined, self.gateway.as_ref(), now);
         self.state.sync_tenancies()?;
+        self.diagnoses
+            .start_due(&self.state, &self.transport, &self.sender, now);
         self.poll_inventory(now)?;
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);

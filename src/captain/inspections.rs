@@ -9,12 +9,13 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{channel::ControllerInput, state::ControllerState};
+use super::{channel::ControllerInput, state::ControllerState, workload_outcome};
 use crate::{
     external::ssh::Transport,
     model::{
         Pool, PoolName, Role, Script, Server,
-        control_plane::{ControlPlaneStatus, Inspection},
+        control_plane::{ControlPlaneStatus, Inspection, MAX_WORKLOADS},
+        etcd::EtcdStatus,
         health::{FaultKind, INSPECTION_INTERVAL},
     },
 };
@@ -95,8 +96,12 @@ fn is_current(
     let cluster = state.snapshot.observed.pools.get(&pool.name);
     let mut onsets = cluster.into_iter().flat_map(|it| &it.onsets);
     let has_network_fault = onsets.any(|it| it.kind == FaultKind::PodNetwork);
+    let mut disruptions = cluster.into_iter().flat_map(|it| &it.disruptions);
+    let is_recovering = disruptions
+        .any(|disruption| workload_outcome::has_recovered(&disruption.workload, inspection));
     let interval = match &inspection.result {
-        Ok(status) if !status.covers(pool) => return false,
+        Ok(status) if !status.covers(pool) || !status.covers_gates(pool) => return false,
+        Ok(status) if is_recovering || status.invalid_gate(pool).is_some() => RETRY_INTERVAL,
         Ok(status) if status.all_work() && !has_network_fault => INSPECTION_INTERVAL,
         _ => RETRY_INTERVAL,
     };
@@ -132,8 +137,12 @@ fn observers(state: &ControllerState, pool: &Pool) -> Vec<(Server, Script)> {
             .and_then(|it| it.api_servers.get(*name))
             .is_none_or(Result::is_err)
     });
+    let disruptions = state.snapshot.disruptions(&pool.name);
+    let workloads = disruptions.iter().take(MAX_WORKLOADS);
+    let workloads: Vec<_> = workloads.map(|it| it.workload.workload.as_str()).collect();
+    let script = ControlPlaneStatus::script(pool).with("POOLDECK_WORKLOADS", &workloads.join(" "));
     let observer = |name| {
-        let script = state.bind_to_machine(ControlPlaneStatus::script(pool), name);
+        let script = state.bind_to_machine(script.clone(), name);
         Some((fleet.servers.get(name)?.clone(), script))
     };
     names.into_iter().filter_map(observer).collect()
@@ -149,12 +158,14 @@ async fn best_view(
     let mut best = Err("no control plane is reachable over SSH".to_owned());
     for (server, script) in observers {
         let view = inspect(transport, pool, server, script).await;
-        let has_quorum =
-            |it: &ControlPlaneStatus| it.etcd().is_some_and(|it| it.voters().has_quorum());
-        if view
-            .as_ref()
-            .is_ok_and(|it| it.all_work() || has_quorum(it))
-        {
+        // A member that has lost its data can report a quorum of its own.
+        let majority = pool.with_role(Role::ControlPlane).count() / 2 + 1;
+        let is_conclusive =
+            |status: &ControlPlaneStatus| match status.etcd().map(EtcdStatus::voters) {
+                Some(voters) => voters.has_quorum() && voters.healthy >= majority,
+                None => status.all_work(),
+            };
+        if view.as_ref().is_ok_and(is_conclusive) {
             return view;
         }
         let rank = |view: &Result<ControlPlaneStatus, String>| {

@@ -11,6 +11,7 @@ mod channel;
 mod cluster_watch;
 mod commands;
 mod controller;
+mod diagnoses;
 mod engine;
 mod expiry;
 mod external_change;

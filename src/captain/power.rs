@@ -23,7 +23,7 @@ use crate::{
         Commit, StoreError,
         command::{Command, CommandKind, CommandResult},
         json,
-        record::key,
+        record::{ServerRecord, key},
         snapshot::Snapshot,
     },
 };
@@ -255,6 +255,11 @@ impl PowerControl {
             key::started(&command_key),
             Some(json(&status.at)?),
         );
+        let record = ServerRecord {
+            last_power_change: Some((action, status.at)),
+            ..snapshot.records.get(&server).cloned().unwrap_or_default()
+        };
+        commit.put(snapshot, key::server(&server), Some(json(&record)?));
         // Conflict with a concurrent withdrawal or `pooldeck stop`.
         for key in [command_key.as_str(), key::STOP] {
             commit.reads.insert(

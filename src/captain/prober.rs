@@ -709,7 +709,9 @@ fn check_machine(
     if pinned.is_none() || machine == pinned {
         return Ok(());
     }
-    let hint = format!("remove it from its pool, then run `pooldeck server forget {server}`");
+    let hint = format!(
+        "if it was reinstalled, run `pooldeck server repair {server}` for a member of a pool, or else `pooldeck server forget {server}`"
+    );
     let error = Diagnostic::new(ErrorKind::FailedPrecondition, "the machine ID has changed");
     Err(TransportError::new(
         ConnectErrorKind::MachineIdMismatch,

@@ -237,6 +237,10 @@ impl ControllerState {
             let mut record = snapshot.records.get(server).cloned().unwrap_or_default();
             record.generation += 1;
             record.busy = Some(id);
+            if plan.policy.rejoins.as_ref() == Some(server) {
+                let member = plan.pool.as_ref().and_then(|pool| pool.members.get(server));
+                record.machine = member.map(|member| member.machine.clone());
+            }
             record.last_inventory_entry = snapshot
                 .fleet
                 .servers
@@ -260,9 +264,13 @@ impl ControllerState {
 
     /// Records when the pool's new faults began, and buffers its status for the store.
     pub fn publish_cluster(&mut self, cache: &mut CacheWriter, name: &PoolName, now: Timestamp) {
+        let disruptions = self.snapshot.disruptions(name);
         let Snapshot {
             fleet, observed, ..
         } = &mut self.snapshot;
+        if let Some(status) = observed.pools.get_mut(name) {
+            status.disruptions = disruptions;
+        }
         let pool = fleet.pools.get(name);
         let onsets = pool.map(|pool| PoolHealth::new(fleet, observed, pool, now).onsets());
         if let Some(status) = observed.pools.get_mut(name) {
@@ -745,9 +753,7 @@ fn became_schedulable(run: &Run, server: &ServerName) -> bool {
 fn finalize_maintenance(run: &Run, commit: &mut Commit) -> Result<(), StoreError> {
     for (server, change) in run.state_changes() {
         let value = match change {
-            StateChange::StartMaintenance { until, reason }
-                if run.outcome == Some(Outcome::Succeeded) =>
-            {
+            StateChange::StartMaintenance { until, reason } if run.is_complete() => {
                 let note = Note {
                     by: run.record.by.to_string(),
                     at: run.record.accepted,

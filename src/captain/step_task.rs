@@ -45,7 +45,7 @@ use crate::{
         health::quorum_error,
         script::{self, RunEnv},
     },
-    run::{BlockedPod, EventKind, Job},
+    run::{BlockedPod, EventKind, Job, StepResult},
     steps::{AppliesTo, NodeEffect},
 };
 
@@ -198,6 +198,10 @@ impl StepTask {
             Ok(result) => result,
             Err(event) => return self.reporter.record(vec![event]).await,
         };
+        // A gate reports what it waits for before it opens.
+        if self.step.effect() == NodeEffect::Holds && self.journal_full.is_none() {
+            self.record_result(&output).await?;
+        }
         let checked = self.run_check().await?;
         // A disconnect may have been a reboot, after which services need time to start. Discard a
         // successful exit code so that an unsatisfied check is retried.
@@ -437,6 +441,18 @@ impl StepTask {
             .map(|server| server.name.clone())
     }
 
+    /// Journals the result record in a script's output, if there is one.
+    async fn record_result(&self, output: &str) -> Result<(), Aborted> {
+        match StepResult::parse(self.step.action, output) {
+            Some(result) => {
+                self.reporter
+                    .record(vec![EventKind::Reported(result)])
+                    .await
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Runs the check until it is conclusive. The inner `Err` is the event that ends the attempt.
     async fn run_check(&self) -> Result<Result<CheckOutcome, EventKind>, Aborted> {
         let (mut attempts, mut outage) = (0, ConnectionOutage::default());
@@ -454,11 +470,7 @@ impl StepTask {
                 }) => {
                     // For a step that was already satisfied, this is its only log output.
                     output.lines().for_each(|line| self.reporter.line(line));
-                    if let Some(result) = crate::run::StepResult::parse(self.step.action, &output) {
-                        self.reporter
-                            .record(vec![EventKind::Reported(result)])
-                            .await?;
-                    }
+                    self.record_result(&output).await?;
                     return Ok(Ok(CheckOutcome::Satisfied));
                 }
                 Ok(ScriptOutput {

@@ -1,11 +1,14 @@
-//! Records what became of the pods that a run evicted.
+//! Records what became of the pods that a run evicted, and when its unavailable workloads recover.
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::state::ControllerState;
 use crate::{
-    model::{ClusterStatus, PoolName, RunId},
-    run::{EventKind, Outcome},
+    model::{
+        ClusterStatus, PoolName, RunId, control_plane::Inspection,
+        unavailable_workload::UnavailableWorkload,
+    },
+    run::EventKind,
     store::StoreError,
 };
 
@@ -14,7 +17,7 @@ const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
 /// A later observation says little about the run, so the result stays unknown.
 const MAX_DELAY: SignedDuration = SignedDuration::from_mins(5);
 
-/// Journals the result of the pool's latest run, if it succeeded and its pods have settled.
+/// Journals the result of the pool's latest run, if it is complete and its pods have settled.
 pub fn record(
     state: &mut ControllerState,
     pool: &PoolName,
@@ -36,11 +39,43 @@ fn settled(
     let mut runs = state.snapshot.runs.values();
     let run = runs.rfind(|run| run.plan().request.pool() == Some(pool))?;
     let age = now.duration_since(run.last_event_at);
-    if run.outcome != Some(Outcome::Succeeded) || run.actual_pods.is_some() || age > MAX_DELAY {
+    if !run.is_complete() || run.actual_pods.is_some() || age > MAX_DELAY {
         return None;
     }
     let predicted = run.plan().rescheduling()?;
     let workloads = predicted.observe(status);
-    let is_complete = workloads.iter().map(|it| it.scheduled).sum::<u32>() >= predicted.pods;
+    let is_complete = workloads.iter().map(|it| it.available()).sum::<u32>() >= predicted.pods;
     (is_complete || age >= SETTLE_TIME).then_some((run.id(), EventKind::PodsSettled { workloads }))
+}
+
+/// Returns whether `inspection` found that the workload has its pods back.
+pub fn has_recovered(workload: &UnavailableWorkload, inspection: &Inspection) -> bool {
+    let status = inspection.result.as_ref().ok();
+    let replicas = status.and_then(|status| status.workloads.get(&workload.workload));
+    replicas.is_some_and(|replicas| workload.has_recovered(*replicas))
+}
+
+/// Journals the recovery of each workload that both `inspection` and the previous one found available.
+/// A single one could have seen a crashing pod between two restarts.
+pub fn record_recoveries(
+    state: &mut ControllerState,
+    pool: &PoolName,
+    inspection: &Inspection,
+    now: Timestamp,
+) -> Result<(), StoreError> {
+    let cluster = state.snapshot.observed.pools.get(pool);
+    let Some(previous) = cluster.and_then(|cluster| cluster.inspection.clone()) else {
+        return Ok(());
+    };
+    let mut recoveries = Vec::new();
+    for run in state.snapshot.runs_with_results(pool) {
+        let recovered = run.unavailable_workloads().into_iter().filter(|workload| {
+            has_recovered(workload, &previous) && has_recovered(workload, inspection)
+        });
+        recoveries.extend(recovered.map(|workload| (run.id(), workload.workload)));
+    }
+    for (run, workload) in recoveries {
+        state.record(run, &[EventKind::WorkloadRecovered { workload }], now)?;
+    }
+    Ok(())
 }

@@ -43,8 +43,14 @@ pub struct AlertListArgs {
 }
 
 pub fn list(ctx: &mut CliContext<'_>, args: &AlertListArgs) -> CliResult {
-    match print(ctx, args.pool.as_ref()) {
-        result if !args.check => result.map(|_| CliExit::Success),
+    let result = print(ctx, args.pool.as_ref());
+    check_exit(ctx, result, args.check)
+}
+
+/// Returns the Nagios exit code in `result` if `is_check` is set, where an error is `unknown`.
+pub fn check_exit(ctx: &mut CliContext<'_>, result: CliResult, is_check: bool) -> CliResult {
+    match result {
+        result if !is_check => result.map(|_| CliExit::Success),
         Err(CliError::Failed(error) | CliError::Usage(error)) => report_unknown(ctx, error),
         result => result,
     }
@@ -95,16 +101,7 @@ fn print(ctx: &mut CliContext<'_>, pool: Option<&PoolName>) -> CliResult {
         }
         None => status.alerts.clone(),
     };
-    if !client::has_captain(&*opened.store)? {
-        let alert = Alert::new(
-            AlertTarget::Fleet,
-            AlertKind::NoCaptain,
-            "no captain is running: servers are not monitored and runs cannot progress",
-            "start one with `pooldeck captain`",
-        );
-        let last_heartbeat = status.snapshot.captain.as_ref().map(|captain| captain.at);
-        alerts.insert(0, alert.critical().since(last_heartbeat));
-    }
+    alerts.splice(..0, no_captain(&opened, &status)?);
     if ctx.flags.json {
         ctx.print_json(&AlertListJson {
             alerts: Some(alerts.iter().map(Into::into).collect()),
@@ -127,12 +124,32 @@ fn print(ctx: &mut CliContext<'_>, pool: Option<&PoolName>) -> CliResult {
             }
         }
     }
-    let active = alerts.iter().filter(|it| it.acknowledged.is_none());
-    Ok(CliExit::Check(match active.map(Alert::severity).max() {
+    Ok(nagios_result(&alerts))
+}
+
+/// Returns the alert for a store that no captain is using.
+pub fn no_captain(opened: &client::OpenStore, status: &FleetStatus) -> CliResult<Option<Alert>> {
+    if client::has_captain(&*opened.store)? {
+        return Ok(None);
+    }
+    let alert = Alert::new(
+        AlertTarget::Fleet,
+        AlertKind::NoCaptain,
+        "no captain is running: servers are not monitored and runs cannot progress",
+        "start one with `pooldeck captain`",
+    );
+    let last_heartbeat = status.snapshot.captain.as_ref().map(|captain| captain.at);
+    Ok(Some(alert.critical().since(last_heartbeat)))
+}
+
+/// Returns the exit code of a Nagios check for the most severe unacknowledged alert.
+pub fn nagios_result<'a>(alerts: impl IntoIterator<Item = &'a Alert>) -> CliExit {
+    let active = alerts.into_iter().filter(|it| it.acknowledged.is_none());
+    CliExit::Check(match active.map(Alert::severity).max() {
         None => 0,
         Some(Severity::Warning) => 1,
         Some(Severity::Critical) => 2,
-    }))
+    })
 }
 
 fn cells(alert: &Alert, now: Timestamp) -> [String; 4] {

@@ -259,7 +259,11 @@ pub enum FleetCommand {
     Store(super::store::StoreCommand),
     /// Show the captain, pools, spares, open runs and alerts
     #[command(arg = flags::output(), after_help = example("status"))]
-    Status,
+    Status {
+        /// Exit like a Nagios check: 0 OK, 1 warning, 2 critical, 3 unknown
+        #[arg(long)]
+        check: bool,
+    },
     /// Show current and past CPU, memory and disk usage of servers
     ///
     /// For the usage of pods by namespace or label, see `pooldeck pool usage`.

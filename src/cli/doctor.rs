@@ -3,14 +3,14 @@
 use jiff::Timestamp;
 
 use super::{
-    CliContext, CliError, CliExit, CliResult, session,
+    CliContext, CliExit, CliResult, session,
     store::StoreStatusJson,
     table::{field, or_dash},
 };
 use crate::{
     client::{self, OpenStore},
     json::{DoctorJson, DoctorOverviewJson},
-    model::{ServerName, ServerState},
+    model::{ServerName, ServerState, plural::count},
     status::{
         Alert, AlertKind, AlertTarget, FleetStatus,
         doctor::{self, LocalChecks},
@@ -56,8 +56,15 @@ pub fn doctor(ctx: &mut CliContext<'_>) -> CliResult {
             ))?;
             ctx.print(format!("{:9}hint: {}", "", finding.hint))?;
         }
-        if healthy {
-            ctx.print("all checks passed")?;
+        match inspected.map(|(status, _)| status.alert_counts().1) {
+            Some(0) if healthy => ctx.print("all checks passed")?,
+            Some(acknowledged) if healthy => {
+                ctx.print(format!(
+                    "no findings besides {}",
+                    count(acknowledged, "acknowledged alert")
+                ))?;
+            }
+            _ => (),
         }
     }
     Ok(if healthy {
@@ -122,7 +129,8 @@ fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<Inspection, StoreErro
         inventory_errors: if opened.is_demo()? {
             Vec::new()
         } else {
-            inventory_errors(ctx, &status)
+            let errors = session::inventory_errors(ctx, &status);
+            errors.iter().map(ToString::to_string).collect()
         },
     };
     let mut findings = match client::require_observations(store) {
@@ -148,20 +156,6 @@ fn inspect(ctx: &CliContext<'_>, now: Timestamp) -> Result<Inspection, StoreErro
         findings,
         standbys,
     })
-}
-
-/// Returns the current inventory errors, or none if the captain reads a different inventory.
-fn inventory_errors(ctx: &CliContext<'_>, status: &FleetStatus) -> Vec<String> {
-    let loaded = &status.snapshot.inventory;
-    let is_same = session::inventory_path(ctx).is_some_and(|path| {
-        loaded.loaded_at.is_none() || loaded.path == path.display().to_string()
-    });
-    match session::inventory(ctx) {
-        Err(CliError::Inventory(errors)) if is_same => {
-            errors.iter().map(ToString::to_string).collect()
-        }
-        _ => Vec::new(),
-    }
 }
 
 fn store_lines(status: &FleetStatus, checks: &LocalChecks, now: Timestamp) -> [String; 3] {

@@ -226,7 +226,10 @@ fn print_update(ctx: &mut CliContext<'_>, log: &mut BriefLog, update: &RunUpdate
 pub const fn exit(outcome: &Outcome) -> CliExit {
     match outcome {
         Outcome::Succeeded => CliExit::Success,
-        Outcome::SucceededWithout(_) | Outcome::Failed(_) | Outcome::RolledBack => CliExit::Failure,
+        Outcome::Degraded(_)
+        | Outcome::SucceededWithout(_)
+        | Outcome::Failed(_)
+        | Outcome::RolledBack => CliExit::Failure,
         Outcome::Cancelled => CliExit::Cancelled,
         Outcome::Stuck(_) => CliExit::NeedsOperator,
     }

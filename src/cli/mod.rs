@@ -78,7 +78,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Notify(command) => notify::dispatch(ctx, command),
         FleetCommand::Token(command) => token::dispatch(ctx, command),
         FleetCommand::Store(command) => store::dispatch(ctx, command),
-        FleetCommand::Status => status::status(ctx),
+        FleetCommand::Status { check } => status::status(ctx, *check),
         FleetCommand::Top(args) => top::top(ctx, args),
         FleetCommand::WhatIf(failure) => what_if::what_if(ctx, failure),
         FleetCommand::Timeline(args) => timeline::timeline(ctx, args),

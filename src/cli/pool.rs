@@ -230,7 +230,7 @@ fn pool_cells(row: &PoolRow) -> [String; COLUMNS] {
     [
         row.name.to_string(),
         or_dash(row.env.as_ref()),
-        row.state.to_string(),
+        row.label(),
         format!(
             "{}/{}",
             or_dash(row.control_planes_ready),
@@ -299,9 +299,11 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         return ctx.print_json(&PoolDetailJson::new(&status, pool, row, ctx.now()));
     }
     let (now, verbose) = (ctx.now(), ctx.flags.verbose);
-    let mut lines = vec![format!("{name}  {}", row.state)];
+    let mut lines = vec![format!("{name}  {}", row.label())];
     for fault in status.faults_of(row) {
-        lines.extend([field("Fault", fault), field("Remedy", fault.hint())]);
+        lines.push(field("Fault", fault));
+        lines.extend(server::evidence_lines(fault));
+        lines.push(field("Remedy", fault.hint()));
     }
     lines.extend(capacity_lines(pool, row));
     lines.extend(health_lines(&status, pool, row, verbose, now));

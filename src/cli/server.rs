@@ -97,6 +97,14 @@ pub fn server_table<'r>(rows: impl Iterator<Item = &'r ServerRow>, now: Timestam
     table(heading, &rows.into_iter().map(cells).collect::<Vec<_>>())
 }
 
+/// Formats the evidence for a fault as one labelled block.
+pub fn evidence_lines(fault: &crate::model::health::Fault) -> impl Iterator<Item = String> {
+    let labels = ["Evidence"].into_iter().chain(std::iter::repeat(""));
+    labels
+        .zip(&fault.evidence)
+        .map(|(label, line)| field(label, line))
+}
+
 fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     let status = session::status(ctx)?;
     let row = find(&status, name)?;
@@ -134,7 +142,10 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     }
     lines.extend(describe_bmc(&status.snapshot, name, now).map(|it| field("BMC", it)));
     lines.extend(node_line(&status, row, now));
-    lines.extend(row.fault.as_ref().map(|it| field("Fault", &it.cause)));
+    if let Some(fault) = &row.fault {
+        lines.push(field("Fault", &fault.cause));
+        lines.extend(evidence_lines(fault));
+    }
     lines.extend(row.describe_warm().map(|it| field("Warm for", it)));
     let updates = observed
         .filter(|_| row.pool.is_some())
@@ -309,6 +320,11 @@ fn source_lines<'r>(
 pub fn check(ctx: &mut CliContext<'_>, names: &[ServerName], command: &CommandKind) -> CliResult {
     let opened = session::open_for_planning(ctx)?;
     let status = opened.status()?;
+    // The captain would check the settings of the last valid inventory.
+    let errors = session::inventory_errors(ctx, &status);
+    if !errors.is_empty() && !opened.is_demo()? {
+        return Err(super::context::CliError::Inventory(errors));
+    }
     super::inventory::mention_warnings(ctx, &status.snapshot)?;
     for name in names {
         find(&status, name)?;

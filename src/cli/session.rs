@@ -314,6 +314,18 @@ pub fn inventory_path(ctx: &CliContext<'_>) -> Option<PathBuf> {
     .map(|path| cwd.join(path))
 }
 
+/// Returns the errors in the inventory's files, or none if the captain reads a different inventory.
+pub(super) fn inventory_errors(ctx: &CliContext<'_>, status: &FleetStatus) -> Vec<Diagnostic> {
+    let loaded = &status.snapshot.inventory;
+    let is_same = inventory_path(ctx).is_some_and(|path| {
+        loaded.loaded_at.is_none() || loaded.path == path.display().to_string()
+    });
+    match inventory(ctx) {
+        Err(CliError::Inventory(errors)) if is_same => errors,
+        _ => Vec::new(),
+    }
+}
+
 pub(super) fn inventory(ctx: &CliContext<'_>) -> CliResult<Inventory> {
     require_local(ctx)?;
     let path = inventory_path(ctx).ok_or_else(no_inventory)?;

@@ -13,11 +13,30 @@ use crate::{
 /// Maximum number of rows in the tables of runs and alerts.
 const MAX_ROWS: usize = 5;
 
-pub fn status(ctx: &mut CliContext<'_>) -> CliResult {
-    let status = session::status(ctx)?;
+/// Prints the status. With `is_check`, it exits like `alert list --check`.
+pub fn status(ctx: &mut CliContext<'_>, is_check: bool) -> CliResult {
+    let result = if is_check {
+        check(ctx)
+    } else {
+        session::status(ctx).and_then(|it| print(ctx, &it))
+    };
+    alert::check_exit(ctx, result, is_check)
+}
+
+fn check(ctx: &mut CliContext<'_>) -> CliResult {
+    let opened = session::open(ctx)?;
+    let status = opened.status()?;
+    let no_captain = alert::no_captain(&opened, &status)?;
+    print(ctx, &status)?;
+    Ok(alert::nagios_result(
+        no_captain.iter().chain(&status.alerts),
+    ))
+}
+
+fn print(ctx: &mut CliContext<'_>, status: &FleetStatus) -> CliResult {
     let (snapshot, now) = (&status.snapshot, ctx.now());
     if ctx.flags.json {
-        return ctx.print_json(&StatusJson::new(&status, now));
+        return ctx.print_json(&StatusJson::new(status, now));
     }
     let captain = match (&snapshot.captain, status.no_captain_since(now)) {
         (Some(it), None) if it.until_idle => format!("{} (exits when idle)", it.holder),
@@ -36,8 +55,8 @@ pub fn status(ctx: &mut CliContext<'_>) -> CliResult {
             format!("by {by} at {at}; clear it with `pooldeck resume`"),
         )
     }));
-    lines.extend([field("Servers", describe_servers(&status)), String::new()]);
-    lines.extend(pool::summary_table(&status));
+    lines.extend([field("Servers", describe_servers(status)), String::new()]);
+    lines.extend(pool::summary_table(status));
 
     let table = run::run_table(snapshot, status.open_runs(), now);
     lines.extend(section("open run", table, "run list"));

@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{OpenStore, POLL_INTERVAL};
 use crate::{
-    model::{ServerName, ServerStatus, health::PoolHealth},
+    model::{ServerName, ServerStatus, control_plane::ControlPlaneStatus, health::PoolHealth},
     plan::format::list,
     status::FleetStatus,
     store::{
@@ -117,7 +117,13 @@ impl Freshness {
             let health =
                 PoolHealth::new(fleet, &snapshot.observed, &fleet.pools[pool], requested_at);
             let inspected_at = status.inspection.as_ref().map(|it| it.at);
-            let is_inspected = health.control_plane().is_ok() || Some(requested_at) < inspected_at;
+            // The operator may just have corrected a gate, or created its object.
+            let has_valid_gates = |status: &ControlPlaneStatus| {
+                status.covers_gates(&fleet.pools[pool])
+                    && status.invalid_gate(&fleet.pools[pool]).is_none()
+            };
+            let is_inspected = health.control_plane().is_ok_and(has_valid_gates)
+                || Some(requested_at) < inspected_at;
             is_inspected
                 && (Some(requested_at) < status.last_attempt
                     || status.error.is_none() && status.last_attempt.is_some_and(fresh))

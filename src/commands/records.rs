@@ -189,7 +189,9 @@ impl Writer<'_> {
         if let Some(Pool { name, .. }) =
             pool.filter(|it| !is_erased_control_plane(snapshot, it, server))
         {
-            let hint = format!("remove it first: `pooldeck pool resize {name} --remove {server}`");
+            let hint = format!(
+                "run `pooldeck server repair {server}` to keep it there, or first `pooldeck pool resize {name} --remove {server}`"
+            );
             return refuse(
                 ErrorKind::FailedPrecondition,
                 &format!("is in pool `{name}`"),

@@ -46,6 +46,7 @@ fn commands() -> Vec<Spec> {
         Spec::new::<ops::Restore>("pool restore", PLAN, "Restore etcd from a backup, on the same control planes or on spares", "web --from s3://backups/web --identity backup.key --plan-only").menu("Restore").current(backups),
         operation::<ops::Reboot>("pool reboot", "Drain, reboot and uncordon a pool's servers in turn", "web --update-os").menu("Reboot"),
         operation::<ops::Restart>("pool restart", "Restart containerd and the kubelet on a pool's servers in turn, without stopping containers", "web").menu("Restart the kubelets of"),
+        operation::<ops::TestPool>("pool test", "Test the system pods, GPUs and network of a pool's nodes", "web --server s03").menu("Test"),
         operation::<ops::RenewCerts>("pool renew-certs", "Renew the control planes' certificates, even if they have expired", "web").menu("Renew certificates of"),
         operation::<ops::RepairPool>("pool repair", "Repair etcd (compact, defragment, clear alarms, remove stale members), the virtual IP or Flannel", "web --plan-only").menu("Repair"),
         Spec::new::<PoolUpdate>("pool set", "plan-only yes confirm", "Configure a pool's auto-heal, autoscaling, backups, gates, patching, selectors, protection, environment tag and usage label", "web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128").menu("Configure").current(Pool::describe_settings),

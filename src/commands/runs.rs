@@ -159,7 +159,7 @@ pub(super) fn decide(context: &Context<'_>, answer: &AnswerRequest) -> Prepared 
             let held = run.held_step(server);
             preview
                 .details
-                .extend(held.map(|it| format!("The run is {}.", it.reason)));
+                .extend(held.map(|it| format!("The step reports: {}.", it.reason)));
             preview
                 .details
                 .extend(held.map(|it| format!("This will {}.", it.describe_force())));

@@ -41,8 +41,10 @@ impl PoolListJson {
 pub(super) struct PoolJson {
     name: String,
     env: Option<String>,
-    /// The STATE column; `ready` if the pool is healthy.
+    /// The observed state; `ready` if the pool is healthy.
     state: String,
+    /// What its open run is doing, such as `growing` or `paused`. `null` if it has none.
+    activity: Option<&'static str>,
     control_planes: NodeCountJson,
     workers: NodeCountJson,
     cpu_millicores: UsageJson,
@@ -61,6 +63,7 @@ impl From<&PoolRow> for PoolJson {
             name: row.name.to_string(),
             env: row.env.clone(),
             state: row.state.to_string(),
+            activity: row.activity.map(|activity| activity.label),
             resilience: row.resilience.clone(),
             control_planes: NodeCountJson {
                 ready: row.control_planes_ready,
@@ -262,6 +265,8 @@ pub(super) struct FaultJson {
     /// `null` if it concerns the whole pool.
     server: Option<String>,
     cause: String,
+    /// Lines from the server that support the cause, or all that was found if the cause is unknown.
+    evidence: Vec<String>,
     remedy: String,
     since: Option<Timestamp>,
 }
@@ -272,6 +277,7 @@ impl From<&Fault> for FaultJson {
             kind: fault.kind,
             server: fault.server.as_ref().map(ToString::to_string),
             cause: fault.cause.clone(),
+            evidence: fault.evidence.clone(),
             remedy: fault.hint(),
             since: fault.since,
         }

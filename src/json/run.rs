@@ -61,6 +61,8 @@ pub(super) struct RunJson {
     /// `null` while the run is open; `succeeded` or `waiting for a CNI` if everything was done.
     outcome: Option<&'static str>,
     error: Option<Diagnostic>,
+    /// The workloads that had lost available pods when the run last checked them.
+    unavailable_workloads: Vec<crate::model::unavailable_workload::UnavailableWorkload>,
     /// Servers that the run continued without.
     skipped: BTreeMap<String, Diagnostic>,
     /// Servers whose removal was reverted.
@@ -97,10 +99,8 @@ impl From<&Run> for RunJson {
             pruned: run.is_pruned(),
             state: events::state(run),
             outcome: run.result_label(),
-            error: match &run.outcome {
-                Some(Outcome::Failed(error) | Outcome::Stuck(error)) => Some(error.clone()),
-                _ => None,
-            },
+            error: run.outcome.as_ref().and_then(Outcome::error).cloned(),
+            unavailable_workloads: run.reported_workloads(),
             skipped: by_server(&run.skipped),
             reverted: by_server(&run.reverted),
             waiting: by_server(&run.waiting),
@@ -119,8 +119,10 @@ pub struct RunDetailJson {
     blocked: Vec<BlockedDrainJson>,
     /// Why each server is waiting at a gate or for pods, by server name.
     waiting_for: std::collections::BTreeMap<String, String>,
+    /// The crash that was found on each server with a slow or failed step, by server name.
+    causes: BTreeMap<String, String>,
     decisions: Vec<DecisionJson>,
-    /// Workloads with evicted pods. Empty unless the run has succeeded.
+    /// Workloads with evicted pods. Empty unless the whole plan was applied.
     workloads: Vec<WorkloadOutcomeJson>,
     /// `null` unless the run is a drill that has collected its results.
     drill: Option<DrillJson>,
@@ -166,6 +168,9 @@ impl From<&Run> for RunDetailJson {
             blocked: run.blocked_drains().map(Into::into).collect(),
             waiting_for: (run.held_steps())
                 .map(|it| (it.step.target.to_string(), it.reason.to_owned()))
+                .collect(),
+            causes: (run.unresolved_causes().into_iter())
+                .map(|(server, cause)| (server.to_string(), cause.to_owned()))
                 .collect(),
             decisions: decisions.collect(),
             drill: crate::status::drill::report(run).map(|report| DrillJson {

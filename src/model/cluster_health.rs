@@ -74,14 +74,14 @@ pub struct WarningEvent {
     pub last: Timestamp,
 }
 
-/// An admission webhook that fails closed and whose Service has no ready endpoint.
+/// An admission webhook that fails closed and does not answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokenWebhook {
     /// The object that defines it, as kubectl names it: `validatingwebhookconfiguration site-policy`.
     pub configuration: String,
     pub name: String,
-    /// `namespace/name`.
-    pub service: String,
+    /// What was observed, such as `its Service policy/engine has no ready endpoint`. For display only.
+    pub problem: String,
     /// Its rules match the creation of pods. Its selectors may still exempt some.
     pub rejects_pods: bool,
 }

@@ -14,12 +14,18 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{
     Bytes, Endpoint, Pool, Role, Script, ScriptVerb, ServerName,
     etcd::{EtcdAlarm, EtcdMember, EtcdStatus, MemberStatus},
+    gate::{Gate, GateState},
+    unavailable_workload::Replicas,
 };
 
 /// etcd's default for `--quota-backend-bytes`.
 pub const DEFAULT_ETCD_QUOTA: Bytes = Bytes(2 << 30);
 /// Maximum length of the untrusted member list. etcd recommends at most seven.
 const MAX_MEMBERS: usize = 16;
+/// How many workloads one inspection counts the pods of.
+pub const MAX_WORKLOADS: usize = 16;
+/// The length of a namespace, a kind and a name together.
+const MAX_WORKLOAD_BYTES: usize = 340;
 const MAX_TEXT_CHARS: usize = 200;
 const NO_RESPONSE: &str = "no response";
 
@@ -51,6 +57,12 @@ pub struct ControlPlaneStatus {
     pub endpoint_error: Option<String>,
     /// `None` without Flannel's VXLAN interface.
     pub overlay: Option<OverlayStatus>,
+    /// The state of each of the pool's own gates, by its text.
+    #[serde(default)]
+    pub gates: BTreeMap<String, GateState>,
+    /// The pod counts of the workloads that the script was asked for, by `NAMESPACE/KIND/NAME`.
+    #[serde(default)]
+    pub workloads: BTreeMap<String, Replicas>,
 }
 
 /// Which nodes one control plane reaches through Flannel. A node has the first address of its pod CIDR.
@@ -82,7 +94,9 @@ impl ControlPlaneStatus {
             .map(|(_, it)| it.address.to_string())
             .collect();
         let endpoint = has_load_balancer(pool).then(|| pool.api().to_string());
+        let gates: Vec<_> = pool.patching.gates.iter().map(Gate::record).collect();
         Script::new(Self::SCRIPT, ScriptVerb::Check)
+            .with("POOLDECK_GATES", &gates.join("\n"))
             .with("POOLDECK_POOL", &pool.name)
             .with("POOLDECK_CONTROL_PLANES", &addresses.join(" "))
             .with("POOLDECK_API", &endpoint.unwrap_or_default())
@@ -101,7 +115,13 @@ impl ControlPlaneStatus {
             let response = responses.get(&format!("api/{}", member.address));
             (name.clone(), response.map(drop))
         });
+        let gates = pool.patching.gates.iter().enumerate().map(|(index, gate)| {
+            let response = responses.get(&format!("gate/{index}")).map(sanitize);
+            (gate.to_string(), GateState::parse(response))
+        });
         Ok(Self {
+            gates: gates.collect(),
+            workloads: responses.workloads(),
             etcd: (!pool.external_etcd).then(|| responses.etcd()),
             api_servers: api_servers.collect(),
             endpoint_error: responses
@@ -138,6 +158,8 @@ impl ControlPlaneStatus {
                 .collect(),
             endpoint_error: None,
             overlay: None,
+            gates: BTreeMap::new(),
+            workloads: BTreeMap::new(),
         }
     }
 
@@ -150,6 +172,20 @@ impl ControlPlaneStatus {
     pub fn covers(&self, pool: &Pool) -> bool {
         let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
         self.api_servers.keys().eq(control_planes)
+    }
+
+    /// Returns whether the status was made for the gates that `pool` has now.
+    pub fn covers_gates(&self, pool: &Pool) -> bool {
+        let mut gates = pool.patching.gates.iter();
+        gates.all(|gate| self.gates.contains_key(&gate.to_string()))
+    }
+
+    /// Returns the first of the pool's gates that can never open, with its state.
+    pub fn invalid_gate<'a>(&'a self, pool: &'a Pool) -> Option<(&'a Gate, &'a GateState)> {
+        pool.patching.gates.iter().find_map(|gate| {
+            let state = self.gates.get(&gate.to_string())?;
+            matches!(state, GateState::Invalid(_)).then_some((gate, state))
+        })
     }
 
     /// Counts the etcd members, API servers and endpoint that work.
@@ -191,6 +227,27 @@ impl Responses<'_> {
     fn json<T: DeserializeOwned>(&self, subject: &str) -> Result<T, String> {
         serde_json::from_str(self.get(subject)?)
             .map_err(|error| sanitize(&format!("invalid response: {error}")))
+    }
+
+    /// Reads the lines `workload/NAME ok WANTED AVAILABLE`. A deleted workload has no numbers.
+    fn workloads(&self) -> BTreeMap<String, Replicas> {
+        let parse = |line: &str| {
+            let words: Vec<_> = line.strip_prefix("workload/")?.split_whitespace().collect();
+            let (name, replicas) = match words[..] {
+                [name, "ok"] => (name, Replicas::default()),
+                [name, "ok", wanted, available] => {
+                    let (wanted, available) = (wanted.parse().ok()?, available.parse().ok()?);
+                    (name, Replicas { wanted, available })
+                }
+                _ => return None,
+            };
+            (name.len() <= MAX_WORKLOAD_BYTES).then(|| (name.to_owned(), replicas))
+        };
+        self.0
+            .lines()
+            .filter_map(parse)
+            .take(MAX_WORKLOADS)
+            .collect()
     }
 
     fn etcd(&self) -> Result<EtcdStatus, String> {

@@ -27,6 +27,9 @@ pub struct Devices {
     /// Whether the server is a virtual machine.
     #[serde(skip_serializing_if = "is_default")]
     pub is_virtual: bool,
+    /// Whether `smartctl` reported the health of any disk.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_smart_data: bool,
     /// Faults of the disks, memory and file systems. An error is a fault that needs a replacement.
     #[serde(skip_serializing_if = "is_default")]
     pub faults: Vec<PreflightFinding>,

@@ -24,7 +24,58 @@ pub struct Gate {
     record: String,
 }
 
+/// The current state of a gate. Each variant describes the first object in that state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GateState {
+    Open(String),
+    Closed(String),
+    /// The gate selects no object, or its path does not lead to a single value.
+    Invalid(String),
+    /// The gate's `CronJob` exists. Its result is known only when a run starts it.
+    Exists(String),
+    /// The gate could not be evaluated. Contains the error.
+    Unknown(String),
+}
+
+impl GateState {
+    /// Parses `STATE TEXT`, as `assets/steps/inspect-control-plane.sh` prints it.
+    pub fn parse(response: Result<String, String>) -> Self {
+        let line = match response {
+            Ok(line) => line,
+            Err(error) => return Self::Unknown(error),
+        };
+        match line.split_once(' ') {
+            Some(("open", text)) => Self::Open(text.to_owned()),
+            Some(("closed", text)) => Self::Closed(text.to_owned()),
+            Some(("invalid", text)) => Self::Invalid(text.to_owned()),
+            Some(("exists", text)) => Self::Exists(text.to_owned()),
+            _ => Self::Unknown(line),
+        }
+    }
+}
+
+/// Formats the state to follow the gate in a sentence: `is open now: cm/vol (healthy)`.
+impl fmt::Display for GateState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Open(text) => write!(f, "is open now: {text}"),
+            Self::Closed(text) => write!(f, "is closed now: {text}"),
+            Self::Invalid(text) => write!(f, "can never open: {text}"),
+            Self::Exists(text) => write!(f, "starts a Job from {text}"),
+            Self::Unknown(error) => write!(f, "could not be evaluated: {error}"),
+        }
+    }
+}
+
 impl Gate {
+    /// Returns the operator's next action for an [invalid](GateState::Invalid) gate of `pool`.
+    pub fn invalid_hint(pool: &super::PoolName) -> String {
+        format!(
+            "a gate must select at least one object, with one value each; correct it with `pooldeck pool set {pool} --gate GATE`"
+        )
+    }
+
     /// Returns the line that `assets/steps/gate.sh` reads, with `-` for an omitted field:
     /// `is|not NAMESPACE NAME TYPE SELECTOR JSONPATH VALUE`, or `job NAMESPACE CRONJOB`.
     pub fn record(&self) -> &str {

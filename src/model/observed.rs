@@ -22,6 +22,7 @@ use super::{
     control_plane::Inspection,
     devices::{Devices, count_gpus},
     discovery::Discovery,
+    evidence::Evidence,
     hardware_id::HardwareId,
     health::FaultOnset,
     id::{BootId, MachineId},
@@ -33,6 +34,7 @@ use super::{
     preflight::{PreflightFinding, PreflightReport, check_facts},
     scheduling::{Labels, PendingPods, PodTemplate, Taint, TemplateId, is_default},
     source_report::SourceReport,
+    unavailable_workload::Disruption,
     usage::CpuTimes,
 };
 
@@ -210,6 +212,10 @@ pub struct ServerStatus {
     /// Only refreshed by `server check`, while the server is enabled and in no pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sources: Option<Arc<SourceReport>>,
+    /// Only refreshed while the server is in a pool. Read it through
+    /// [`PoolHealth`](super::health::PoolHealth), which ignores outdated evidence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evidence: Option<Arc<Evidence>>,
 }
 
 impl ServerStatus {
@@ -382,6 +388,11 @@ impl Facts {
         self.kubernetes.iter().any(|mark| mark == "kubelet-running")
     }
 
+    /// Returns whether the kubelet has exited and systemd is about to start it again.
+    pub fn restarts_kubelet(&self) -> bool {
+        (self.kubernetes.iter()).any(|mark| mark == "kubelet-restarting")
+    }
+
     /// Names the workloads that do not belong to a pool's node. A check that could not run counts
     /// as one.
     ///
@@ -459,6 +470,9 @@ pub struct ClusterStatus {
     /// The distinct scheduling constraints of all pods and `DaemonSet`s.
     pub templates: Arc<Vec<PodTemplate>>,
     pub pending_pods: BTreeMap<TemplateId, PendingPods>,
+    /// The number of pods that are bound to a node but not Ready, by template.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unready_pods: BTreeMap<TemplateId, u32>,
     /// The pods that a new node receives if it matches their constraints.
     pub daemon_sets: Vec<TemplateId>,
     /// Whether PersistentVolumes could be listed. If not, pods with local volumes are not flagged.
@@ -467,6 +481,9 @@ pub struct ClusterStatus {
     pub addons: Option<Arc<AddonObservations>>,
     /// Why CoreDNS does not work.
     pub dns_problem: Option<String>,
+    /// The node of the pod that `dns_problem` names.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dns_problem_node: Option<String>,
     /// No `DaemonSet` belongs to a CNI that pooldeck recognizes.
     pub lacks_cni_daemon_set: bool,
     /// kube-proxy has no `DaemonSet`.
@@ -476,6 +493,9 @@ pub struct ClusterStatus {
     /// Set by the captain, over SSH, even while the API server is unreachable. Read it through
     /// [`PoolHealth`](super::health::PoolHealth), which ignores an outdated one.
     pub inspection: Option<Arc<Inspection>>,
+    /// The workloads that have not recovered from a run, newest run first. Set by the captain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub disruptions: Vec<Disruption>,
     /// One entry for each current fault. Set by the captain.
     pub onsets: Vec<FaultOnset>,
     /// Set on one update per sample interval. The captain moves it to the usage history, so a

@@ -82,7 +82,7 @@ pub fn diagnose(output: &str) -> Diagnostic {
                 };
             }
             Some((RecordTag::Hint, text)) => hint = Some(text.to_owned()),
-            Some((RecordTag::Finding, _)) => (),
+            Some((RecordTag::Finding | RecordTag::Result, _)) => (),
             _ => log.extend(display(line)),
         }
         in_error = matches!(record, Some((RecordTag::Error | RecordTag::Timeout, _)));

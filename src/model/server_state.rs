@@ -174,7 +174,7 @@ fn foreign_workloads_suffix(facts: Option<&Facts>) -> String {
 }
 
 /// Classifies an enabled server that the store considers free.
-fn state_from_facts(
+pub(crate) fn state_from_facts(
     fleet: &Fleet,
     pinned: Option<&MachineId>,
     facts: &Facts,

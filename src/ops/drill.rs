@@ -99,12 +99,9 @@ impl Operation for Drill {
                     duration,
                 )]);
             }
-            // No batch precedes this one, so only the pool's own gates apply.
-            let mut pool = pool.clone();
-            pool.patching.workload_gate = false;
             let (batches, losses) = (std::slice::from_ref(&targets), pods.accepted_losses());
-            let reboot = |name: &_| reboot_of(&pool, name).steps_for(&pool, name);
-            let done = builder::roll(builder, &pool, batches, &[start], &losses, reboot);
+            let reboot = |name: &_| reboot_of(pool, name).steps_for(pool, name);
+            let done = builder::roll(builder, context, pool, batches, &[start], &losses, reboot);
             for gate in builder.steps.iter_mut().filter(|it| it.is_gate()) {
                 gate.policy.on_failure = OnFailure::RollBack;
                 gate.policy.pauses_on_timeout = false;
@@ -127,7 +124,7 @@ impl Operation for Drill {
             None => describe_reboot(&mut draft, pool, target, pods),
         }
         if pool.is_control_plane(target) {
-            reboot::require_ready_control_planes(&draft, target)?;
+            reboot::require_ready_control_planes(context, pool, target)?;
         }
         let protected = pool
             .protected

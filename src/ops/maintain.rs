@@ -134,7 +134,7 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
     let mut draft = Draft::for_pool(
         Request::Return(request.clone()),
         pool.clone(),
-        builder::end_maintenance(pool, name, *run),
+        builder::end_maintenance(context, pool, name, *run),
     );
     draft.baseline(context, pool);
     let summary = &mut draft.summary;

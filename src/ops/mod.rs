@@ -15,6 +15,7 @@ pub mod move_server;
 pub mod prewarm;
 pub mod reboot;
 pub mod reconfigure;
+mod rejoin;
 pub mod renew_certs;
 pub mod repair;
 pub mod repair_pool;
@@ -27,6 +28,7 @@ pub mod set_endpoint;
 pub mod set_scheduling;
 pub mod set_sources;
 mod surge;
+pub mod test_pool;
 pub mod upgrade;
 
 use std::{collections::BTreeSet, fmt};
@@ -144,6 +146,7 @@ operations! {
     destroy::Destroy: Operator,
     reboot::Reboot: Operator,
     restart::Restart: Operator,
+    test_pool::TestPool: Operator,
     drill::Drill: Operator,
     renew_certs::RenewCerts: Operator,
     upgrade::Upgrade: Operator,

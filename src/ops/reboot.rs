@@ -76,18 +76,14 @@ impl Operation for Reboot {
             .map(<[_]>::to_vec)
             .collect();
         let pods = PodImpact::temporary(context, pool, &batches);
-        let steps = builder::rolling(pool, &batches, &pods.accepted_losses(), |name| {
+        let mut builder = builder::StepBuilder::new(OnFailure::Pause);
+        let (losses, work) = (pods.accepted_losses(), |name: &_| {
             self.steps_for(pool, name)
         });
-        let mut builder = builder::StepBuilder::after(steps);
-        if until.is_some() {
-            // Nobody is watching, so the run must not succeed before the last batch has recovered.
+        let done = builder::roll(&mut builder, context, pool, &batches, &[], &losses, work);
+        if until.is_some() && !pool.patching.gates.is_empty() {
+            // Nobody is watching, so the run must not succeed before the pool's own gates are open again.
             let last_first: Vec<_> = batches.concat().into_iter().rev().collect();
-            let uncordons = builder
-                .steps
-                .iter()
-                .filter(|it| it.action == Action::Uncordon);
-            let done: Vec<_> = uncordons.map(|it| it.id).collect();
             gates::gate(&mut builder, pool, &last_first, &done);
         }
 
@@ -126,7 +122,7 @@ impl Operation for Reboot {
         }
         removal::note_if_blocked(summary, draft.policy.if_blocked);
         if let Some(first) = control_planes.first() {
-            require_ready_control_planes(&draft, first)?;
+            require_ready_control_planes(context, pool, first)?;
         }
         let protected = pool
             .protected
@@ -314,12 +310,13 @@ fn confine_to_window(draft: &mut Draft, until: Timestamp) {
     for step in &mut draft.steps {
         step.policy.pauses_on_timeout = false;
         step.policy.on_failure = match step.action {
-            Action::Gate => OnFailure::RollBack,
+            // A node that fails its test stays cordoned, so that no pod moves to it.
+            Action::Gate | Action::RetestNode => OnFailure::RollBack,
             Action::Drain => OnFailure::RevertServer,
             _ => OnFailure::Abort,
         };
     }
-    draft.note_rollback("a failure uncordons the node and ends the run");
+    draft.note_rollback("a failure ends the run, and uncordons the node unless it failed its test");
     draft.summary.cautions.push(format!(
         "the window closes on {}; servers that are not drained by then are uncordoned and skipped",
         until.strftime(TIME_FORMAT)
@@ -338,19 +335,28 @@ fn is_control_plane(pool: &Pool, name: &ServerName) -> bool {
 
 /// Fails if another control plane is down already. `reboot.sh` waits for all of them.
 pub(super) fn require_ready_control_planes(
-    draft: &Draft,
+    context: &PlanContext<'_>,
+    pool: &Pool,
     first: &ServerName,
 ) -> Result<(), PlanError> {
-    let (ready, total) = draft.summary.quorum.before;
+    let (ready, total) = context.healthy(pool);
     if ready == total {
         return Ok(());
     }
-    let reason =
-        format!("only {ready} of {total} control planes are Ready, so etcd quorum is at risk");
-    Err(PlanError::cannot(
-        "reboot",
-        first,
-        reason,
-        "repair the other control planes first",
-    ))
+    let reason = format!("only {ready} of {total} control planes are Ready");
+    let health = context.health(pool);
+    let mut control_planes = pool.with_role(Role::ControlPlane);
+    Err(
+        match control_planes.find_map(|(name, _)| health.node_fault(name)) {
+            Some(fault) => {
+                PlanError::cannot("reboot", first, format!("{reason}; {fault}"), fault.hint())
+            }
+            None => PlanError::cannot(
+                "reboot",
+                first,
+                reason,
+                "repair the other control planes first",
+            ),
+        },
+    )
 }

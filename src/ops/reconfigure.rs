@@ -254,12 +254,13 @@ fn reconfigure_nodes(
         let steps = containerd
             .into_iter()
             .chain([(Action::ReconfigureKubelet, kubelet)]);
-        steps.chain(rollout.canary_test(name)).collect::<Vec<_>>()
+        steps.collect::<Vec<_>>()
     };
     let batches = [&rollout.workers[..], &rollout.control_planes[..]].concat();
     if let Some(pods) = pods {
         return builder::roll(
             builder,
+            rollout.context,
             pool,
             &batches,
             needs,
@@ -267,7 +268,7 @@ fn reconfigure_nodes(
             work,
         );
     }
-    builder::roll_in_place(builder, pool, &batches, needs, work)
+    builder::roll_in_place(builder, rollout.context, pool, &batches, needs, work)
 }
 
 fn encryption_file(configuration: &Value) -> Option<&Value> {

@@ -2,17 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Draft, Operation};
+use super::{Draft, Operation, rejoin::Rejoin};
 use crate::{
     model::{
-        Pool, PoolName, ServerName,
-        health::{FaultKind, NodeRemedy, Remedy},
+        ConnectErrorKind, Pool, PoolName, ServerName,
+        evidence::HostChange,
+        health::{Explanation, Fault, FaultKind, NodeRemedy},
     },
     plan::{
-        Action, PlanContext, PlanError, UndoRule, WarningKind,
+        Action, PlanContext, PlanError, StepId, UndoRule, WarningKind,
         builder::StepBuilder,
         command::CommandLine,
         env::{self, Env},
+        node_test,
     },
 };
 
@@ -29,35 +31,47 @@ impl Operation for Repair {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let (pool, name) = (context.pool(&self.pool)?, &self.server);
         self.require_access(context, pool)?;
-        let (cause, remedy) = self.diagnose(context, pool)?;
-
-        let is_testable = !context.observed.awaits_cni(pool);
-        let mut variables = env::smoke_test(context, pool, name);
-        variables.extend(env::env([("LOCAL_PEER", "1".to_owned())]));
-        let test = is_testable.then_some((Action::VerifyNode, variables));
-        let mut builder = StepBuilder::default();
-        builder.chain(
-            name,
-            &[],
-            self.steps(context, pool, remedy).into_iter().chain(test),
-        );
-        for step in &mut builder.steps {
-            step.policy.undo = UndoRule::Never;
+        if has_new_machine(context, name) {
+            return self.rejoin(context, pool);
         }
-
-        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
-        draft.policy.must_be_enabled.insert(name.clone());
-        draft.policy.awaits_cni = context.observed.awaits_cni(pool);
-        draft.baseline(context, pool);
-        draft.note_rollback(if is_testable {
-            "the repair succeeds only if the node passes a network smoke test"
+        let (fault, remedy) = self.diagnose(context, pool)?;
+        let mut draft = if remedy == NodeRemedy::Rejoin {
+            self.rejoin(context, pool)?
         } else {
-            "the node is not tested, because the pool has no CNI yet"
-        });
+            let mut builder = StepBuilder::default();
+            let repaired = builder.chain(name, &[], self.steps(context, pool, &fault, remedy));
+            self.tested(context, pool, (builder, &repaired), remedy)
+        };
         let summary = &mut draft.summary;
-        summary.title = format!("repair {name} in {}: {}", pool.name, remedy.label());
-        summary.cautions.push(format!("{name}: {cause}"));
+        summary.cautions.insert(0, fault.to_string());
+        if fault.explanation == Explanation::Unknown {
+            summary
+                .cautions
+                .push("this may not help, because the cause is unknown".to_owned());
+        }
         match remedy {
+            NodeRemedy::RestoreConfiguration => {
+                summary.effects.extend(fault.evidence);
+                summary.cautions.push(if fault.changed_files.is_empty() {
+                    "turns swap off if the kubelet needs that, and loads the kernel modules".to_owned()
+                } else {
+                    "reverts those changes, and keeps the replaced files in /var/lib/pooldeck/replaced".to_owned()
+                });
+                // An edit may have moved etcd's data or encrypted the Secrets.
+                let mut files = fault.changed_files.iter();
+                if let Some(file) = files.find(|file| file.ends_with("/etcd.yaml") || file.ends_with("/kube-apiserver.yaml")) {
+                    let message = format!("if an edit of {file} moved or encrypted data, the control plane loses access to it");
+                    summary.warn(WarningKind::Disruption, name, message);
+                    draft.require_name(&pool.name, format!("the edits of {file} are reverted"));
+                }
+            }
+            NodeRemedy::RebuildEtcd => {
+                let message = format!(
+                    "removes the etcd member of {name} and adds it again; the other members supply its data, and the old data stays in etcd's directory"
+                );
+                summary.warn(WarningKind::Disruption, name, message);
+                draft.require_name(&pool.name, format!("the etcd data of {name} is replaced"));
+            }
             NodeRemedy::Restart | NodeRemedy::RenewCertificate => {
                 summary.effects.push("restarts containerd and the kubelet; containers keep running".to_owned());
             }
@@ -68,11 +82,7 @@ impl Operation for Repair {
                 let message = format!("pods on {name} stop without a drain, because the node is NotReady");
                 summary.warn(WarningKind::Disruption, name, message);
             }
-            NodeRemedy::Rejoin => {
-                let message = format!("any pods that still run on {name}, and their emptyDir data: it is reset without a drain");
-                summary.warn(WarningKind::DataLoss, name, message);
-                draft.require_name(&pool.name, format!("{name} is reset"));
-            }
+            NodeRemedy::Rejoin => (),
         }
         if remedy == NodeRemedy::Register {
             let caution =
@@ -100,7 +110,84 @@ impl Operation for Repair {
 }
 
 impl Repair {
-    fn reject(&self, reason: &str, hint: &str) -> PlanError {
+    /// Returns the draft that runs the steps of `builder`, and then tests the node.
+    fn tested(
+        &self,
+        context: &PlanContext<'_>,
+        pool: &Pool,
+        (mut builder, needs): (StepBuilder, &[StepId]),
+        remedy: NodeRemedy,
+    ) -> Draft {
+        let (name, awaits_cni) = (&self.server, context.observed.awaits_cni(pool));
+        if !awaits_cni {
+            node_test::add(
+                &mut builder,
+                context,
+                pool,
+                (Action::VerifyNode, name),
+                needs,
+            );
+        }
+        for step in &mut builder.steps {
+            step.policy.undo = UndoRule::Never;
+        }
+        let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
+        draft.policy.must_be_enabled.insert(name.clone());
+        draft.policy.awaits_cni = awaits_cni;
+        // The fault may be the reason why the API is down.
+        draft.policy.works_without_api =
+            pool.is_control_plane(name) && context.cluster(pool).is_err();
+        draft.baseline(context, pool);
+        draft.note_rollback(if awaits_cni {
+            "the node is not tested, because the pool has no CNI yet"
+        } else {
+            "the repair succeeds only if the node passes a network smoke test"
+        });
+        draft.summary.title = format!("repair {name} in {}: {}", pool.name, remedy.label());
+        draft
+    }
+
+    fn rejoin(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<Draft, PlanError> {
+        if self.reboot {
+            return Err(self.reject("its machine ID has changed", "omit `--reboot`"));
+        }
+        let (rejoin, mut builder) = (Rejoin::new(self, context, pool)?, StepBuilder::default());
+        let joined = rejoin.add_steps(&mut builder, context)?;
+        let mut draft = self.tested(
+            context,
+            &rejoin.pool,
+            (builder, &joined),
+            NodeRemedy::Rejoin,
+        );
+        rejoin.describe(&mut draft, context)?;
+        Ok(draft)
+    }
+
+    pub(super) fn restart_network(&self, context: &PlanContext<'_>, pool: &Pool) -> (Action, Env) {
+        let cluster = context.cluster(pool).ok();
+        let node = cluster.and_then(|cluster| cluster.nodes.get(self.server.as_str()));
+        let mut variables = env::node_name(&self.server);
+        variables.extend(env::env([
+            ("CNI", pool.cni.to_string()),
+            (
+                "NETWORK_PODS",
+                node.map_or(0, |node| node.network_pods).to_string(),
+            ),
+        ]));
+        (Action::RestartNetwork, variables)
+    }
+
+    /// Returns the variable with the kubelet's version, which is not the pool's during an unfinished upgrade.
+    pub(super) fn installed_version(&self, context: &PlanContext<'_>) -> Env {
+        let version = context
+            .facts(&self.server)
+            .and_then(|facts| facts.kubelet.clone());
+        version
+            .map(|version| env::env([("VERSION", version)]))
+            .unwrap_or_default()
+    }
+
+    pub(super) fn reject(&self, reason: &str, hint: &str) -> PlanError {
         PlanError::cannot("repair", &self.server, reason, hint)
     }
 
@@ -120,7 +207,7 @@ impl Repair {
                 "it is not enabled in the inventory",
                 "set `pooldeck_use: true` for it",
             ))
-        } else if let Some(error) = error {
+        } else if let Some(error) = error.filter(|_| !has_new_machine(context, name)) {
             Err(self.reject(
                 &format!("no SSH connection ({})", error.kind.label()),
                 &format!(
@@ -132,12 +219,12 @@ impl Repair {
         }
     }
 
-    /// Returns the cause of the node's fault and the remedy to apply.
+    /// Returns the node's fault and the remedy to apply.
     fn diagnose(
         &self,
         context: &PlanContext<'_>,
         pool: &Pool,
-    ) -> Result<(String, NodeRemedy), PlanError> {
+    ) -> Result<(Fault, NodeRemedy), PlanError> {
         let name = &self.server;
         let drain_first = format!(
             "to drain and reboot it, run `pooldeck pool reboot {} --server {name}`",
@@ -147,9 +234,9 @@ impl Repair {
             context.cluster(pool)?;
             return Err(self.reject("no fault is observed on it", &drain_first));
         };
-        match fault.remedy {
+        match fault.remedy.on_node() {
             _ if self.reboot && fault.kind == FaultKind::NotReady => {
-                Ok((fault.cause, NodeRemedy::Reboot))
+                Ok((fault, NodeRemedy::Reboot))
             }
             _ if self.reboot => Err(self.reject(
                 &format!(
@@ -158,8 +245,8 @@ impl Repair {
                 ),
                 &fault.hint(),
             )),
-            Remedy::Node(remedy) => Ok((fault.cause, remedy)),
-            _ => Err(self.reject(&fault.cause, &fault.hint())),
+            Some(remedy) => Ok((fault, remedy)),
+            None => Err(self.reject(&fault.cause, &fault.hint())),
         }
     }
 
@@ -167,6 +254,7 @@ impl Repair {
         &self,
         context: &PlanContext<'_>,
         pool: &Pool,
+        fault: &Fault,
         remedy: NodeRemedy,
     ) -> Vec<(Action, Env)> {
         let (name, member) = (&self.server, &pool.members[&self.server]);
@@ -192,41 +280,35 @@ impl Repair {
             .cluster(pool)
             .ok()
             .and_then(|it| it.nodes.get(name.as_str()));
-        let pods = observed.map_or(0, |it| it.network_pods);
-        let network = (
-            Action::RestartNetwork,
-            node(env::env([
-                ("CNI", pool.cni.to_string()),
-                ("NETWORK_PODS", pods.to_string()),
-            ])),
-        );
+        let network = self.restart_network(context, pool);
         let mut labels = env::await_ready(context, pool, name, member);
-        // During an unfinished upgrade, the node's version is not the pool's.
-        let version = context.facts(name).and_then(|it| it.kubelet.clone());
-        labels.extend(
-            version
-                .into_iter()
-                .flat_map(|it| env::env([("VERSION", it)])),
-        );
+        labels.extend(self.installed_version(context));
         let label = (Action::AwaitReady, labels);
 
         match remedy {
             NodeRemedy::Restart => vec![restart],
+            NodeRemedy::RestoreConfiguration => {
+                let evidence = context.health(pool).evidence(name);
+                let has_swap = evidence.is_some_and(|it| it.host.contains(&HostChange::Swap));
+                let mut variables = flag("SWAP", has_swap && fault.changed_files.is_empty());
+                variables.extend(env::env([("FILES", fault.changed_files.join(" "))]));
+                let needs_network =
+                    fault.kind == FaultKind::PodNetwork || observed.is_some_and(|it| it.lacks_cni);
+                let restore = (Action::RestoreConfiguration, variables);
+                vec![restore, if needs_network { network } else { restart }]
+            }
+            NodeRemedy::RebuildEtcd => {
+                let others = context.health(pool).etcd_majority_without(name);
+                let mut variables = node(env::env([("NODE_IP", member.address.to_string())]));
+                variables.extend(env::etcd_members(&others.unwrap_or_default()));
+                vec![(Action::RebuildEtcdMember, variables), restart]
+            }
             NodeRemedy::RenewCertificate => vec![(Action::RenewKubeletCert, Env::new()), restart],
             NodeRemedy::RestartNetwork => vec![network],
             NodeRemedy::Register if context.observed.awaits_cni(pool) => vec![register, label],
             NodeRemedy::Register => vec![register, network, label],
-            NodeRemedy::Rejoin => {
-                let mut join = env::join(
-                    name,
-                    member,
-                    &[],
-                    &pool.repos,
-                    !context.observed.awaits_cni(pool),
-                );
-                join.extend(flag("REJOIN", true));
-                vec![(Action::Rejoin, join), network, label]
-            }
+            // Planned by `Rejoin`.
+            NodeRemedy::Rejoin => Vec::new(),
             NodeRemedy::Reboot => {
                 let reboot = (Action::Reboot, node(flag("UNLESS_READY", true)));
                 [reboot]
@@ -236,4 +318,26 @@ impl Repair {
             }
         }
     }
+}
+
+/// Returns whether another machine than the pinned one answers at the server's address.
+fn has_new_machine(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let status = context.observed.servers.get(name);
+    let error = status.and_then(|status| status.error.as_ref());
+    error.is_some_and(|error| error.kind == ConnectErrorKind::MachineIdMismatch)
+}
+
+/// Returns whether `plan` is that of a repair that applied `remedy` to `server`.
+pub fn applies(plan: &super::Plan, server: &ServerName, remedy: NodeRemedy) -> bool {
+    let action = match remedy {
+        NodeRemedy::Restart | NodeRemedy::Register => Action::RestartKubelet,
+        NodeRemedy::RestartNetwork => Action::RestartNetwork,
+        NodeRemedy::RenewCertificate => Action::RenewKubeletCert,
+        NodeRemedy::Rejoin => return plan.policy.rejoins.as_ref() == Some(server),
+        NodeRemedy::Reboot => Action::Reboot,
+        NodeRemedy::RestoreConfiguration => Action::RestoreConfiguration,
+        NodeRemedy::RebuildEtcd => Action::RebuildEtcdMember,
+    };
+    matches!(&plan.request, super::Request::Repair(repair) if repair.server == *server)
+        && plan.steps.first().is_some_and(|step| step.action == action)
 }

@@ -35,16 +35,18 @@ impl Operation for Restart {
         let pool = context.pool(&self.pool)?;
         let rollout = Rollout::new(context, pool, "restart", self.max_unavailable, |_| true)?;
         let mut builder = StepBuilder::new(OnFailure::Pause);
-        roll_in_place(&mut builder, pool, &rollout.batches(), &[], |name| {
-            let mut variables = rollout.node_env(name);
-            variables.extend(env::env([("ALWAYS", "1".to_owned())]));
-            let test = rollout.canary_test(name);
-            let test = test.map(|(_, it)| (Action::VerifyNode, it));
-            [(Action::RestartKubelet, variables)]
-                .into_iter()
-                .chain(test)
-                .collect()
-        });
+        roll_in_place(
+            &mut builder,
+            context,
+            pool,
+            &rollout.batches(),
+            &[],
+            |name| {
+                let mut variables = rollout.node_env(name);
+                variables.extend(env::env([("ALWAYS", "1".to_owned())]));
+                vec![(Action::RestartKubelet, variables)]
+            },
+        );
         for step in &mut builder.steps {
             step.policy.undo = UndoRule::Never;
         }

@@ -106,7 +106,12 @@ impl Operation for Upgrade {
         let is_drained = |name: &ServerName| targets.nodes.contains_key(name);
         let rollout = Rollout::new(context, pool, "upgrade", self.max_unavailable, is_drained)?;
         if !self.surge || rollout.workers.is_empty() {
-            return Ok(self.draft(&rollout, &targets, None));
+            let mut draft = self.draft(&rollout, &targets, None);
+            if self.surge && !draft.steps.is_empty() {
+                let caution = "`--surge` borrows no spare, because no worker is drained";
+                draft.summary.cautions.push(caution.to_owned());
+            }
+            return Ok(draft);
         }
 
         // The spares join first, and must not be newer than any API server.
@@ -318,8 +323,14 @@ impl Upgrade {
         let drained_steps = builder.steps.len();
         if self.load_balancer {
             let work = |name: &_| vec![upgrade_packages(&everyone, name, "haproxy keepalived")];
-            done =
-                builder::roll_in_place(&mut builder, pool, &everyone.control_planes, &done, work);
+            done = builder::roll_in_place(
+                &mut builder,
+                context,
+                pool,
+                &everyone.control_planes,
+                &done,
+                work,
+            );
         }
         if let Some(repos) = &targets.flannel {
             upgrade_flannel(&mut builder, &everyone, repos, &done);
@@ -500,12 +511,19 @@ impl Upgrade {
                     Action::UpgradeControlPlane,
                 ),
                 step(work.kubernetes, Action::UpgradeKubelet),
-                rollout.canary_test(name),
             ];
             steps.into_iter().flatten().collect()
         };
         let roll = |builder: &mut StepBuilder, batches, needs: &[_]| {
-            builder::roll(builder, pool, batches, needs, accepted_losses, work)
+            builder::roll(
+                builder,
+                rollout.context,
+                pool,
+                batches,
+                needs,
+                accepted_losses,
+                work,
+            )
         };
         let upgraded = roll(builder, &rollout.control_planes, needs);
         if targets.from.is_none() {
@@ -547,16 +565,16 @@ fn upgrade_flannel(
         builder.add(Action::Network, &rollout.coordinator, needs, variables)
     };
     let staged = apply(builder, needs, "OnDelete");
-    let work = |name: &ServerName| {
-        let mut steps = vec![(Action::UpgradeFlannel, env::node_name(name))];
-        steps.extend(rollout.canary_test(name).map(|(_, mut variables)| {
-            variables.extend(env::env([("TEST", "flannel".to_owned())]));
-            (Action::VerifyNode, variables)
-        }));
-        steps
-    };
+    let work = |name: &ServerName| vec![(Action::UpgradeFlannel, env::node_name(name))];
     let batches = [&rollout.workers[..], &rollout.control_planes[..]].concat();
-    let replaced = builder::roll_in_place(builder, rollout.pool, &batches, &[staged], work);
+    let replaced = builder::roll_in_place(
+        builder,
+        rollout.context,
+        rollout.pool,
+        &batches,
+        &[staged],
+        work,
+    );
     let finished = apply(builder, &replaced, "RollingUpdate");
     builder.policy(finished).on_success = vec![
         StateChange::SetRepos(Box::new(repos.clone())),

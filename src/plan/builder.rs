@@ -7,7 +7,7 @@ use super::{
     addons::{self, Installation},
     endpoint,
     env::{self, Env},
-    gates, gpus,
+    gates, gpus, node_test,
     pods::ANY_WORKLOAD,
     repos::ResolvedRepos,
 };
@@ -218,10 +218,8 @@ fn remove_workers(
     }
     gates::idle_first(change.context, pool, &mut ready);
     let mut start = after.to_vec();
-    if ready.len() > 1 || !pool.patching.gates.is_empty() {
-        let gate = gates::gate(builder, pool, &ready, after);
-        start.extend(gate.into_iter().filter(|it| !after.contains(it)));
-    }
+    let gate = gates::gate(builder, pool, &ready, after);
+    start.extend(gate.into_iter().filter(|it| !after.contains(it)));
     let cordon = |name| builder.add(Action::Cordon, name, &start, env::node(pool, name));
     let cordons: Vec<_> = ready.iter().map(cordon).collect();
     let mut previous = None;
@@ -532,7 +530,8 @@ fn await_env(
     env
 }
 
-/// Adds a cordon and a drain of a single node, behind the pool's own gates. Returns the drain.
+/// Adds a cordon and a drain of a single node, behind the plan's first gate or the pool's own.
+/// Returns the drain.
 pub(crate) fn drain(
     builder: &mut StepBuilder,
     pool: &Pool,
@@ -541,7 +540,7 @@ pub(crate) fn drain(
     accepted_losses: &str,
 ) -> StepId {
     let mut needs = needs.to_vec();
-    if !pool.patching.gates.is_empty() {
+    if !pool.patching.gates.is_empty() || !builder.steps.iter().any(Step::is_gate) {
         let gate = gates::gate(builder, pool, std::slice::from_ref(name), &needs);
         needs.extend(gate);
     }
@@ -578,25 +577,15 @@ fn evict(
     batch.iter().zip(waits).map(drain).collect()
 }
 
-/// Returns the steps of a rolling operation: each server is cordoned, drained, changed by the steps
-/// that `work` returns, and uncordoned. A batch starts when the previous one is complete and its gate is open.
+/// Adds a rolling operation after `needs`: each server is cordoned, drained, changed by the steps that
+/// `work` returns, tested and uncordoned. A batch starts when the previous one is complete and its gate
+/// is open. Returns the dependencies for whatever follows.
 ///
-/// The first failure pauses the run. Cancelling uncordons the current batch and never undoes `work`;
-/// a server on which an irreversible step of `work` has started is finished first, unless it failed.
-pub fn rolling(
-    pool: &Pool,
-    batches: &[Vec<ServerName>],
-    accepted_losses: &str,
-    work: impl Fn(&ServerName) -> Vec<(Action, Env)>,
-) -> Vec<Step> {
-    let mut builder = StepBuilder::new(OnFailure::Pause);
-    roll(&mut builder, pool, batches, &[], accepted_losses, work);
-    builder.steps
-}
-
-/// Adds the steps of [`rolling`] after `needs`. Returns the dependencies for whatever follows.
+/// Cancelling uncordons the current batch and never undoes `work`. A server on which an irreversible
+/// step of `work` has started is finished first, unless it failed.
 pub(crate) fn roll(
     builder: &mut StepBuilder,
+    context: &PlanContext<'_>,
     pool: &Pool,
     batches: &[Vec<ServerName>],
     needs: &[StepId],
@@ -612,7 +601,9 @@ pub(crate) fn roll(
         };
         let cordons: Vec<_> = batch.iter().map(cordon).collect();
         let drains = evict(builder, pool, &cordons, None, accepted_losses);
-        let mut uncordons = Vec::new();
+        // Without another node for CoreDNS, the test can pass only after the uncordon.
+        let tests_first = node_test::has_dns_without(context, pool, batch);
+        let mut finished = Vec::new();
         for (name, drained) in batch.iter().zip(drains) {
             let mut needs = vec![drained];
             for (action, env) in work(name) {
@@ -621,16 +612,27 @@ pub(crate) fn roll(
                 // The drain is repeated after an external uncordon, and every step must wait for that.
                 needs = vec![drained, step];
             }
-            uncordons.push(builder.add(Action::Uncordon, name, &needs, env::node(pool, name)));
+            if tests_first {
+                let test =
+                    node_test::add(builder, context, pool, (Action::RetestNode, name), &needs);
+                needs = vec![drained, test];
+            }
+            let mut last = builder.add(Action::Uncordon, name, &needs, env::node(pool, name));
+            if !tests_first {
+                last = node_test::add(builder, context, pool, (Action::VerifyNode, name), &[last]);
+            }
+            finished.push(last);
         }
-        previous_batch = uncordons;
+        previous_batch = finished;
     }
     previous_batch
 }
 
-/// Like [`roll`], for `work` that needs no drain.
+/// Adds `work` and then a test for each server, one batch at a time and without a drain. Returns the
+/// dependencies for whatever follows.
 pub(crate) fn roll_in_place(
     builder: &mut StepBuilder,
+    context: &PlanContext<'_>,
     pool: &Pool,
     batches: &[Vec<ServerName>],
     needs: &[StepId],
@@ -638,15 +640,32 @@ pub(crate) fn roll_in_place(
 ) -> Vec<StepId> {
     batches.iter().fold(needs.to_vec(), |needs, batch| {
         let start = gates::gate(builder, pool, batch, &needs);
-        let chains = batch.iter().map(|it| builder.chain(it, &start, work(it)));
-        chains.flatten().collect()
+        let change = |name| {
+            let changed = builder.chain(name, &start, work(name));
+            node_test::add(builder, context, pool, (Action::VerifyNode, name), &changed)
+        };
+        batch.iter().map(change).collect()
     })
 }
 
-/// Returns the step that removes the cordon set by `run` and ends the maintenance.
-pub(crate) fn end_maintenance(pool: &Pool, name: &ServerName, run: RunId) -> Vec<Step> {
+/// Returns the steps that test the node, remove the cordon set by `run` and end the maintenance.
+pub(crate) fn end_maintenance(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    name: &ServerName,
+    run: RunId,
+) -> Vec<Step> {
     let mut builder = StepBuilder::new(OnFailure::RollBack);
-    let step = builder.add(Action::Uncordon, name, &[], env::uncordon(pool, name, run));
+    let can_test = !context.observed.awaits_cni(pool)
+        && node_test::has_dns_without(context, pool, std::slice::from_ref(name));
+    let test = can_test
+        .then(|| node_test::add(&mut builder, context, pool, (Action::RetestNode, name), &[]));
+    let step = builder.add(
+        Action::Uncordon,
+        name,
+        test.as_slice(),
+        env::uncordon(pool, name, run),
+    );
     builder
         .policy(step)
         .on_success

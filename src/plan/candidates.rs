@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use super::Site;
 use crate::model::{
     Capacity, Facts, Fleet, MachineId, Member, Observed, Pool, Role, Server, ServerName,
-    ServerState, server_state,
+    ServerState, ServerStatus, server_state, server_state::state_from_facts,
 };
 
 /// A spare server that can become a node.
@@ -129,6 +129,27 @@ pub(crate) fn classify<'a>(
         .and_then(|status| status.facts.as_ref())
         .ok_or_else(|| ServerState::Unknown("not probed yet".to_owned()))?;
     check_eligible(fleet, server, facts, site).map_err(ServerState::Ineligible)
+}
+
+/// Returns a member that must join again as a candidate, or the reason why it is none. Unless it still
+/// has its claim, it must be as clean as a spare.
+pub(crate) fn rejoining<'a>(
+    fleet: &Fleet,
+    server: &'a Server,
+    status: &'a ServerStatus,
+    is_claimed: bool,
+    site: &Site,
+) -> Result<Candidate<'a>, String> {
+    let facts = status.facts.as_ref().ok_or("not probed yet")?;
+    // Its last preflight report is that of the old installation. The run has a preflight step.
+    let without_report = ServerStatus {
+        preflight: None,
+        ..status.clone()
+    };
+    match state_from_facts(fleet, None, facts, &without_report) {
+        state if !is_claimed && state != ServerState::Spare => Err(state.to_string()),
+        _ => check_eligible(fleet, server, facts, site),
+    }
 }
 
 /// Checks the node requirements that apply to every pool.

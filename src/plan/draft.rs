@@ -9,7 +9,7 @@ use super::{
     Action, Confirmation, ExcludedServer, Generations, MemberChange, Plan, PlanContext,
     PlanRequest, PlanSummary, Quorum, RunPolicy, Step, Warning, WarningKind, builder,
     candidates::Survey,
-    env, format,
+    env, format, gates,
     repos::{ResolvedRepos, untested},
     reservation::Reservation,
 };
@@ -274,6 +274,17 @@ impl<R> Draft<R> {
         }
     }
 
+    /// Notes the test of changed members, if the plan has one.
+    pub(super) fn note_node_test(&mut self) {
+        let test = self.steps.iter().find(|step| step.is_node_test());
+        if let (Some(pool), Some(_)) = (&self.pool, test) {
+            self.summary.notes.push(format!(
+                "each node must pass a test of its system pods, GPUs and network, which uses {}",
+                env::smoke_image(&pool.repos)
+            ));
+        }
+    }
+
     /// Sets the time limit of the steps that wait for pods.
     fn apply_ready_timeout(&mut self, timeout: ReadyTimeout) {
         for step in &mut self.steps {
@@ -313,6 +324,7 @@ impl<R> Draft<R> {
     where
         R: PlanRequest,
     {
+        gates::add_final_check(&mut self);
         self.apply_ready_timeout(fleet.settings.ready_timeout);
         self.note_previous_pools(fleet);
         self.summary.fleet = fleet.label();

@@ -1,18 +1,29 @@
-//! Builds the steps that delay a batch: gates, and waits for the pods that match `--wait-for`.
+//! Builds the steps that protect workloads: gates, waits for the pods that match `--wait-for`, and
+//! the check that ends a run.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::SignedDuration;
 
 use super::{
-    Action, OnFailure, PlanContext, PlanSummary, StepId, StepScope,
+    Action, OnFailure, Plan, PlanContext, PlanError, Step, StepId, StepScope,
     builder::StepBuilder,
     draft::Draft,
     env::{self, Env},
     format,
 };
-use crate::model::{Pool, ServerName, gate::Gate};
+use crate::model::{
+    Pool, ServerName,
+    gate::{Gate, GateState},
+};
 
 /// The variable that lists the servers of a gate's batch, separated by spaces.
 pub const BATCH: &str = "POOLDECK_BATCH";
+
+/// The step that ends every run that evicts pods.
+pub(crate) const FINAL_CHECK: Action = Action::VerifyWorkloads;
+/// The steps that report workloads. The result of the first supersedes that of the second.
+pub(crate) const WORKLOAD_REPORTERS: [Action; 2] = [FINAL_CHECK, Action::Gate];
 
 /// Seconds by which a step's timeout exceeds its wait, so that the script ends the wait itself. Keep
 /// it in sync with `hold_until` in `assets/steps/rollout-lib.sh`.
@@ -24,18 +35,21 @@ fn timeout(wait: SignedDuration) -> u32 {
     u32::try_from(wait.as_secs()).unwrap_or_default() + HOLD_MARGIN_SECONDS
 }
 
-/// Adds the gate of `batch` after `needs`, if the pool has gates. Returns the dependencies of the batch.
+/// Adds the gate of `batch` after `needs`. Returns the dependencies of the batch.
+///
+/// A pool without gates gets only the first, which records the available pods for [`add_final_check`].
 pub(crate) fn gate(
     builder: &mut StepBuilder,
     pool: &Pool,
     batch: &[ServerName],
     needs: &[StepId],
 ) -> Vec<StepId> {
-    let Some(first) = batch.first().filter(|_| pool.patching.has_gates()) else {
+    let previous = builder.steps.iter().rfind(|it| it.is_gate());
+    let is_needed = pool.patching.has_gates() || previous.is_none();
+    let Some(first) = batch.first().filter(|_| is_needed) else {
         return needs.to_vec();
     };
     // The steps of a skipped server count as done, so only this keeps later batches in order.
-    let previous = builder.steps.iter().rfind(|it| it.is_gate());
     let mut needs = needs.to_vec();
     needs.extend(previous.map(|it| it.id).filter(|it| !needs.contains(it)));
     let variables = [(BATCH.to_owned(), env::space_separated(batch))].into();
@@ -46,6 +60,28 @@ pub(crate) fn gate(
     step.policy.on_failure = OnFailure::Pause;
     step.policy.pauses_on_timeout = true;
     vec![id]
+}
+
+/// Ends a plan that evicts pods with a check that the workloads are as available as at its gates.
+///
+/// A plan has no gate if it drains only nodes that are down, or destroys its pool.
+pub(super) fn add_final_check<R>(draft: &mut Draft<R>) {
+    let (Some(pool), Some(last)) = (&draft.pool, draft.steps.last()) else {
+        return;
+    };
+    if !draft.steps.iter().any(Step::evicts) || !draft.steps.iter().any(Step::is_gate) {
+        return;
+    }
+    let awaited: BTreeSet<_> = draft.steps.iter().flat_map(|step| &step.needs).collect();
+    let ids = draft.steps.iter().map(|step| step.id);
+    let needs: Vec<_> = ids.filter(|id| !awaited.contains(id)).collect();
+    let (target, variables) = (last.target.clone(), env::env([("FINAL", "1".to_owned())]));
+    let mut builder = StepBuilder::after(std::mem::take(&mut draft.steps));
+    let id = builder.add(Action::VerifyWorkloads, &target, &needs, variables);
+    builder.policy(id).scope = StepScope::Pool;
+    builder.policy(id).on_failure = OnFailure::Stop;
+    builder.steps[id.0 as usize].timeout_s = timeout(pool.patching.gate_timeout);
+    draft.steps = builder.steps;
 }
 
 /// Adds the wait for the pods that may finish on a cordoned node, if the pool names any. Returns the
@@ -76,16 +112,10 @@ fn awaited_pods<'a>(context: &PlanContext<'a>, pool: &Pool, name: &ServerName) -
 }
 
 /// Returns the pool's variables for `gate.sh` and `await-pods.sh`.
-pub(crate) fn pool_env(pool: &Pool, summary: &PlanSummary) -> Env {
+pub(crate) fn pool_env<R>(pool: &Pool, plan: &Plan<R>) -> Env {
     let settings = &pool.patching;
     let gates: Vec<_> = settings.gates.iter().map(Gate::record).collect();
     let selectors: Vec<_> = settings.wait_for.iter().map(ToString::to_string).collect();
-    // The operator has confirmed that these may not recover from the removal.
-    let rescheduling = summary.pods.rescheduling.as_ref();
-    let is_short = rescheduling.is_some_and(|it| it.pending > 0 && !summary.pods.temporary);
-    let lost = summary.pods.workloads().iter();
-    let lost = lost.filter(|it| is_short && it.unschedulable + it.uncertain > 0);
-    let lost = lost.map(|it| &it.workload);
     env::env([
         (
             "WORKLOAD_GATE",
@@ -93,13 +123,72 @@ pub(crate) fn pool_env(pool: &Pool, summary: &PlanSummary) -> Env {
         ),
         ("GATES", gates.join("\n")),
         ("WAIT_FOR", selectors.join("\n")),
-        (
-            "IGNORED_WORKLOADS",
-            env::space_separated(
-                lost.map(|it| format!("{}/{}/{}", it.namespace, it.kind, it.name)),
-            ),
-        ),
+        ("PREDICTED_LOSSES", predicted_losses(plan)),
     ])
+}
+
+/// Lists the pods that the preview expects not to return, as words of `NAMESPACE/KIND/NAME=PODS`.
+/// The operator has confirmed their loss.
+fn predicted_losses<R>(plan: &Plan<R>) -> String {
+    // Pods that do not fit during a drain return with their node.
+    if plan
+        .steps
+        .iter()
+        .any(|step| step.action == Action::Uncordon)
+    {
+        return String::new();
+    }
+    let pods = &plan.summary.pods;
+    let mut lost = BTreeMap::new();
+    for affected in pods.affected.iter().filter(|it| it.pod.local_volume) {
+        *lost.entry(affected.pod.workload()).or_insert(0) += 1;
+    }
+    if pods.rescheduling.as_ref().is_some_and(|it| it.pending > 0) {
+        for impact in pods.workloads() {
+            let count = lost.entry(impact.workload.clone()).or_insert(0);
+            *count = (impact.unschedulable + impact.uncertain).max(*count);
+        }
+    }
+    let words = lost.iter().filter(|(_, count)| **count > 0);
+    env::space_separated(words.map(|(workload, count)| {
+        let (namespace, kind, name) = (&workload.namespace, &workload.kind, &workload.name);
+        format!("{namespace}/{kind}/{name}={count}")
+    }))
+}
+
+/// Adds the current state of each of the pool's own gates to the preview.
+///
+/// # Errors
+/// If one of them can never open.
+pub(super) fn evaluate<R>(
+    draft: &mut Draft<R>,
+    context: &PlanContext<'_>,
+) -> Result<(), PlanError> {
+    let has_gate = draft.steps.iter().any(Step::is_gate);
+    let stored = (draft.pool.as_ref()).and_then(|pool| context.fleet.pools.get(&pool.name));
+    let Some(pool) = stored.filter(|_| has_gate) else {
+        return Ok(());
+    };
+    let status = context.health(pool).control_plane();
+    for gate in &pool.patching.gates {
+        let state = status.and_then(|status| {
+            let state = status.gates.get(&gate.to_string());
+            state.ok_or("the captain has not inspected it yet")
+        });
+        let state = state.map_or_else(|error| GateState::Unknown(error.to_owned()), Clone::clone);
+        let line = format!("gate `{gate}` {state}");
+        match state {
+            GateState::Invalid(_) => {
+                return Err(PlanError::precondition(
+                    line,
+                    Gate::invalid_hint(&pool.name),
+                ));
+            }
+            GateState::Unknown(_) => draft.summary.unknown.push(line),
+            _ => draft.summary.cautions.push(line),
+        }
+    }
+    Ok(())
 }
 
 /// Adds the plan's gates, and the pods that its drains wait for, to the preview.
@@ -110,12 +199,7 @@ pub(super) fn describe<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
     let summary = &mut draft.summary;
     if steps(Action::Gate).count() > usize::from(settings.gates.is_empty()) {
         let note = format!("gates for each batch: {}", settings.describe_gates());
-        // A mistyped gate fails only during the run, so the preview always shows the pool's own.
-        if settings.gates.is_empty() {
-            summary.notes.push(note);
-        } else {
-            summary.cautions.push(note);
-        }
+        summary.notes.push(note);
     }
     let pods = steps(Action::AwaitPods).flat_map(|step| {
         let pods = awaited_pods(context, pool, &step.target).iter();

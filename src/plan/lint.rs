@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Confirmation, OnCancel, Plan, PlanRequest, Step, StepId, pods::ANY_WORKLOAD};
+use super::{
+    Confirmation, OnCancel, Plan, PlanRequest, Step, StepId, StepScope, pods::ANY_WORKLOAD,
+};
 use crate::{
     model::{Capacity, Pool, Role, ServerName},
     steps::{Action, AppliesTo, Phase, RunsOn},
@@ -72,7 +74,7 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
     fn steps_by_server(&self) -> BTreeMap<&'a ServerName, Vec<&'a Step>> {
         let mut by_server: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for step in &self.plan.steps {
-            if step.action != Action::VerifyPool {
+            if !matches!(step.action, Action::VerifyPool | Action::VerifyWorkloads) {
                 by_server.entry(&step.target).or_default().push(step);
             }
         }
@@ -136,6 +138,7 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
                 (Some(pool), _) if restores && step.action == Action::SmokeTest => {
                     pool.members.contains_key(&step.target)
                 }
+                (Some(_), _) if plan.policy.rejoins.as_ref() == Some(&step.target) => true,
                 (Some(_), AppliesTo::Joining) => self.joining.contains(&step.target),
                 (Some(_), AppliesTo::Leaving) => self.leaving.contains(&step.target),
                 (Some(pool), AppliesTo::AnyMember) => pool.members.contains_key(&step.target),
@@ -148,7 +151,9 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
                         )
                 }
             };
-            let requested = plan.request.server().is_none_or(|it| *it == step.target);
+            // The other members must learn the address of a control plane that joins again.
+            let requested = plan.request.server().is_none_or(|it| *it == step.target)
+                || plan.policy.rejoins.is_some() && step.policy.scope == StepScope::Pool;
             let adopts = matches!(step.action, Action::Adopt | Action::VerifyPool);
             if !allowed || !requested || plan.policy.adopts && !adopts {
                 self.report(format!("{} is not allowed on that server", name(step)));
@@ -204,6 +209,7 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
             let creates = self.steps(Action::Init).next().is_some();
             let may_follow = |step: &Step| {
                 restores
+                    || step.action == Action::VerifyWorkloads
                     || step.action.phase() == Phase::Addons
                     // The device plugin is one of those add-ons.
                     || creates && step.action == Action::AwaitGpus

@@ -6,7 +6,7 @@
 pub mod addons;
 mod availability;
 pub(crate) mod backup;
-pub mod builder;
+pub(crate) mod builder;
 pub mod candidates;
 pub mod cidr;
 pub mod command;
@@ -26,6 +26,7 @@ pub mod health;
 pub(crate) mod kubeadm;
 pub mod lint;
 mod local_volumes;
+pub(crate) mod node_test;
 pub mod placement;
 pub mod pods;
 pub mod policy;
@@ -88,6 +89,8 @@ pub(crate) fn complete<R: PlanRequest>(
     health::account_for_faults(&mut draft, context)?;
     availability::warn_unavailable(&mut draft, context);
     preflight::add_cautions(&mut draft, context);
+    draft.note_node_test();
+    gates::evaluate(&mut draft, context)?;
     gates::describe(&mut draft, context);
     if context.site.forwarded_agent {
         let note = "the captain uses a forwarded SSH agent; if you log out, the run waits until an agent is available";

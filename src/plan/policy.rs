@@ -30,6 +30,9 @@ pub struct RunPolicy {
     /// The server that is quarantined once it has left or another has joined in its place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ServerName>,
+    /// The member that joins again. The run starts by pinning the machine ID in its member record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rejoins: Option<ServerName>,
     /// Servers besides `joining` whose steps stop if they are disabled in the inventory.
     pub must_be_enabled: BTreeSet<ServerName>,
     /// The run rolls back when one of these groups can no longer reach its minimum.
@@ -224,7 +227,7 @@ pub enum StateChange {
     Release,
     /// The server leaves its pool with its cleanup pending.
     ForceRemove,
-    /// Takes effect only if the whole run succeeds.
+    /// Takes effect only if the whole plan is applied.
     StartMaintenance {
         until: Timestamp,
         reason: String,

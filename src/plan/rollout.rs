@@ -113,17 +113,6 @@ impl<'a> Rollout<'a> {
         env::etcd_members(&members.map(|(_, it)| it.address).collect::<Vec<_>>())
     }
 
-    /// Returns the smoke test of `name` if it is the canary.
-    pub fn canary_test(&self, name: &ServerName) -> Option<(Action, Env)> {
-        let is_canary = self.workers.first().is_some_and(|it| it.contains(name));
-        is_canary.then(|| {
-            (
-                Action::RetestNode,
-                env::smoke_test(self.context, self.pool, name),
-            )
-        })
-    }
-
     /// Adds a check of every control plane, followed by a backup. Returns the dependencies for
     /// whatever follows.
     pub fn check_and_back_up(&self, builder: &mut StepBuilder, checks: &Env) -> Vec<StepId> {
@@ -187,7 +176,7 @@ impl<'a> Rollout<'a> {
         }
         if let [canary, rest @ ..] = &self.workers[..] {
             summary.notes.push(format!(
-                "first worker, which must pass a network smoke test: {}",
+                "first worker, on its own: {}",
                 format::list(canary, 1)
             ));
             summary.notes.extend(rest.first().map(|batch| {

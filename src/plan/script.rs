@@ -192,7 +192,7 @@ fn add_pool_env<R: PlanRequest>(
         | Action::UpgradePackages
         | Action::UpgradeControlPlane
         | Action::UpgradeKubelet => sources(pool, &step.target).unwrap_or_default(),
-        Action::Gate | Action::AwaitPods => gates::pool_env(pool, &plan.summary),
+        Action::Gate | Action::VerifyWorkloads | Action::AwaitPods => gates::pool_env(pool, plan),
         Action::VerifyRollout if step.env.contains_key(ALL_NODES) => {
             let mut nodes = pool.members.keys().collect::<Vec<_>>();
             // A borrowed spare keeps its version, and so does a node whose drain was skipped.

@@ -49,6 +49,16 @@ impl Step {
         self.action == Action::Gate
     }
 
+    /// Returns whether the step waits for pods to finish before a drain.
+    pub fn precedes_drain(&self) -> bool {
+        self.action == Action::AwaitPods
+    }
+
+    /// Returns whether the step tests a node that was already a member.
+    pub const fn is_node_test(&self) -> bool {
+        matches!(self.action, Action::RetestNode | Action::VerifyNode)
+    }
+
     /// Returns whether the step drains its node.
     pub fn evicts(&self) -> bool {
         self.effect() == NodeEffect::Evicts

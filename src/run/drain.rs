@@ -222,7 +222,7 @@ impl Run {
     pub(super) fn draining(&self) -> impl Iterator<Item = &ServerName> {
         self.progress()
             .filter(|(step, progress)| {
-                (step.evicts() || step.effect() == NodeEffect::Holds && !step.is_gate())
+                (step.evicts() || step.precedes_drain())
                     && matches!(
                         progress.state,
                         StepState::Running | StepState::Retrying { .. }

@@ -133,7 +133,18 @@ pub enum EventKind {
     Ended {
         outcome: Outcome,
     },
-    /// What became of the evicted pods. The only event that follows `Ended`.
+    /// A component has crashed on a server whose step is slow or has failed. This event can follow `Ended`.
+    Diagnosed {
+        server: ServerName,
+        /// The component's exit status and last error. For display only.
+        cause: String,
+    },
+    /// An unavailable workload has its pods back. This event can follow `Ended`.
+    WorkloadRecovered {
+        /// `NAMESPACE/KIND/NAME`.
+        workload: String,
+    },
+    /// What became of the evicted pods. This event follows `Ended`.
     PodsSettled {
         /// In the order of the plan's workloads.
         workloads: Vec<ActualPods>,
@@ -158,6 +169,8 @@ pub enum RollbackCause {
 pub enum Outcome {
     /// Every step was verified.
     Succeeded,
+    /// Every step was verified, but a workload lost available pods that the preview did not predict.
+    Degraded(Diagnostic),
     /// Succeeded except for these skipped or reverted servers.
     SucceededWithout(Vec<ServerName>),
     /// Failed; work in progress was undone or finished.
@@ -193,10 +206,24 @@ impl EventKind {
 }
 
 impl Outcome {
+    /// Returns whether the whole plan was applied.
+    pub const fn is_complete(&self) -> bool {
+        matches!(self, Self::Succeeded | Self::Degraded(_))
+    }
+
+    /// Returns the error with which the run ended, if it has one.
+    pub const fn error(&self) -> Option<&Diagnostic> {
+        match self {
+            Self::Degraded(error) | Self::Failed(error) | Self::Stuck(error) => Some(error),
+            _ => None,
+        }
+    }
+
     /// Returns the label shown in tables.
     pub const fn label(&self) -> &'static str {
         match self {
             Self::Succeeded => "succeeded",
+            Self::Degraded(_) => "degraded",
             Self::SucceededWithout(_) => "partially succeeded",
             Self::Failed(_) => "failed",
             Self::RolledBack => "rolled back",

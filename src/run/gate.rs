@@ -6,11 +6,14 @@ use jiff::Timestamp;
 use super::{EventKind, Reply, Run, StepState, policy::revert};
 use crate::{
     model::{Diagnostic, ErrorKind, ServerName},
-    plan::{Step, gates::BATCH},
+    plan::{
+        OnFailure, Step,
+        gates::{BATCH, FINAL_CHECK},
+    },
     steps::NodeEffect,
 };
 
-/// A gate or a wait for pods that is blocking its batch, with the reported reason.
+/// A gate, a wait for pods or a failed node test that blocks the run, with the reported reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeldStep<'a> {
     pub step: &'a Step,
@@ -27,24 +30,31 @@ impl HeldStep<'_> {
     /// Describes the effect of [`Self::force`] as an imperative.
     pub fn describe_force(&self) -> String {
         let server = &self.step.target;
-        if self.step.is_gate() {
-            format!("skip the gate before {server}")
-        } else {
-            format!("evict the pods on {server} now")
+        match self.step {
+            step if step.is_gate() => format!("skip the gate before {server}"),
+            step if step.action == FINAL_CHECK => "stop waiting for the workloads".to_owned(),
+            step if step.precedes_drain() => format!("evict the pods on {server} now"),
+            _ => format!("skip the test of {server}"),
         }
     }
 }
 
 impl Run {
-    /// Returns the gates and waits for pods that block the run, including a gate that has timed out.
+    /// Returns the steps that block the run and that an operator can skip, including a gate that has
+    /// timed out.
     pub fn held_steps(&self) -> impl Iterator<Item = HeldStep<'_>> {
         self.progress().filter_map(|(step, progress)| {
-            let reason = progress.waiting_for.as_deref()?;
-            let waits = step.effect() == NodeEffect::Holds
-                && progress.state != StepState::Verified
-                && self.is_open()
-                && self.rollback.is_none()
-                && !self.is_unneeded(step);
+            let reason = match &progress.state {
+                StepState::Verified => return None,
+                _ if step.effect() == NodeEffect::Holds => progress.waiting_for.as_deref()?,
+                StepState::Failed { reason }
+                    if step.is_node_test() && step.policy.on_failure == OnFailure::Pause =>
+                {
+                    &reason.message
+                }
+                _ => return None,
+            };
+            let waits = self.is_open() && self.rollback.is_none() && !self.is_unneeded(step);
             waits.then_some(HeldStep { step, reason })
         })
     }
@@ -67,7 +77,8 @@ impl Run {
             .env
             .get(BATCH)
             .map_or(step.target.as_str(), String::as_str);
-        batch.split(' ').all(|it| self.reverted.contains_key(it))
+        // A skipped server may have lost some of its pods before it was skipped.
+        step.action != FINAL_CHECK && batch.split(' ').all(|it| self.reverted.contains_key(it))
     }
 
     /// Returns whether the running attempt of a gate or a wait for pods should end now.

@@ -11,6 +11,7 @@ pub mod operator;
 mod policy;
 mod result;
 mod schedule;
+mod workloads;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -89,6 +90,10 @@ pub struct Run {
     pub outcome: Option<Outcome>,
     /// What became of each workload of the plan, if that was observed.
     pub actual_pods: Option<Vec<ActualPods>>,
+    /// The crashes that were found on servers with a slow or failed step, oldest first.
+    causes: Vec<(ServerName, String)>,
+    /// The workloads that have recovered since a step last reported them as unavailable.
+    recovered: BTreeSet<String>,
     /// The latest result of each kind of step.
     pub results: BTreeMap<crate::steps::Action, StepResult>,
     /// When steps continued after a pause, a wait or a change of captain.
@@ -228,6 +233,11 @@ impl Run {
         self.outcome.is_none()
     }
 
+    /// Returns whether the run has ended with its whole plan applied.
+    pub fn is_complete(&self) -> bool {
+        self.outcome.as_ref().is_some_and(Outcome::is_complete)
+    }
+
     /// Returns whether the run is paused, waits for a server, or ended as [`Outcome::Stuck`].
     pub fn is_stuck(&self) -> bool {
         match &self.outcome {
@@ -302,6 +312,8 @@ impl Run {
             interventions: Vec::new(),
             outcome: None,
             actual_pods: None,
+            causes: Vec::new(),
+            recovered: BTreeSet::new(),
             results: BTreeMap::new(),
             continued_at: Vec::new(),
             events: 0,
@@ -325,8 +337,9 @@ impl Run {
 
     /// Applies one event. On error the run is unchanged.
     pub fn apply(&mut self, event: &Event) -> Result<(), IllegalEvent> {
-        if let EventKind::PodsSettled { workloads } = &event.kind {
-            return self.settle_pods(workloads);
+        if self.apply_observation(&event.kind)? {
+            self.events += 1;
+            return Ok(());
         }
         if let Some(outcome) = &self.outcome {
             return Err(self.illegal(format!("the run has ended: {}", outcome.label())));
@@ -438,22 +451,50 @@ impl Run {
         Ok(())
     }
 
-    fn settle_pods(&mut self, workloads: &[ActualPods]) -> Result<(), IllegalEvent> {
-        if self.is_open() || self.actual_pods.is_some() {
-            return Err(self.illegal("pods settle once, after the run has ended".to_owned()));
+    /// Applies an event that changes no step and can follow the end. Returns `false` for any other.
+    fn apply_observation(&mut self, kind: &EventKind) -> Result<bool, IllegalEvent> {
+        match kind {
+            EventKind::PodsSettled { .. } if self.is_open() || self.actual_pods.is_some() => {
+                return Err(self.illegal("pods settle once, after the run has ended".to_owned()));
+            }
+            EventKind::PodsSettled { workloads } => self.actual_pods = Some(workloads.clone()),
+            EventKind::WorkloadRecovered { workload } => {
+                self.recovered.insert(workload.clone());
+            }
+            EventKind::Diagnosed { server, cause } => {
+                self.causes.push((server.clone(), cause.clone()));
+            }
+            _ => return Ok(false),
         }
-        self.actual_pods = Some(workloads.to_vec());
-        self.events += 1;
-        Ok(())
+        Ok(true)
     }
 
-    /// Pairs each prediction with the actual result, if it was observed. Empty unless the run has
-    /// succeeded, because the prediction assumes that the whole plan is applied.
+    /// Returns whether `cause` should be journaled. Errors can differ in their timestamps, so each
+    /// server gets at most three.
+    pub fn accepts_cause(&self, server: &ServerName, cause: &str) -> bool {
+        let mut known = self.causes.iter().filter(|(name, _)| name == server);
+        known.clone().count() < 3 && known.all(|(_, text)| text != cause)
+    }
+
+    /// Returns the last crash that was found on each server that has an unfinished step.
+    pub fn unresolved_causes(&self) -> BTreeMap<&ServerName, &str> {
+        let is_unfinished = |server| {
+            let mut steps = self.steps_on(server);
+            steps.any(|(_, it)| it.has_failed || it.started_at.is_some() && it.ended_at.is_none())
+        };
+        let causes = self
+            .causes
+            .iter()
+            .filter(|(server, _)| is_unfinished(server));
+        causes
+            .map(|(server, cause)| (server, cause.as_str()))
+            .collect()
+    }
+
+    /// Pairs each prediction with the actual result, if it was observed. Empty unless the run is
+    /// complete, because the prediction assumes that the whole plan is applied.
     pub fn workload_results(&self) -> impl Iterator<Item = (&WorkloadImpact, Option<ActualPods>)> {
-        let predicted = self
-            .plan()
-            .rescheduling()
-            .filter(|_| self.outcome == Some(Outcome::Succeeded));
+        let predicted = self.plan().rescheduling().filter(|_| self.is_complete());
         let workloads = predicted
             .into_iter()
             .flat_map(|it| &it.workloads)
@@ -534,7 +575,12 @@ impl Run {
                     self.repeat_drain(server, at);
                 }
             }
-            EventKind::Reported(result) => drop(self.results.insert(result.action, result.clone())),
+            EventKind::Reported(result) => {
+                if result.lists_workloads() {
+                    self.recovered.clear();
+                }
+                self.results.insert(result.action, result.clone());
+            }
             EventKind::Continued { run } => self.next = Some(*run),
             EventKind::Proposed { text } => self.proposed = Some(text.clone()),
             EventKind::Ended { outcome } => self.outcome = Some(outcome.clone()),
@@ -893,6 +939,7 @@ impl Event {
                 | EventKind::Proposed { .. }
                 | EventKind::Continued { .. }
                 | EventKind::Reported(_)
+                | EventKind::WorkloadRecovered { .. }
                 | EventKind::Ended { .. }
         )
     }

@@ -42,6 +42,7 @@ impl Run {
             EventKind::Blocked { step, pods } if self.is_reported(*step, pods) => {
                 return Vec::new();
             }
+            EventKind::Reported(result) if self.repeats_workloads(result) => return Vec::new(),
             EventKind::Reported(result) => {
                 let reboot_seconds = self.reboot_seconds();
                 return vec![EventKind::Reported(super::StepResult {
@@ -176,6 +177,11 @@ impl Run {
             let server = &gate.step.target;
             format!(
                 "keep waiting with `pooldeck run resume {id}`; to skip the gate, first run `pooldeck run resolve {id} {server} force`"
+            )
+        } else if let Some(test) = self.held_steps().find(|held| held.step.is_node_test()) {
+            let server = &test.step.target;
+            format!(
+                "test {server} again with `pooldeck run resume {id}`, or run `pooldeck run cancel {id}`; to skip the test, first run `pooldeck run resolve {id} {server} force`"
             )
         } else if self.has_timed_out() {
             format!(
@@ -404,7 +410,7 @@ impl Run {
             Some(Outcome::Failed(_) | Outcome::Stuck(_)) => true,
             Some(Outcome::SucceededWithout(_)) => !self.skipped.is_empty(),
             Some(Outcome::RolledBack) => self.failure.is_some(),
-            Some(Outcome::Succeeded | Outcome::Cancelled) => false,
+            Some(Outcome::Succeeded | Outcome::Degraded(_) | Outcome::Cancelled) => false,
             None => self.paused_failures().next().is_some(),
         }
     }
@@ -761,7 +767,7 @@ impl Run {
     /// This is the requested size on success, the previous size if membership is unchanged, and
     /// otherwise the size reached, clamped between the two.
     pub fn desired_at_end(&self, pool: &Pool) -> Capacity {
-        if self.outcome == Some(Outcome::Succeeded) {
+        if self.is_complete() {
             return pool.desired;
         }
         let before = self.plan().policy.desired_before;

@@ -11,7 +11,7 @@ use crate::{
 /// Size limit for a step result. Larger ones are ignored.
 const MAX_RESULT_BYTES: usize = 4096;
 
-/// The JSON value that a step's check printed as a `result` record.
+/// The JSON value that a step's check, or a gate that is still waiting, printed as a `result` record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepResult {
     pub action: Action,

@@ -119,7 +119,9 @@ impl Run {
             {
                 Outcome::Failed(self.first_failure())
             }
-            None if self.skipped.is_empty() && self.reverted.is_empty() => Outcome::Succeeded,
+            None if self.skipped.is_empty() && self.reverted.is_empty() => {
+                self.outcome_for_workloads()
+            }
             None => Outcome::SucceededWithout(
                 self.skipped
                     .keys()

@@ -124,6 +124,9 @@ pub(super) fn status(cluster: &SimCluster, now: jiff::Timestamp) -> ClusterStatu
             if let Some(node) = status.nodes.get_mut(name) {
                 node.add_requests(requests(pod));
                 node.place(id);
+                if cluster.is_failing(pod) {
+                    *status.unready_pods.entry(id).or_default() += 1;
+                }
             }
         } else {
             status.pending += 1;

@@ -75,8 +75,9 @@ impl PowerSwitch for SimSwitch {
 
     fn set(&self, on: bool) -> BmcFuture<'_, ()> {
         Box::pin(async move {
+            let is_broken = self.sim.machine(&self.server, |host| host.is_broken) == Some(true);
             match (self.read().await?, on) {
-                (PowerState::Off, true) => self.sim.power_on(&self.server),
+                (PowerState::Off, true) if !is_broken => self.sim.power_on(&self.server),
                 (PowerState::On, false) => self.sim.power_off(&self.server),
                 _ => (),
             }

@@ -116,8 +116,10 @@ pub struct SimGate {
     pub run: String,
     pub step: String,
     pub opened_at: Timestamp,
-    /// The available pods, by `NAMESPACE/KIND/NAME`.
-    pub available: BTreeMap<String, usize>,
+    /// The available pods now, and the most at any gate of the run, by `NAMESPACE/KIND/NAME`.
+    pub available: BTreeMap<String, (usize, usize)>,
+    /// The step's result record.
+    pub result: String,
 }
 
 /// The state of one cluster.
@@ -155,6 +157,11 @@ pub struct SimCluster {
     pub gate: Option<SimGate>,
     /// The names of the objects and Jobs that keep a pool's gate closed, and since when.
     pub closed_gates: BTreeMap<String, Timestamp>,
+    /// The names of objects that a pool's gate selects, but that do not exist.
+    pub missing_objects: Vec<&'static str>,
+    /// Fault injection: the workloads whose image cannot be pulled, and since when. A pod that was
+    /// scheduled later does not become Ready.
+    pub missing_images: BTreeMap<String, Timestamp>,
     /// Drills, by namespace.
     pub drills: BTreeMap<String, SimDrill>,
     /// Join tokens and their expiry.
@@ -198,6 +205,8 @@ impl SimCluster {
             holds: BTreeMap::new(),
             gate: None,
             closed_gates: BTreeMap::new(),
+            missing_objects: Vec::new(),
+            missing_images: BTreeMap::new(),
             drills: BTreeMap::new(),
             tokens: BTreeMap::new(),
             stale_tokens: 0,
@@ -330,7 +339,9 @@ impl SimCluster {
         }
         for (name, node) in &mut self.nodes {
             let machine = machines.get(name.as_str());
-            let alive = machine.filter(|machine| machine.is_alive_in(id, now));
+            let alive = machine.filter(|machine| {
+                machine.is_alive_in(id, now) && !machine.faults.stops_api_server()
+            });
             if let Some(machine) = alive {
                 node.last_heartbeat = now;
                 node.ready = self.cni.is_some() && machine.faults.cni_at(now).is_none();
@@ -523,6 +534,12 @@ impl SimCluster {
         wants.map(status).filter(|(_, it)| it.total > 0).collect()
     }
 
+    /// Returns whether the pod is bound to a node that cannot pull its image.
+    pub fn is_failing(&self, pod: &SimPod) -> bool {
+        let since = self.missing_images.get(&pod.workload);
+        pod.node.is_some() && since.is_some_and(|since| *since + POD_STARTUP < pod.ready_at)
+    }
+
     /// Returns a workload's `(ready, total)` pod counts.
     pub fn ready_count(&self, workload: &str, now: Timestamp) -> (usize, usize) {
         let in_workload = || self.pods.iter().filter(|pod| pod.workload == workload);
@@ -530,6 +547,7 @@ impl SimCluster {
             let node = pod.node.as_ref().and_then(|node| self.nodes.get(node));
             pod.terminates_at.is_none()
                 && pod.ready_at <= now
+                && !self.is_failing(pod)
                 && node.is_some_and(|node| node.ready)
         });
         (ready.count(), in_workload().count())

@@ -115,9 +115,17 @@ pub struct HostFaults {
     /// The node becomes Ready, but its pods cannot reach other nodes.
     pub drops_pod_traffic: bool,
     pub bmc_unreachable: bool,
+    /// An edit of its manifest makes the API server exit, so the node also becomes NotReady.
+    pub edited_manifest: bool,
+    /// etcd exits because its database is corrupt, which also stops the API server.
+    pub damaged_etcd: bool,
 }
 
 impl HostFaults {
+    pub const fn stops_api_server(&self) -> bool {
+        self.edited_manifest || self.damaged_etcd
+    }
+
     /// Returns what keeps the CNI pod from running at `now`.
     pub fn cni_at(&self, now: Timestamp) -> Option<CniFault> {
         self.cni

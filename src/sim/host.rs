@@ -246,6 +246,8 @@ pub struct SimHost {
     pub disk: SimDisk,
     pub boot: BootState,
     pub power: bool,
+    /// Whether its power supply has failed, so that it stays off.
+    pub is_broken: bool,
     /// When the current boot completes.
     pub up_from: Timestamp,
     /// Clock skew in seconds.
@@ -267,6 +269,7 @@ impl SimHost {
             disk,
             boot: BootState::new(boot, since),
             power: true,
+            is_broken: false,
             up_from: since,
             clock_ahead: 0.0,
             faults: HostFaults::default(),
@@ -300,6 +303,7 @@ impl SimHost {
         self.is_alive_in(cluster, now)
             && self.disk.certificates.expires.is_none_or(|at| now < at)
             && self.boot.restarting_until <= now
+            && !self.faults.damaged_etcd
             && (created_this_boot || self.up_from + STATIC_POD_DELAY <= now)
     }
 

@@ -1,5 +1,5 @@
-//! Generates the output of `assets/steps/inspect-control-plane.sh`, so that the real parser is
-//! exercised.
+//! Generates the output of `inspect-control-plane.sh` and `diagnose-node.sh`, so that the real parsers
+//! are exercised.
 
 use std::sync::Arc;
 
@@ -57,8 +57,38 @@ pub fn output(world: &SimState, server: &ServerName, script: &Script) -> String 
     let is_held = vip.is_none_or(|vip| world.machines.values().any(|it| holds(it, vip)));
     lines.push(record("endpoint", is_held));
     lines.extend(etcd_lines(world, *id, cluster));
+    if world.api_on(server).is_some() {
+        lines.extend(object_lines(world, cluster, script));
+    }
     lines.push("end".to_owned());
     lines.join("\n")
+}
+
+/// Returns the states of the gates, and the pod counts of the workloads, that `script` asks for.
+fn object_lines(world: &SimState, cluster: &SimCluster, script: &Script) -> Vec<String> {
+    let variable = |name| script.env.get(name).map_or("", String::as_str);
+    let gates = variable("POOLDECK_GATES").lines().enumerate();
+    let gates = gates.map(|(index, record)| {
+        let name = record.split(' ').nth(2).unwrap_or_default();
+        let state = if cluster.missing_objects.contains(&name) {
+            format!("invalid {name} (not found)")
+        } else if record.starts_with("job ") {
+            format!("exists cronjob/{name}")
+        } else if cluster.closed_gates.contains_key(name) {
+            format!("closed {name} (degraded)")
+        } else {
+            format!("open {name} (healthy)")
+        };
+        format!("gate/{index} ok {state}")
+    });
+    let workloads = variable("POOLDECK_WORKLOADS")
+        .split_whitespace()
+        .map(|workload| {
+            let name = workload.replacen("/Deployment/", "/", 1);
+            let (available, wanted) = cluster.ready_count(&name, world.now());
+            format!("workload/{workload} ok {wanted} {available}")
+        });
+    gates.chain(workloads).collect()
 }
 
 fn etcd_lines(world: &SimState, id: u64, cluster: &SimCluster) -> Vec<String> {
@@ -116,4 +146,22 @@ fn etcd_lines(world: &SimState, id: u64, cluster: &SimCluster) -> Vec<String> {
 /// An ID of zero would mean "no leader".
 const fn member_id(host: &SimHost) -> u64 {
     host.hardware.seed | 1 << 63
+}
+
+/// Returns the output of `assets/steps/diagnose-node.sh` on `host`.
+pub fn evidence(host: &SimHost) -> String {
+    const MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+    let mut lines = Vec::new();
+    if !host.boot.kubelet {
+        lines.push("unit kubelet stopped".to_owned());
+    }
+    if host.faults.damaged_etcd {
+        lines.push("container kube-apiserver 1 error creating leases".to_owned());
+        lines.push("container etcd 2 failed to open database".to_owned());
+    } else if host.faults.edited_manifest {
+        lines.push("container kube-apiserver 1 unknown flag: --verbose".to_owned());
+        lines.push(format!("changed {MANIFEST}\ndiff {MANIFEST} + --verbose"));
+    }
+    lines.push("end".to_owned());
+    lines.join("\n")
 }

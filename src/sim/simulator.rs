@@ -57,12 +57,18 @@ impl Simulator {
         });
     }
 
+    /// Powers a host off, so that its BMC cannot start it again. [`Self::power_on`] repairs it.
+    pub fn break_down(&self, server: &ServerName) {
+        self.power_off(server);
+        self.machine(server, |machine| machine.is_broken = true);
+    }
+
     /// Powers a host on. It is reachable after eight seconds.
     pub fn power_on(&self, server: &ServerName) {
         self.with(|world| {
             world.reboot(server, 8);
             if let Some(machine) = world.machines.get_mut(server) {
-                machine.power = true;
+                (machine.power, machine.is_broken) = (true, false);
             }
         });
     }
@@ -359,6 +365,7 @@ impl SimState {
         let unavailable = self.api_faults.get(&it.pool) == Some(&ApiFault::Unavailable);
         let available = *role == Role::ControlPlane
             && !unavailable
+            && !machine.faults.stops_api_server()
             && *finished
             && machine.disk.certificates.api_ready_at <= now
             && machine.disk.etcd
@@ -416,9 +423,11 @@ impl SimState {
         };
         if let Some(cluster) = self.clusters.get_mut(&id)
             && machine.is_alive_in(id, now)
-            && !cluster.nodes.contains_key(server.as_str())
         {
-            cluster.register(machine, now);
+            match cluster.nodes.get_mut(server.as_str()) {
+                Some(node) => node.machine = machine.hardware.machine.to_string(),
+                None => cluster.register(machine, now),
+            }
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     },
     model::{
         BootId, ConnectErrorKind, Script, Server, ServerName, control_plane::ControlPlaneStatus,
-        script::exit,
+        evidence::Evidence, script::exit,
     },
 };
 
@@ -236,13 +236,16 @@ impl Transport for Simulator {
         server: &Server,
         script: &Script,
     ) -> Result<ScriptOutput, TransportError> {
-        let output = if script.name == ControlPlaneStatus::SCRIPT {
+        let output = if [ControlPlaneStatus::SCRIPT, Evidence::SCRIPT].contains(&script.name) {
             self.with(|world| {
                 let host = world.machines.get(&server.name)?;
                 (host.is_up(world.now()) && host.faults.connect_error.is_none()).then(|| {
                     ScriptOutput {
                         code: exit::OK,
-                        output: inspection::output(world, &server.name, script),
+                        output: match script.name {
+                            Evidence::SCRIPT => inspection::evidence(host),
+                            _ => inspection::output(world, &server.name, script),
+                        },
                     }
                 })
             })

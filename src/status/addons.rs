@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Health, is_recent, runs::open_run_of};
+use super::{Health, is_recent};
 use crate::{
     model::{
         Pool,
@@ -21,7 +21,7 @@ pub enum AddonState {
     Healthy,
     /// A run is installing, upgrading or removing it.
     Changing,
-    /// A workload is missing or lacks ready pods.
+    /// A workload is missing or lacks ready pods, or logs are not delivered.
     Degraded,
     /// The last run that changed it failed or was cancelled.
     Incomplete,
@@ -90,7 +90,7 @@ pub fn rows<'a>(snapshot: &'a Snapshot, pool: &'a Pool, now: Timestamp) -> Vec<A
         return Vec::new();
     }
     let observed = observations(snapshot, pool, now);
-    let is_busy = open_run_of(snapshot, &pool.name).is_some();
+    let is_busy = snapshot.open_run_of(&pool.name).is_some();
     let mut runs = snapshot.runs.values();
     let last_run = runs.rfind(|run| run.plan().request.pool() == Some(&pool.name));
     let predates_run =

@@ -1,7 +1,7 @@
 //! The checks of `pooldeck doctor`: is pooldeck itself healthy, and does the store match reality?
 //!
-//! Findings are ordinary [`Alert`]s. Most come from the fleet's status; this module adds those that
-//! must work without a captain.
+//! Findings are ordinary [`Alert`]s. They include every unacknowledged alert of the fleet's status;
+//! this module adds those that must work without a captain.
 
 use std::cmp::Reverse;
 
@@ -10,14 +10,14 @@ use jiff::Timestamp;
 use super::{
     Alert, AlertKind,
     AlertTarget::Fleet,
-    Area, FleetStatus, HEARTBEAT_TIMEOUT, ServerCondition,
+    FleetStatus, HEARTBEAT_TIMEOUT,
     alerts::{
         fleet::{invalid_inventory, low_disk, store_files},
         overdue::{self, CHECK_CAPTAIN_LOG},
     },
 };
 use crate::{
-    model::{ConnectErrorKind, Diagnostic},
+    model::Diagnostic,
     store::{LEASE_TTL, disk::StoreFile, heartbeat::StateBackupStatus, snapshot::Snapshot},
 };
 
@@ -70,7 +70,7 @@ pub fn findings(status: &FleetStatus, local: &LocalChecks, now: Timestamp) -> Ve
         status
             .alerts
             .iter()
-            .filter(|it| is_finding(it) && !is_fixed(it))
+            .filter(|it| it.acknowledged.is_none() && !is_fixed(it))
             .cloned(),
     );
     found.sort_by_cached_key(|it| (Reverse(it.severity()), it.kind.area(), it.target.clone()));
@@ -90,32 +90,6 @@ pub fn unreadable(error: &Diagnostic) -> Alert {
 pub fn not_observed(error: &Diagnostic) -> Alert {
     let hint = "run `pooldeck doctor` on the active captain's host to check servers and pools";
     Alert::new(Fleet, AlertKind::Failover, error.summary(), hint)
-}
-
-/// Excludes routine outages and capacity warnings, which `pooldeck alert list` covers.
-fn is_finding(alert: &Alert) -> bool {
-    use ConnectErrorKind::{HostKeyChanged, HostKeyUnknown, MachineIdMismatch};
-    use ServerCondition::{ConnectFailed, NeedsCleanup, NotListed};
-
-    alert.acknowledged.is_none()
-        && match &alert.kind {
-            AlertKind::Fault(_)
-            | AlertKind::ApiUnreachable
-            | AlertKind::Quorum
-            | AlertKind::UnmanagedNode
-            | AlertKind::ClaimMismatch
-            | AlertKind::NewerEpoch
-            | AlertKind::DuplicateHost
-            | AlertKind::LeftoverConfig
-            | AlertKind::OrphanedUnit
-            | AlertKind::ClockSkew
-            | AlertKind::Server(
-                NotListed
-                | NeedsCleanup
-                | ConnectFailed(HostKeyUnknown | HostKeyChanged | MachineIdMismatch),
-            ) => true,
-            kind => !matches!(kind.area(), Area::Pools | Area::Servers),
-        }
 }
 
 fn store_corrupt(error: &str) -> Alert {

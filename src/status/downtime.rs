@@ -10,12 +10,12 @@ use crate::{
     ops::Request,
     plan::Step,
     run::{StepProgress, StepState},
-    steps::{NodeEffect, Outage},
+    steps::{Action, NodeEffect, Outage},
     store::snapshot::Snapshot,
 };
 
 /// Time for probes and the cluster watch to reconnect and observe the result of a step.
-const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
+pub(super) const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
 
 /// Returns the pool's own faults that have lasted, except those that a run is expected to cause.
 pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fault> {
@@ -38,13 +38,20 @@ pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> V
     faults
 }
 
-/// Returns whether a run is creating, adopting, restoring or destroying the pool's cluster.
-fn is_incomplete(snapshot: &Snapshot, pool: &Pool) -> bool {
-    super::runs::open_run_of(snapshot, &pool.name).is_some_and(|run| {
-        matches!(
-            run.plan().request,
-            Request::Create(_) | Request::Adopt(_) | Request::Restore(_) | Request::Destroy(_)
-        )
+/// Returns whether running steps are building or removing the pool's cluster. A run that is paused or
+/// waits explains nothing, because it has no deadline.
+pub(super) fn is_incomplete(snapshot: &Snapshot, pool: &Pool) -> bool {
+    let run = snapshot.open_run_of(&pool.name);
+    let running = run.filter(|run| !run.is_stuck() && snapshot.stop_of(run).is_none());
+    running.is_some_and(|run| match &run.plan().request {
+        Request::Create(_) => {
+            let mut joining = run.plan().policy.joining.iter();
+            run.rollback.is_some()
+                || joining.any(|name| !run.has_joined(name) && run.is_advancing(name))
+        }
+        Request::Restore(_) => run.any_irreversible(),
+        Request::Adopt(_) | Request::Destroy(_) => true,
+        _ => false,
     })
 }
 
@@ -62,9 +69,22 @@ pub(super) fn is_api_down(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> b
     })
 }
 
-/// Returns whether a run is changing the server or has only just done so.
+/// Returns whether a step that can cause a fault is running on the server, or has only just ended.
 pub(super) fn is_changing(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
-    has_active_step(snapshot, name, now, |_| true)
+    has_active_step(snapshot, name, now, |step| {
+        !matches!(
+            step.action,
+            Action::Gate
+                | Action::AwaitPods
+                | Action::Cordon
+                | Action::Drain
+                | Action::Uncordon
+                | Action::Backup
+                | Action::VerifyPool
+                | Action::VerifyRollout
+                | Action::VerifyWorkloads
+        )
+    })
 }
 
 /// Returns whether a run is rebooting the server or has only just verified its reboot.

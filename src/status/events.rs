@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use crate::{
     model::{Diagnostic, ErrorKind, ServerName},
     plan::StepId,
-    run::{Event, EventKind, Outcome, RollbackCause, Run, RunActivity, StepProgress, StepState},
+    run::{Event, EventKind, RollbackCause, Run, RunActivity, StepProgress, StepState},
     status::{drill, format::elapsed, time_zone},
     steps::NodeEffect,
 };
@@ -78,6 +78,8 @@ pub fn describe(run: &Run, event: &Event) -> Option<String> {
         EventKind::Answered { server, by, reply } => {
             format!("{server}  resolved by {by}: {}", reply.describe())
         }
+        EventKind::Diagnosed { server, cause } => format!("{server}  {cause}"),
+        EventKind::WorkloadRecovered { workload } => format!("{workload} has recovered"),
         // Shown by `result_lines`.
         EventKind::Continued { .. }
         | EventKind::Proposed { .. }
@@ -184,14 +186,18 @@ pub fn result_lines(run: &Run) -> Vec<String> {
         .into_iter()
         .flat_map(|it| drill::fields(&it));
     let report = report.map(|(label, value)| format!("  {label:14}{value}"));
+    let causes = run.unresolved_causes().into_iter();
+    let report = report.chain(causes.map(|(server, cause)| format!("cause: on {server}, {cause}")));
     let Some(outcome) = &run.outcome else {
         return [heading].into_iter().chain(report).collect();
     };
     let duration = elapsed(run.last_event_at.duration_since(run.record.accepted));
     let mut lines = vec![format!("{heading} after {duration}")];
     lines.extend(report);
-    if let Outcome::Failed(error) | Outcome::Stuck(error) = outcome {
-        lines.push(format!("error: {error}"));
+    lines.extend(outcome.error().map(|error| format!("error: {error}")));
+    if !outcome.is_complete() {
+        let workloads = run.reported_workloads().into_iter();
+        lines.extend(workloads.map(|workload| format!("warning: {workload}")));
     }
     for (server, reason) in &run.skipped {
         lines.push(format!("{server} was skipped: {reason}"));

@@ -3,6 +3,8 @@
 use super::{PoolRow, Total};
 use crate::model::{Facts, Pool, Server};
 
+const NO_SMART_DATA: &str = "unknown: no SMART data; install smartmontools 7 or newer";
+
 /// A label and its text.
 type Field = (&'static str, String);
 
@@ -20,10 +22,16 @@ pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
         .flat_map(|it| &it.taints)
         .map(ToString::to_string)
         .collect();
+    let is_unmonitored =
+        !devices.disks.is_empty() && !devices.is_virtual && !devices.has_smart_data;
     let mut fields = vec![
         ("CPU model", devices.cpu_model.clone().unwrap_or_default()),
         ("GPUs", devices.describe_gpus()),
         ("Disks", devices.describe_disks()),
+        (
+            "Disk health",
+            if is_unmonitored { NO_SMART_DATA } else { "" }.to_owned(),
+        ),
         ("Link", devices.describe_link().unwrap_or_default()),
         ("Labels", labels.join(", ")),
         ("Taints", taints.join(", ")),

@@ -43,15 +43,17 @@ pub use self::{
     certificates::{CertificateExpiry, certificate_expiries},
     health::Health,
     onboarding::{OnboardingRow, Readiness, onboarding_rows},
-    pools::{PoolRow, PoolState, ResourceTotals, Total},
-    runs::{open_run_of, run_activity, run_health},
+    pools::{PoolActivity, PoolRow, PoolState, ResourceTotals, Total},
+    runs::{run_activity, run_health},
     servers::{ServerCondition, ServerRow, is_recent},
     timeline::outcome_health,
 };
 use crate::{
     model::{
         Capacity, ClusterStatus, ConnectError, NodeStatus, PoolName, PreflightFinding, RunId,
-        ServerName, ServerState, ServerStatus, SourceReport, health::Fault, usage::Utilization,
+        ServerName, ServerState, ServerStatus, SourceReport,
+        health::{Explanation, Fault},
+        usage::Utilization,
     },
     plan::{Action, RunsOn},
     run::{Direction, Estimate, Run, StepState, StepTimings},
@@ -208,12 +210,14 @@ impl FleetStatus {
         self.pools.iter().find(|row| row.name == *name)
     }
 
-    /// Returns the faults of a pool, and then those of its members.
+    /// Returns the faults of a pool and of its members. Those with a known cause on a node come first,
+    /// because they can explain the others.
     pub fn faults_of<'a>(&'a self, pool: &'a PoolRow) -> impl Iterator<Item = &'a Fault> {
         let of_members = self.servers.iter().filter_map(|row| row.fault.as_ref());
-        pool.faults
-            .iter()
-            .chain(of_members.filter(|it| it.pool == pool.name))
+        let (explained, others): (Vec<_>, Vec<_>) = of_members
+            .filter(|fault| fault.pool == pool.name)
+            .partition(|fault| fault.explanation == Explanation::Found);
+        explained.into_iter().chain(&pool.faults).chain(others)
     }
 
     /// Returns a pool's cluster status, unless its API server is unreachable or the data is stale.
@@ -239,7 +243,7 @@ impl FleetStatus {
     }
 
     pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
-        open_run_of(&self.snapshot, pool)
+        self.snapshot.open_run_of(pool)
     }
 
     /// Returns the runs of a pool, newest first.

@@ -6,8 +6,7 @@ use jiff::Timestamp;
 use semver::Version;
 
 use super::{
-    Health, ServerCondition, ServerRow, downtime, resilience::Resilience, runs::open_run_of,
-    servers::is_recent,
+    Health, ServerCondition, ServerRow, downtime, resilience::Resilience, servers::is_recent,
 };
 use crate::{
     model::{
@@ -63,7 +62,7 @@ impl ResourceTotals {
     }
 }
 
-/// The state of a pool, or of its open run if it has one. `Display` gives its table label.
+/// The observed state of a pool. `Display` gives its table label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PoolState {
     Ok,
@@ -76,18 +75,39 @@ pub enum PoolState {
     Fault(FaultKind),
     /// Created with `--cni none`, and the operator has yet to install one.
     AwaitingCni,
-    /// A finished change has not been observed yet.
+    /// A running step explains why the cluster cannot be observed, or a finished change has not been
+    /// observed yet.
     Changing,
-    Growing,
-    Shrinking,
-    /// Any other operation is running. Holds its label, such as `creating`.
-    Operation(&'static str),
-    RollingBack,
-    DrainBlocked,
-    Waiting,
-    /// Paused, but a step is still finishing.
-    Pausing,
-    Paused,
+}
+
+/// What a pool's open run is doing. It is shown beside the state, and never affects the health.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PoolActivity {
+    /// Such as `growing` or `paused`.
+    pub label: &'static str,
+    /// The health of the run.
+    pub health: Health,
+}
+
+impl PoolActivity {
+    fn of(run: &Run) -> Self {
+        let plan = run.plan();
+        let summary = &plan.summary;
+        let label = match run.activity() {
+            RunActivity::DrainBlocked(_) => "blocked",
+            RunActivity::Paused(_) if run.has_active_step() => "pausing",
+            RunActivity::Paused(_) => "paused",
+            RunActivity::Waiting(_) => "waiting",
+            RunActivity::RollingBack => "rollback",
+            RunActivity::Running => match (&plan.request, &*summary.incoming, &*summary.outgoing) {
+                (Request::Resize(_), [_, ..], []) => "growing",
+                (Request::Resize(_), [], [_, ..]) => "shrinking",
+                (request, ..) => request.activity(),
+            },
+        };
+        let health = super::run_health(run);
+        Self { label, health }
+    }
 }
 
 impl PoolState {
@@ -108,14 +128,6 @@ impl PoolState {
             Self::Degraded | Self::Fault(_) => (Health::Degraded, "degraded"),
             Self::AwaitingCni => (Health::Changing, "waiting for a CNI"),
             Self::Changing => (Health::Changing, "changing"),
-            Self::Growing => (Health::Changing, "growing"),
-            Self::Shrinking => (Health::Changing, "shrinking"),
-            Self::Operation(label) => (Health::Changing, label),
-            Self::RollingBack => (Health::Changing, "rollback"),
-            Self::DrainBlocked => (Health::Degraded, "blocked"),
-            Self::Waiting => (Health::Degraded, "waiting"),
-            Self::Pausing => (Health::Maintenance, "pausing"),
-            Self::Paused => (Health::Maintenance, "paused"),
         }
     }
 }
@@ -134,6 +146,8 @@ pub struct PoolRow {
     pub env: Option<String>,
     pub health: Health,
     pub state: PoolState,
+    /// `None` if the pool has no open run.
+    pub activity: Option<PoolActivity>,
     /// Faults that concern no single server, most severe first.
     pub faults: Vec<Fault>,
     /// `None` if etcd is external or its state is unknown.
@@ -162,6 +176,15 @@ pub struct PoolRow {
 }
 
 impl PoolRow {
+    /// Returns the state followed by the activity: `degraded, paused`. An activity replaces `changing`.
+    pub fn label(&self) -> String {
+        match (self.state, self.activity) {
+            (state, None) => state.to_string(),
+            (PoolState::Changing, Some(activity)) => activity.label.to_owned(),
+            (state, Some(activity)) => format!("{state}, {}", activity.label),
+        }
+    }
+
     /// Returns `v1.37.3`, or `v1.36.8, v1.37.3` during an upgrade.
     pub fn version_label(&self) -> String {
         let labels: Vec<_> = self.versions.iter().map(|it| format!("v{it}")).collect();
@@ -243,7 +266,7 @@ impl PoolRow {
                     .count()
             })
         };
-        let run = open_run_of(snapshot, &pool.name);
+        let run = snapshot.open_run_of(&pool.name);
         let members: Vec<&ServerRow> = servers
             .iter()
             .filter(|row| row.pool.as_ref() == Some(&pool.name))
@@ -261,15 +284,15 @@ impl PoolRow {
         } else {
             downtime::pool_faults(snapshot, pool, now)
         };
-        let state = pool_state(run, cluster, &members, partitioned, now);
+        let is_explained = downtime::is_incomplete(snapshot, pool)
+            || api_unreachable && downtime::is_api_down(snapshot, pool, now);
+        let state = if is_explained {
+            PoolState::Changing
+        } else {
+            pool_state(run, cluster, &members, partitioned, now)
+        };
         let state = match faults.first().map(|it| PoolState::Fault(it.kind)) {
-            // A run's own state is more useful than anything but an outage.
-            Some(fault)
-                if fault.health() > state.health()
-                    && (run.is_none() || fault.health() == Health::Down) =>
-            {
-                fault
-            }
+            Some(fault) if fault.health() > state.health() => fault,
             _ if state == PoolState::Ok && !health.is_fully_checked() => PoolState::Unknown,
             _ => state,
         };
@@ -280,6 +303,7 @@ impl PoolRow {
             env: pool.env.clone(),
             health: state.health(),
             state,
+            activity: run.map(PoolActivity::of),
             faults,
             etcd: etcd.cloned(),
             resilience: reachable.and_then(|it| Resilience::of(&snapshot.fleet, pool, it, etcd)),
@@ -317,16 +341,22 @@ fn pool_state(
     partitioned: bool,
     now: Timestamp,
 ) -> PoolState {
-    if let Some(run) = run {
-        return state_during_run(run);
-    }
     let Some(cluster) = cluster else {
         return PoolState::Unknown;
     };
     if cluster.error.is_some() && !partitioned {
         return PoolState::ApiUnreachable;
     }
-    let visible = members.iter().filter(|row| !row.partitioned);
+    // Servers that have yet to join, or have left, run no workloads.
+    let is_node = |name| {
+        run.is_none_or(|run| {
+            !run.has_left(name)
+                && (run.has_joined(name) || !run.plan().policy.joining.contains(name))
+        })
+    };
+    let visible = members.iter().filter(|row| {
+        !row.partitioned && row.condition != ServerCondition::Waiting && is_node(&row.name)
+    });
     let worst = visible.map(|row| row.health).max();
     let awaits_cni = members
         .iter()
@@ -343,30 +373,16 @@ fn pool_state(
         return PoolState::AwaitingCni;
     }
     // A new node takes about a second to appear in the watch cache.
-    if worst == Some(Health::Changing) {
+    let is_unfinished = run.map_or(worst == Some(Health::Changing), |run| {
+        matches!(
+            run.plan().request,
+            Request::Create(_) | Request::Adopt(_) | Request::Destroy(_)
+        )
+    });
+    if is_unfinished {
         return PoolState::Changing;
     }
     PoolState::Ok
-}
-
-fn state_during_run(run: &Run) -> PoolState {
-    let plan = run.plan();
-    match run.activity() {
-        RunActivity::DrainBlocked(_) => PoolState::DrainBlocked,
-        RunActivity::Paused(_) if run.has_active_step() => PoolState::Pausing,
-        RunActivity::Paused(_) => PoolState::Paused,
-        RunActivity::Waiting(_) => PoolState::Waiting,
-        RunActivity::RollingBack => PoolState::RollingBack,
-        RunActivity::Running => match (
-            &plan.request,
-            &*plan.summary.incoming,
-            &*plan.summary.outgoing,
-        ) {
-            (Request::Resize(_), [_, ..], []) => PoolState::Growing,
-            (Request::Resize(_), [], [_, ..]) => PoolState::Shrinking,
-            (request, ..) => PoolState::Operation(request.activity()),
-        },
-    }
 }
 
 /// Sums the known parts; `None` if there are none.

@@ -162,7 +162,7 @@ impl RunProgress {
             .sum();
         Self {
             percent: match run.outcome {
-                Some(Outcome::Succeeded) => 100,
+                Some(Outcome::Succeeded | Outcome::Degraded(_)) => 100,
                 _ => u8::try_from(verified * 100 / total.max(1)).map_or(99, |it| it.min(99)),
             },
             elapsed: now

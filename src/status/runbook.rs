@@ -130,10 +130,10 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String>
             format!("check that `ssh {ssh} true` succeeds"),
             "check the login scripts, the key file and the SSH configuration".to_owned(),
         ],
-        ConnectErrorKind::MachineIdMismatch => vec![
-            "check which machine has this address now".to_owned(),
-            format!("if the server was replaced, run `pooldeck server forget {name}`"),
-        ],
+        ConnectErrorKind::MachineIdMismatch => vec![format!(
+            "check which machine has this address now; if it was reinstalled, run `pooldeck server repair {name}` \
+             for a member of a pool, or else `pooldeck server forget {name}`"
+        )],
     };
     if matches!(
         kind,

@@ -2,7 +2,6 @@
 
 use super::{Health, outcome_health};
 use crate::{
-    model::PoolName,
     plan::StepId,
     run::{Run, RunActivity, StepState},
     store::snapshot::Snapshot,
@@ -64,9 +63,4 @@ pub fn run_activity(snapshot: &Snapshot, run: &Run) -> String {
             })
         }
     }
-}
-
-pub fn open_run_of<'a>(snapshot: &'a Snapshot, pool: &PoolName) -> Option<&'a Run> {
-    let mut runs = snapshot.runs.values();
-    runs.find(|run| run.is_open() && run.plan().request.pool() == Some(pool))
 }

@@ -6,25 +6,28 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     Health,
-    downtime::{is_changing, is_rebooting, just_ended},
+    downtime::{SETTLE_TIME, is_changing, is_incomplete, is_rebooting, just_ended},
 };
 use crate::{
     model::{
         Capacity, ConnectErrorKind, Maintenance, NodeStatus, PoolName, Role, RunId, ServerName,
         ServerState,
         cluster_health::PressureKind,
-        health::{Fault, FaultKind, PoolHealth},
+        health::{Fault, FaultKind, PoolHealth, Remedy},
         server_state,
         usage::{MAX_AGE, Utilization},
     },
+    ops::repair,
     plan::{Action, warm},
-    run::{Direction, StepState},
+    run::{Direction, Run, StepState},
     steps::NodeEffect,
     store::{failover::HostRole, snapshot::Snapshot},
 };
 
 /// Time for a change to a Node to reach the store through the cluster watch.
 const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(10);
+/// How long a remedy that did not help is not recommended again.
+const FAILED_REMEDY_MEMORY: SignedDuration = SignedDuration::from_hours(1);
 
 /// Returns whether a measurement taken at `observed` may still be shown as a number.
 pub fn is_recent(observed: Timestamp, now: Timestamp) -> bool {
@@ -212,8 +215,13 @@ impl ServerRow {
             },
             ServerState::Maintenance(_) => ServerCondition::Maintenance,
             _ if partitioned => ServerCondition::Partitioned,
-            ServerState::Busy(_) => match (activity, pool) {
-                (Some(activity), _) if error.is_none() => activity,
+            ServerState::Busy(run) => match (activity, pool) {
+                (Some(activity), _)
+                    if error.is_none()
+                        && (fault.is_none() || explains_faults(snapshot, *run, name, now)) =>
+                {
+                    activity
+                }
                 (_, Some(pool)) => member_condition(snapshot, &pool.name, name, fault_kind, now),
                 (_, None) => connect_failed.unwrap_or(ServerCondition::Queued),
             },
@@ -242,6 +250,7 @@ impl ServerRow {
             condition
         };
         let fault = fault.filter(|it| condition == ServerCondition::Fault(it.kind));
+        let fault = fault.map(|fault| without_failed_remedy(snapshot, name, fault, now));
         let node_since = || {
             let node = node(snapshot, &pool?.name, name)?;
             if condition == ServerCondition::Fault(FaultKind::NotReady) {
@@ -356,6 +365,55 @@ impl ServerRow {
             ServerState::Busy(run) => Some(run),
             _ => None,
         }
+    }
+}
+
+/// Returns whether any fault of a server is expected at this point of its open run.
+fn explains_faults(snapshot: &Snapshot, run: RunId, name: &ServerName, now: Timestamp) -> bool {
+    let is_moving = snapshot.runs.get(&run).is_some_and(|run| {
+        let policy = &run.plan().policy;
+        policy.joining.contains(name) || run.has_left(name)
+    });
+    let pool = snapshot.fleet.pool_of(name);
+    is_moving
+        || is_changing(snapshot, name, now)
+        || pool.is_some_and(|it| is_incomplete(snapshot, it))
+}
+
+/// Replaces the fault's remedy with the next action, if a recent repair has applied it without effect.
+fn without_failed_remedy(
+    snapshot: &Snapshot,
+    name: &ServerName,
+    fault: Fault,
+    now: Timestamp,
+) -> Fault {
+    let Some(remedy) = fault.remedy.on_node() else {
+        return fault;
+    };
+    let mut runs = snapshot.runs.values().rev();
+    let last = runs.find(|run| run.plan().request.heal_target() == Some(name));
+    let failed = last.filter(|run| {
+        let has_outlasted = fault.since.is_some_and(|since| since < run.record.accepted)
+            && now.duration_since(run.last_event_at) > SETTLE_TIME;
+        repair::applies(run.plan(), name, remedy)
+            && now.duration_since(run.last_event_at) < FAILED_REMEDY_MEMORY
+            && (run.has_failed() || run.is_complete() && has_outlasted)
+    });
+    let Some(id) = failed.map(Run::id) else {
+        return fault;
+    };
+    let first = match &fault.remedy {
+        Remedy::After(action, _) => format!("{action}; "),
+        _ => String::new(),
+    };
+    let text = format!(
+        "{first}run {id} has already tried to {}; see `pooldeck run show {id}` and `pooldeck pool logs {}`, or run `pooldeck server replace {name}`",
+        remedy.label(),
+        fault.pool
+    );
+    Fault {
+        remedy: Remedy::Manual(text),
+        ..fault
     }
 }
 

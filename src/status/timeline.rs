@@ -339,7 +339,9 @@ pub const fn outcome_health(outcome: &Outcome) -> Health {
     match outcome {
         Outcome::Succeeded => Health::Ok,
         Outcome::RolledBack | Outcome::Cancelled => Health::Maintenance,
-        Outcome::SucceededWithout(_) | Outcome::Failed(_) => Health::Degraded,
+        Outcome::Degraded(_) | Outcome::SucceededWithout(_) | Outcome::Failed(_) => {
+            Health::Degraded
+        }
         Outcome::Stuck(_) => Health::Down,
     }
 }

@@ -178,6 +178,7 @@ impl WhatIf {
         let stops_captain =
             (failed.iter().filter_map(machine)).any(|it| site.machine.as_ref() == Some(it));
         let mut healer = Healer {
+            snapshot,
             context,
             spares,
             taken: BTreeSet::new(),
@@ -259,7 +260,7 @@ impl PoolOutcome {
         let mut nodes = pool.workload_nodes().map(|(name, _)| name).peekable();
         let is_lost = |name: &ServerName| {
             let node = cluster.and_then(|it| it.nodes.get(name.as_str()));
-            failed.contains(name) || node.is_some_and(|it| !it.ready)
+            failed.contains(name) || node.is_some_and(|node| !node.ready || node.cordoned)
         };
         let loses_endpoint = pool.endpoint_owner().is_some_and(|it| failed.contains(it));
         Self {
@@ -416,6 +417,7 @@ impl Healing {
 
 /// Assigns the surviving spares to one pool after another.
 struct Healer<'a> {
+    snapshot: &'a crate::store::snapshot::Snapshot,
     context: PlanContext<'a>,
     spares: Survey<'a>,
     /// The spares that earlier pools have taken.
@@ -480,8 +482,7 @@ impl Healer<'_> {
         self.taken.extend(healing.spares.iter().cloned());
 
         healing.is_contested = !contested.is_empty();
-        let reason = self.manual_reason(pool, cluster, &control_planes, &workers);
-        healing.manual_because = reason.map(str::to_owned);
+        healing.manual_because = self.manual_reason(pool, cluster, &control_planes, &workers);
         healing
     }
 
@@ -492,28 +493,34 @@ impl Healer<'_> {
         cluster: &ClusterStatus,
         control_planes: &[&ServerName],
         workers: &[&ServerName],
-    ) -> Option<&'static str> {
-        let mode = pool.automation.auto_heal;
+    ) -> Option<String> {
         let is_outage = is_mass_failure(workers.len(), pool.with_role(Role::Worker).count());
-        let repairs = workers.len() + control_planes.len().min(1);
-        let limit = self.context.fleet.settings.max_repairs_per_hour as usize;
-        let node = |name: &&ServerName| cluster.nodes.get(name.as_str());
-        let is_cordoned = control_planes
-            .iter()
-            .chain(workers)
-            .filter_map(node)
-            .any(|it| it.cordoned);
-        [
-            (mode == AutomationMode::Off).then_some("auto-heal is off"),
-            self.halted,
-            is_outage.then_some(MASS_FAILURE),
-            (mode == AutomationMode::Propose).then_some("auto-heal only proposes it"),
-            (repairs > limit).then_some("that exceeds auto-heal's repairs per hour"),
-            is_cordoned.then_some("auto-heal leaves cordoned nodes alone"),
-        ]
-        .into_iter()
-        .flatten()
-        .next()
+        let halted = self.halted.or(is_outage.then_some(MASS_FAILURE));
+        let mode = pool.automation.auto_heal;
+        if let Some(reason) = halted.filter(|_| mode != AutomationMode::Off) {
+            return Some(reason.to_owned());
+        }
+        let outage = crate::rules::heal::Outage {
+            snapshot: self.snapshot,
+            context: &self.context,
+            pool,
+            cluster,
+            failed_control_planes: control_planes,
+        };
+        // All control planes count as one repair.
+        let repairs = control_planes.iter().map(|name| (0, name));
+        let first_worker = usize::from(!control_planes.is_empty());
+        repairs
+            .chain((first_worker..).zip(workers))
+            .find_map(|(earlier, name)| {
+                let reason = outage.inhibitor(name, earlier)?;
+                Some(match mode {
+                    AutomationMode::Auto => {
+                        format!("healing {name} is not automatic because {reason}")
+                    }
+                    _ => reason,
+                })
+            })
     }
 }
 

@@ -63,13 +63,13 @@ impl WorkloadTable {
         Self::new(workloads.iter().map(row).collect(), "RESULT".to_owned())
     }
 
-    /// Compares the prediction with the actual result. Empty unless the run has succeeded.
+    /// Compares the prediction with the actual result. Empty unless the run is complete.
     pub fn compared(run: &Run) -> Self {
         let predicted = |it: &WorkloadImpact| {
             counts(
                 it,
                 &[
-                    (it.rescheduled(), "scheduled"),
+                    (it.rescheduled(), "available"),
                     (it.unschedulable, "unschedulable"),
                     (it.uncertain, "uncertain"),
                 ],
@@ -83,16 +83,20 @@ impl WorkloadTable {
         let row = |(it, actual): (&WorkloadImpact, Option<ActualPods>)| {
             let (health, actual) =
                 actual.map_or((Health::Unknown, "not observed".to_owned()), |actual| {
-                    let health = match actual.scheduled {
+                    let health = match actual.available() {
                         all if all == it.pods => Health::Ok,
-                        _ if actual.pending > 0 => Health::Down,
+                        _ if actual.pending + actual.unready > 0 => Health::Down,
                         _ => Health::Degraded,
                     };
                     (
                         health,
                         counts(
                             it,
-                            &[(actual.scheduled, "scheduled"), (actual.pending, "Pending")],
+                            &[
+                                (actual.available(), "available"),
+                                (actual.unready, "not Ready"),
+                                (actual.pending, "Pending"),
+                            ],
                         ),
                     )
                 });
@@ -149,7 +153,7 @@ fn health(impact: &WorkloadImpact) -> Health {
     }
 }
 
-/// Formats as `2 scheduled, 1 Pending`, accounting for all evicted pods.
+/// Formats as `2 available, 1 Pending`, accounting for all evicted pods.
 fn counts(impact: &WorkloadImpact, parts: &[(u32, &str)]) -> String {
     let rest = parts
         .iter()

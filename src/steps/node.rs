@@ -108,6 +108,16 @@ pub(super) const GATE: StepSpec = StepSpec {
     )
 };
 
+/// Ends every run that evicts pods. The pool's gate timeout replaces `timeout_s`.
+pub(super) const VERIFY_WORKLOADS: StepSpec = StepSpec {
+    description: "Verify that the workloads have as many available pods as before the run",
+    label: "verifying",
+    hint: "check that the pool's Kubernetes API is reachable, and `kubectl get pods -A`",
+    variables: &["FINAL"],
+    phase: Phase::Verify,
+    ..GATE
+};
+
 /// Waits for the `--wait-for` pods on a cordoned node. The pool's wait limit replaces `timeout_s`.
 pub(super) const AWAIT_PODS: StepSpec = StepSpec {
     description: "Wait for the pods that may finish before the drain",

@@ -30,6 +30,34 @@ pub(super) const RESTART_NETWORK: StepSpec = StepSpec {
     )
 };
 
+pub(super) const RESTORE_CONFIGURATION: StepSpec = StepSpec {
+    description: "Restore the installed configuration, and keep a copy of the replaced files",
+    label: "restoring",
+    hint: "compare the files with their copies in /var/lib/pooldeck/installed",
+    timeout_s: 300,
+    ..StepSpec::new(
+        script!("restore-configuration"),
+        RunsOn::Target,
+        Undo::NotNeeded,
+        Phase::Restore,
+    )
+};
+
+/// Causes no outage, because the member is down already and its successor joins as a learner.
+pub(super) const REBUILD_ETCD_MEMBER: StepSpec = StepSpec {
+    description: "Replace the server's etcd member with one that gets its data from the others",
+    label: "rebuilding",
+    hint: "check `etcdctl member list` and the logs of the etcd pods",
+    timeout_s: 900,
+    variables: &["NODE", "NODE_IP", "ETCD"],
+    ..StepSpec::new(
+        script!("rebuild-etcd-member"),
+        RunsOn::Target,
+        Undo::Irreversible,
+        Phase::Restore,
+    )
+};
+
 pub(super) const REJOIN: StepSpec = StepSpec {
     description: "Join the cluster again with kubeadm join",
     applies_to: AppliesTo::AnyMember,
@@ -39,7 +67,7 @@ pub(super) const REJOIN: StepSpec = StepSpec {
 };
 
 pub(super) const VERIFY_NODE: StepSpec = StepSpec {
-    description: "Test pod, Service and DNS traffic from the node",
+    description: "Test the node's system pods, GPUs and network",
     phase: Phase::Verify,
     applies_to: AppliesTo::AnyMember,
     ..node::SMOKE_TEST

@@ -159,8 +159,8 @@ pub(super) const RECONFIGURE_KUBELET: StepSpec = StepSpec {
 };
 
 pub(super) const RETEST_NODE: StepSpec = StepSpec {
-    description: "Test pod, Service and DNS traffic from the first changed worker",
-    phase: Phase::Update,
+    description: "Test the node's system pods, GPUs and network before it is uncordoned",
+    phase: Phase::Retest,
     applies_to: AppliesTo::AnyMember,
     after: &[Action::UpgradeKubelet, Action::ReconfigureKubelet],
     ..node::SMOKE_TEST

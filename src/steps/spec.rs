@@ -168,6 +168,7 @@ pub enum Phase {
     Drain,
     Update,
     Reboot,
+    Retest,
     Uncordon,
     Network,
     Measure,

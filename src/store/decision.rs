@@ -53,6 +53,7 @@ pub enum DecisionState {
 pub enum AutomaticChange {
     Run(Box<Request>),
     PowerOff(ServerName),
+    PowerOn(ServerName),
     CreateVm(Box<VmRequest>),
 }
 
@@ -61,7 +62,12 @@ impl AutomaticChange {
     pub fn matches(&self, command: &CommandKind) -> bool {
         match (self, command) {
             (Self::Run(request), CommandKind::Confirm(plan)) => **request == plan.request,
-            (Self::PowerOff(name), CommandKind::Power { server, .. }) => name == server,
+            (Self::PowerOff(name), CommandKind::Power { server, action }) => {
+                name == server && action.cuts_power()
+            }
+            (Self::PowerOn(name), CommandKind::Power { server, action }) => {
+                name == server && !action.cuts_power()
+            }
             (Self::CreateVm(wanted), CommandKind::Vm(VmCommand::Create(it))) => **wanted == *it,
             _ => false,
         }
@@ -123,7 +129,9 @@ impl Verdict {
     pub fn request(&self) -> Option<&Request> {
         match self.action.as_ref()? {
             AutomaticChange::Run(request) => Some(request),
-            AutomaticChange::PowerOff(_) | AutomaticChange::CreateVm(_) => None,
+            AutomaticChange::PowerOff(_)
+            | AutomaticChange::PowerOn(_)
+            | AutomaticChange::CreateVm(_) => None,
         }
     }
 }

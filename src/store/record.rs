@@ -232,6 +232,9 @@ pub struct ServerRecord {
     /// Set once a scoped token has had root on the server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenancy: Option<Tenancy>,
+    /// The last change of its power that a command started, and when.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_power_change: Option<(crate::model::power::PowerAction, Timestamp)>,
 }
 
 /// Blocks new work until cleared, including across controller restarts.

@@ -20,10 +20,11 @@ use super::{
 };
 use crate::{
     model::{
-        ConnectErrorKind, Fleet, Observed, RunId, ServerName,
+        ConnectErrorKind, Fleet, Observed, PoolName, RunId, ServerName,
         name::TokenName,
         tenancy::Scope,
         token::Token,
+        unavailable_workload::Disruption,
         vm::{Vm, VmPhase},
     },
     run::{Event, Run, RunRecord},
@@ -339,6 +340,32 @@ impl Snapshot {
         };
         (enabled(&self.inventory.servers) || self.vms.contains_key(server))
             && enabled(&self.fleet.servers)
+    }
+
+    pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
+        let mut runs = self.runs.values();
+        runs.find(|run| run.is_open() && run.plan().request.pool() == Some(pool))
+    }
+
+    /// Returns the pool's runs in which a step has reported a result, newest first.
+    pub fn runs_with_results<'a>(&'a self, pool: &'a PoolName) -> impl Iterator<Item = &'a Run> {
+        let runs = self.runs.values().rev();
+        runs.filter(move |run| !run.results.is_empty() && run.plan().request.pool() == Some(pool))
+    }
+
+    /// Returns the workloads that have not recovered from the pool's runs, newest run first.
+    pub fn disruptions(&self, pool: &PoolName) -> Vec<Disruption> {
+        let mut found: Vec<Disruption> = Vec::new();
+        for run in self.runs_with_results(pool) {
+            for workload in run.unavailable_workloads() {
+                let mut listed = found.iter();
+                if listed.all(|other| other.workload.workload != workload.workload) {
+                    let run = run.id();
+                    found.push(Disruption { run, workload });
+                }
+            }
+        }
+        found
     }
 
     /// Returns the emergency stop if it also halts open runs.

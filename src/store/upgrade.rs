@@ -29,13 +29,16 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 /// The oldest format that can be upgraded.
 pub(super) const OLDEST_FORMAT: u32 = 12;
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 15;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
 const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
     add_incident_cleared,
     // Format 14 only adds what format 13 cannot read: `flannel_port`, the command `check_sources`, and
     // log requests without a pool.
+    |_| Ok(()),
+    // Format 15 only adds operations, steps, the outcome `degraded`, two events and a
+    // server's last power change.
     |_| Ok(()),
 ];
 

@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     model::{
-        Role,
-        health::{FaultKind, NodeRemedy, Remedy},
+        ConnectErrorKind, Role,
+        health::{FaultKind, NodeRemedy},
     },
     ops::{Repair, Replace},
     status::{ServerCondition, ServerRow, automation::decisions},
@@ -56,15 +56,20 @@ pub fn for_server(ctx: &Context, row: &ServerRow) -> Vec<Action> {
                 reboot,
             })
         };
-        let remedy = row.fault.as_ref().map(|it| &it.remedy);
-        if let Some(Remedy::Node(remedy)) = remedy {
+        let remedy = match row.condition {
+            ServerCondition::ConnectFailed(ConnectErrorKind::MachineIdMismatch) => {
+                Some(NodeRemedy::Rejoin)
+            }
+            _ => row.fault.as_ref().and_then(|fault| fault.remedy.on_node()),
+        };
+        if let Some(remedy) = remedy {
             actions.push(Action::new(
                 format!("Repair {name}: {}", remedy.label()),
                 repair(false),
             ));
         }
         if row.condition == ServerCondition::Fault(FaultKind::NotReady)
-            && remedy != Some(&Remedy::Node(NodeRemedy::Reboot))
+            && remedy != Some(NodeRemedy::Reboot)
         {
             actions.push(Action::new(
                 format!("Reboot {name} without drain"),

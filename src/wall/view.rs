@@ -204,6 +204,9 @@ pub struct WallPool {
     pub env: Option<String>,
     pub health: Health,
     pub state: String,
+    /// What its open run is doing, such as `paused`. Omitted if `state` already says that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub activity: Option<String>,
     pub nodes: usize,
     /// `None` while the API server is unreachable.
     pub nodes_ready: Option<usize>,
@@ -227,11 +230,17 @@ impl WallPool {
         let last_probe = members.filter_map(|server| server.last_seen).max();
         let interval = status.snapshot.fleet.sample_interval().as_secs();
         let ready = row.control_planes_ready.zip(row.workers_ready);
+        let is_changing = row.state == crate::status::PoolState::Changing;
         Self {
             name: row.name.to_string(),
             env: row.env.clone(),
             health: row.health,
-            state: row.state.to_string(),
+            state: if is_changing {
+                row.label()
+            } else {
+                row.state.to_string()
+            },
+            activity: (row.activity.filter(|_| !is_changing)).map(|it| it.label.to_owned()),
             nodes: row.control_planes + row.workers,
             nodes_ready: ready.map(|(control_planes, workers)| control_planes + workers),
             last_seen: cluster.and_then(|it| it.last_seen).min(last_probe),

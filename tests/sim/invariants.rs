@@ -77,6 +77,8 @@ pub enum Invariant {
     InWindow,
     /// No node is cordoned behind a closed gate, unless an operator has forced it.
     GateOpen,
+    /// No run ends as a plain success if a workload has lost pods that the preview expected to return.
+    Available,
     /// A scale-down respects the cooldown, and is not reversed while the load is constant.
     NoOscillation,
     /// Auto-heal deletes a Node only after its server has been powered off.
@@ -110,6 +112,8 @@ struct TrackedState {
     /// Epoch in which each run first started a step on each server.
     first_epochs: BTreeMap<(RunId, ServerName), Epoch>,
     claimed: BTreeSet<ServerName>,
+    /// The available pods of each Deployment when a run cordoned its first node.
+    available: BTreeMap<RunId, BTreeMap<String, usize>>,
 }
 
 impl InvariantChecker {
@@ -443,7 +447,11 @@ impl InvariantChecker {
                 let is_new = !view.snapshot.revisions.contains_key(name);
                 let is_allowed = serde_json::from_str::<Event>(text).is_ok_and(|it| {
                     it.survives_pruning()
-                        || is_new && matches!(it.kind, EventKind::PodsSettled { .. })
+                        || is_new
+                            && matches!(
+                                it.kind,
+                                EventKind::PodsSettled { .. } | EventKind::Diagnosed { .. }
+                            )
                 });
                 require(
                     Invariant::AppendOnly,
@@ -553,8 +561,41 @@ impl InvariantChecker {
                     &|| format!("run {} failed without a reason", run.id()),
                 );
             }
+            EventKind::Ended {
+                outcome: Outcome::Succeeded,
+            } => self.check_availability(view, run),
             _ => (),
         }
+    }
+
+    /// Compares the workloads with their state before the run. Pods that are starting count as available.
+    fn check_availability(&self, view: &CheckContext<'_>, run: &Run) {
+        let before = self.tracked.lock().unwrap().available.remove(&run.id());
+        let (plan, pods) = (run.plan(), &run.plan().summary.pods);
+        let predicts_loss = plan.destroys_pool()
+            || pods.losing().next().is_some()
+            || pods.rescheduling.as_ref().is_some_and(|it| it.pending > 0);
+        let (Some(before), Some(pool), false) = (before, plan.request.pool(), predicts_loss) else {
+            return;
+        };
+        view.sim.cluster(pool.as_str(), |cluster| {
+            for (workload, available) in before {
+                let pods = || cluster.pods.iter().filter(|pod| pod.workload == workload);
+                let working = pods().filter(|pod| pod.node.is_some() && !cluster.is_failing(pod));
+                let (working, needed) = (working.count(), available.min(pods().count()));
+                self.require(
+                    Invariant::Available,
+                    view.violations,
+                    working >= needed,
+                    || {
+                        format!(
+                            "run {} left {workload} with {working} of {needed} pods",
+                            run.id()
+                        )
+                    },
+                );
+            }
+        });
     }
 
     /// Checks the window and the pool's own gates when a step starts to take a node out of service.
@@ -563,6 +604,23 @@ impl InvariantChecker {
         let Some(pool) = plan.pool.as_ref().filter(|_| step.action == Action::Cordon) else {
             return;
         };
+        // A node that is down already is drained without a gate, and has no available pods to lose.
+        if plan.steps.iter().any(Step::is_gate) {
+            let available = view.sim.cluster(pool.name.as_str(), |cluster| {
+                let pods = cluster
+                    .pods
+                    .iter()
+                    .filter(|pod| pod.owner == PodController::Deployment);
+                let workloads: BTreeSet<_> = pods.map(|pod| &pod.workload).collect();
+                let count = |name: &String| (name.clone(), cluster.ready_count(name, now).0);
+                workloads.into_iter().map(count).collect()
+            });
+            let mut tracked = self.tracked.lock().unwrap();
+            tracked
+                .available
+                .entry(run.id())
+                .or_insert(available.unwrap_or_default());
+        }
         if let Some(until) = plan.policy.until {
             self.require(Invariant::InWindow, view.violations, now < until, || {
                 format!("{} is cordoned after the window", step.target)

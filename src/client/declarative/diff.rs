@@ -6,7 +6,7 @@ use super::{Change, PoolFile};
 use crate::{
     model::{Diagnostic, ErrorKind, PoolName},
     ops::Request,
-    run::{Outcome, Run},
+    run::Run,
     status::{AlertTarget, FleetStatus},
 };
 
@@ -76,7 +76,7 @@ fn unfinished_runs(pool: &PoolName, status: &FleetStatus) -> Vec<Diagnostic> {
         let is_superseded = || {
             runs[index + 1..].iter().any(|later| {
                 let request = &later.plan().request;
-                later.outcome == Some(Outcome::Succeeded)
+                later.is_complete()
                     && (discriminant(request) == discriminant(&plan.request)
                         || matches!(request, Request::Create(_) | Request::Adopt(_)))
             })

@@ -23,14 +23,14 @@ use kube::{Api, Client, Resource, ResourceExt, api::ListParams};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
-use super::{serving_requests, watch_cache::name};
+use super::{log_delivery::LogDelivery, serving_requests, watch_cache::name};
 use crate::model::{
     addon::{AddonHealth, AddonObservations, Capability, Consumers, InstalledAddon},
     serving_request::ServingRequest,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
-/// Consumers can be numerous, so they are listed only in every fourth poll.
+/// Consumers can be numerous, so only every fourth poll lists them and checks the delivery of logs.
 const CONSUMER_POLLS: u32 = 4;
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many consumers of one class are named.
@@ -47,15 +47,24 @@ const WORKLOAD_LABEL: &str = "pooldeck/addon";
 
 /// Returns an endless stream of polls. A failed poll gives `None`.
 pub(super) fn poll(client: Client) -> BoxStream<'static, Option<AddonObservations>> {
-    let state = (client, None::<AddonObservations>, 0);
-    let polls = stream::unfold(state, |(client, previous, count)| async move {
-        if count > 0 {
-            sleep(POLL_INTERVAL).await;
-        }
-        let observed = observe(&client, previous.as_ref(), count % CONSUMER_POLLS == 0);
-        let observed = timeout(POLL_TIMEOUT, observed).await.ok().flatten();
-        Some((observed.clone(), (client, observed, count + 1)))
-    });
+    let state = (client, None::<AddonObservations>, LogDelivery::default(), 0);
+    let polls = stream::unfold(
+        state,
+        |(client, previous, mut delivery, count)| async move {
+            if count > 0 {
+                sleep(POLL_INTERVAL).await;
+            }
+            let is_full = count % CONSUMER_POLLS == 0;
+            let observed = async {
+                if is_full && previous.as_ref().is_some_and(|it| !it.health.is_empty()) {
+                    delivery.refresh(&client).await;
+                }
+                observe(&client, previous.as_ref(), &delivery, is_full).await
+            };
+            let observed = timeout(POLL_TIMEOUT, observed).await.ok().flatten();
+            Some((observed.clone(), (client, observed, delivery, count + 1)))
+        },
+    );
     polls.boxed()
 }
 
@@ -85,6 +94,7 @@ where
 async fn observe(
     client: &Client,
     previous: Option<&AddonObservations>,
+    delivery: &LogDelivery,
     refresh_consumers: bool,
 ) -> Option<AddonObservations> {
     let at = Timestamp::now();
@@ -102,7 +112,7 @@ async fn observe(
         list(client, ListParams::default().fields(&signer)).await?;
     let mut observed = AddonObservations {
         at,
-        health: health(&records, &workloads, previous, at),
+        health: health(&records, &workloads, delivery, previous, at),
         serving_requests: newest_requests(&requests),
         ..AddonObservations::default()
     };
@@ -174,6 +184,7 @@ async fn workloads(client: &Client) -> Option<BTreeMap<String, (i32, i32)>> {
 fn health(
     records: &[ConfigMap],
     workloads: &BTreeMap<String, (i32, i32)>,
+    delivery: &LogDelivery,
     previous: Option<&AddonObservations>,
     now: Timestamp,
 ) -> BTreeMap<String, AddonHealth> {
@@ -188,6 +199,7 @@ fn health(
         let problems: Vec<_> = field(record, "workloads")
             .lines()
             .filter_map(problem)
+            .chain(delivery.problem(addon))
             .take(MAX_PROBLEMS)
             .collect();
         let since = previous.and_then(|it| it.health.get(addon)?.since);
@@ -306,7 +318,7 @@ mod tests {
         let workloads = workloads.map(|(name, pods)| (name.to_owned(), pods)).into();
         let [start, later] = [1, 60].map(|it| Timestamp::from_second(it).unwrap());
         let first = AddonObservations {
-            health: health(&records, &workloads, None, start),
+            health: health(&records, &workloads, &LogDelivery::default(), None, start),
             ..AddonObservations::default()
         };
         let expected = AddonHealth {
@@ -318,7 +330,13 @@ mod tests {
             configuration: None,
         };
         assert_eq!(
-            health(&records, &workloads, Some(&first), later)["app"],
+            health(
+                &records,
+                &workloads,
+                &LogDelivery::default(),
+                Some(&first),
+                later
+            )["app"],
             expected
         );
     }

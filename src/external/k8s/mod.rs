@@ -5,6 +5,7 @@ mod backends;
 mod claims;
 mod constraints;
 mod limits;
+mod log_delivery;
 mod pdb;
 mod pods;
 mod requests;

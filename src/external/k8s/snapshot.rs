@@ -246,7 +246,11 @@ pub(super) fn build_status(
             }
             Some(node) => {
                 node.add_requests(pod.template.requests);
-                node.place(table.intern(pod, pod.terminating));
+                let template = table.intern(pod, pod.terminating);
+                node.place(template);
+                if node.ready && !pod.terminating && !pod.readiness.is_ready {
+                    *status.unready_pods.entry(template).or_default() += 1;
+                }
             }
             None if pod.terminating || pod.node.is_some() && pod.eviction.is_none() => (),
             None if has_one_node && system_pods::is_coredns(name, pod) => (),

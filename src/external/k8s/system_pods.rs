@@ -58,7 +58,7 @@ impl Component {
 /// The fields of a pod's status that show whether it works.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct PodReadiness {
-    is_ready: bool,
+    pub(super) is_ready: bool,
     /// Why a container is not running, such as `CrashLoopBackOff`.
     reason: Option<Box<str>>,
     /// When a container last started after an exit.
@@ -170,7 +170,9 @@ pub(super) fn find_problems(
             _ => (),
         }
     }
-    status.dns_problem = dns_problem(&dns, now);
+    if let Some((problem, node)) = dns_problem(&dns, now) {
+        (status.dns_problem, status.dns_problem_node) = (Some(problem), node);
+    }
 
     let mut sandboxes = warnings
         .map(|it| sandbox_failures(objects.pods, it))
@@ -200,8 +202,10 @@ pub(super) fn find_problems(
     }
 }
 
+/// Describes why CoreDNS does not work, and returns the node of the pod that it names.
+///
 /// A replica that is merely unscheduled or starting is no problem while another one is Ready.
-fn dns_problem(pods: &[(&str, &CachedPod)], now: Timestamp) -> Option<String> {
+fn dns_problem(pods: &[(&str, &CachedPod)], now: Timestamp) -> Option<(String, Option<String>)> {
     let problems = pods
         .iter()
         .filter_map(|(name, pod)| Some((name, pod, pod.readiness.problem(now)?)));
@@ -217,11 +221,12 @@ fn dns_problem(pods: &[(&str, &CachedPod)], now: Timestamp) -> Option<String> {
         .iter()
         .find(|(_, pod, _)| ready == 0 || is_crashing(pod))
     {
-        Some((name, _, problem)) => Some(format!(
-            "{ready} of {} CoreDNS pods work: pod {name} {problem}",
-            pods.len()
-        )),
-        None => pods.is_empty().then(|| "CoreDNS has no pods".to_owned()),
+        Some((name, pod, problem)) => {
+            let total = pods.len();
+            let text = format!("{ready} of {total} CoreDNS pods work: pod {name} {problem}");
+            Some((text, pod.node.clone()))
+        }
+        None => (pods.is_empty()).then(|| ("CoreDNS has no pods".to_owned(), None)),
     }
 }
 

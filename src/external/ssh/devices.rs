@@ -41,6 +41,7 @@ pub(super) fn parse(values: &ProbeValues<'_>) -> Devices {
             values.first("virt"),
             "kvm" | "qemu" | "vmware" | "microsoft" | "xen"
         ),
+        has_smart_data: values.all("smart").next().is_some(),
         faults,
         previous_capacity: None,
         previous_gpu_model: None,

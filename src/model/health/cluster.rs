@@ -27,8 +27,9 @@ impl PoolHealth<'_> {
             self.vip_conflict(),
             cluster.and_then(|it| self.missing_cni(it)),
             cluster.and_then(|it| self.missing_kube_proxy(it)),
-            cluster.and_then(dns),
+            cluster.and_then(|it| self.dns(it)),
             cluster.and_then(webhooks),
+            cluster.and_then(disruptions),
             self.unknown(),
         ];
         let found = found.into_iter().flatten();
@@ -174,6 +175,26 @@ impl PoolHealth<'_> {
         })
     }
 
+    fn dns(&self, cluster: &ClusterStatus) -> Option<Diagnosis> {
+        let symptom = cluster.dns_problem.as_ref()?;
+        let node = cluster.dns_problem_node.as_deref();
+        let crash = node.and_then(|node| {
+            let (server, _) = self.pool.members.get_key_value(node)?;
+            Some((server, self.evidence(server)?.failure("coredns")?))
+        });
+        let (cause, hint) = match crash {
+            Some((server, failure)) => (
+                format!("on {server}, {failure}; {symptom}"),
+                "fix that error; CoreDNS reads `kubectl -n kube-system get configmap coredns` and the node's resolv.conf",
+            ),
+            None => (
+                symptom.clone(),
+                "see `kubectl -n kube-system logs deployment/coredns`, and check its replicas and ConfigMap; `kubeadm upgrade node phase addon coredns` on a control plane recreates its Service",
+            ),
+        };
+        Some((FaultKind::CoreDns, cause, Remedy::Manual(hint.to_owned())))
+    }
+
     /// An unreachable API server is reported separately, and explains every check that cannot run.
     fn unknown(&self) -> Option<Diagnosis> {
         let cluster = self.cluster()?;
@@ -220,10 +241,17 @@ fn size(etcd: &EtcdStatus) -> Option<Diagnosis> {
     })
 }
 
-fn dns(cluster: &ClusterStatus) -> Option<Diagnosis> {
-    let hint = "see `kubectl -n kube-system logs deployment/coredns`, and check its replicas and ConfigMap; `kubeadm upgrade node phase addon coredns` on a control plane recreates its Service";
-    let cause = cluster.dns_problem.clone()?;
-    Some((FaultKind::CoreDns, cause, Remedy::Manual(hint.to_owned())))
+fn disruptions(cluster: &ClusterStatus) -> Option<Diagnosis> {
+    let [first, others @ ..] = &cluster.disruptions[..] else {
+        return None;
+    };
+    let more = match others.len() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    let cause = format!("since run {}, {}{more}", first.run, first.workload);
+    let remedy = Remedy::Manual(first.workload.hint());
+    Some((FaultKind::Workload, cause, remedy))
 }
 
 fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
@@ -234,17 +262,17 @@ fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
         count => format!(" (and {count} more)"),
     };
     let cause = format!(
-        "admission webhook {}{more} rejects {}: its Service {} has no ready endpoint",
+        "admission webhook {}{more} rejects {}: {}",
         webhook.name,
         if webhook.rejects_pods {
             "new pods"
         } else {
             "the requests that it matches"
         },
-        webhook.service
+        webhook.problem
     );
     let hint = format!(
-        "start its backend, or run `kubectl delete {}` if it is no longer used",
+        "repair its backend, or run `kubectl delete {}` if it is no longer used",
         webhook.configuration
     );
     Some((FaultKind::Webhook, cause, Remedy::Manual(hint)))

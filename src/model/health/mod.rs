@@ -3,6 +3,7 @@
 //! Status, alerts, previews, repairs and auto-heal all read these faults, so they agree on what is
 //! wrong and on its remedy.
 
+mod cause;
 mod cluster;
 mod node;
 
@@ -16,6 +17,7 @@ use super::{
     ClusterStatus, Fleet, Observed, Pool, PoolName, Role, ServerName,
     control_plane::ControlPlaneStatus,
     etcd::{EtcdMember, EtcdStatus, Voters},
+    evidence::Evidence,
     power::{BmcStatus, PowerState},
 };
 
@@ -25,6 +27,9 @@ pub const INSPECTION_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 pub const ETCD_SIZE_WARNING_PERCENT: u64 = 80;
 /// Age at which an inspection counts as unknown. It allows for two missed ones.
 const MAX_INSPECTION_AGE: SignedDuration = SignedDuration::from_mins(2);
+
+/// Age at which evidence is ignored. The captain renews that of a failed node every minute.
+const MAX_EVIDENCE_AGE: SignedDuration = SignedDuration::from_secs(100);
 
 /// What is wrong. `Display` gives the second half of its alert's ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
@@ -49,8 +54,10 @@ pub enum FaultKind {
     #[serde(rename = "coredns")]
     #[strum(to_string = "coredns")]
     CoreDns,
-    /// An admission webhook fails closed and has no backend.
+    /// An admission webhook fails closed and does not answer.
     Webhook,
+    /// A workload has not recovered from a run.
+    Workload,
     /// A check cannot run.
     HealthUnknown,
 
@@ -60,6 +67,8 @@ pub enum FaultKind {
     NodeAddress,
     NodeMissing,
     NotReady,
+    /// The kubelet keeps exiting, but runs long enough each time to keep its Node Ready.
+    Kubelet,
     /// A control plane's etcd member is down, missing or a learner.
     EtcdMember,
     ApiServer,
@@ -89,12 +98,14 @@ impl FaultKind {
             Self::KubeProxyMissing => "no kube-proxy",
             Self::CoreDns => "no DNS",
             Self::Webhook => "webhook down",
+            Self::Workload => "workload down",
             Self::HealthUnknown => "unknown",
             Self::NotJoined => "not joined",
             Self::KubeletCertificate => "certificate",
             Self::NodeAddress => "wrong address",
             Self::NodeMissing => "no node",
             Self::NotReady => "NotReady",
+            Self::Kubelet => "crashing",
             Self::EtcdMember => "etcd down",
             Self::ApiServer => "API down",
             Self::ControlPlanePod => "pod down",
@@ -115,6 +126,20 @@ impl FaultKind {
         self.is_outage() || matches!(self, Self::CniMissing)
     }
 
+    /// Returns whether this fault of a node is a symptom, whose cause is on the host.
+    pub const fn needs_evidence(self) -> bool {
+        matches!(
+            self,
+            Self::NodeMissing
+                | Self::NotReady
+                | Self::Kubelet
+                | Self::EtcdMember
+                | Self::ApiServer
+                | Self::ControlPlanePod
+                | Self::PodNetwork
+        )
+    }
+
     /// Returns whether the fault has a grace period and is observed through the API server.
     const fn needs_api(self) -> bool {
         matches!(
@@ -123,6 +148,7 @@ impl FaultKind {
                 | Self::KubeProxyMissing
                 | Self::CoreDns
                 | Self::Webhook
+                | Self::Workload
                 | Self::ControlPlanePod
                 | Self::PodNetwork
                 | Self::Gpu
@@ -134,7 +160,11 @@ impl FaultKind {
     const fn grace(self) -> SignedDuration {
         SignedDuration::from_secs(match self {
             Self::EtcdQuorum | Self::EtcdMember | Self::ApiServer | Self::ApiEndpoint => 15,
-            Self::Webhook | Self::VipFailover | Self::PodNetwork => 20,
+            Self::Webhook
+            | Self::VipFailover
+            | Self::PodNetwork
+            | Self::Workload
+            | Self::Kubelet => 20,
             // The probe of the previous holder can take this long to show a failover.
             Self::VipConflict => 25,
             Self::CniMissing | Self::CoreDns | Self::ControlPlanePod | Self::KubeProxyMissing => 30,
@@ -167,6 +197,10 @@ pub enum NodeRemedy {
     /// Runs `kubeadm join` again.
     Rejoin,
     Reboot,
+    /// Puts back the configuration that pooldeck installed, and restarts what uses it.
+    RestoreConfiguration,
+    /// Replaces the etcd member with an empty one, which gets its data from the others.
+    RebuildEtcd,
 }
 
 impl NodeRemedy {
@@ -179,6 +213,18 @@ impl NodeRemedy {
             Self::Register => "register its Node again",
             Self::Rejoin => "join it again",
             Self::Reboot => "reboot it",
+            Self::RestoreConfiguration => "restore its configuration",
+            Self::RebuildEtcd => "rebuild its etcd member",
+        }
+    }
+
+    /// Returns why auto-heal only proposes the remedy, if it does.
+    pub const fn needs_operator(self) -> Option<&'static str> {
+        match self {
+            Self::Rejoin => Some("it resets the node"),
+            Self::RestoreConfiguration => Some("it reverts manual changes"),
+            Self::RebuildEtcd => Some("it replaces the member's data"),
+            _ => None,
         }
     }
 }
@@ -188,10 +234,33 @@ impl NodeRemedy {
 pub enum Remedy {
     /// `server repair` fixes it.
     Node(NodeRemedy),
+    /// `server repair` fixes it once the operator has done what the text says.
+    After(String, NodeRemedy),
     /// `pool repair` fixes it, by doing what the text says.
     Pool(&'static str),
     /// The operator must do what the text says.
     Manual(String),
+}
+
+impl Remedy {
+    /// Returns what `server repair` would do.
+    pub const fn on_node(&self) -> Option<NodeRemedy> {
+        match self {
+            Self::Node(remedy) | Self::After(_, remedy) => Some(*remedy),
+            Self::Pool(_) | Self::Manual(_) => None,
+        }
+    }
+}
+
+/// What the evidence from a node adds to one of its faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Explanation {
+    /// The fault needs no evidence, or has none yet.
+    None,
+    /// The fault's cause starts with the first failure on the node.
+    Found,
+    /// The evidence shows no cause, so the remedy is only an attempt.
+    Unknown,
 }
 
 /// An observed problem with its cause and remedy.
@@ -204,6 +273,11 @@ pub struct Fault {
     /// What was observed. For display only.
     pub cause: String,
     pub remedy: Remedy,
+    pub explanation: Explanation,
+    /// Lines that support the cause, such as the differences in a file. For display only.
+    pub evidence: Vec<String>,
+    /// The files that [`NodeRemedy::RestoreConfiguration`] puts back.
+    pub changed_files: Vec<String>,
     /// When the captain first observed it. `None` until its next update.
     pub since: Option<Timestamp>,
 }
@@ -212,6 +286,18 @@ impl Fault {
     /// Returns the operator's next action.
     pub fn hint(&self) -> String {
         match (&self.remedy, &self.server) {
+            (Remedy::Node(_), Some(server)) if self.explanation == Explanation::Unknown => {
+                format!(
+                    "see the evidence in `pooldeck server show {server}`, and `pooldeck pool logs {}`",
+                    self.pool
+                )
+            }
+            (Remedy::Node(_), Some(server)) if self.kind == FaultKind::NodeAddress => format!(
+                "give it its address back, or run `pooldeck server repair {server}` to join it again with the one that it has now"
+            ),
+            (Remedy::After(text, _), Some(server)) => {
+                format!("{text}, then run `pooldeck server repair {server}` unless it recovers")
+            }
             (Remedy::Node(remedy), Some(server)) => {
                 format!(
                     "run `pooldeck server repair {server}` to {}",
@@ -221,7 +307,7 @@ impl Fault {
             (Remedy::Pool(effect), _) => {
                 format!("run `pooldeck pool repair {}` to {effect}", self.pool)
             }
-            (Remedy::Manual(text), _) => text.clone(),
+            (Remedy::Manual(text) | Remedy::After(text, _), _) => text.clone(),
             (Remedy::Node(remedy), None) => remedy.label().to_owned(),
         }
     }
@@ -397,6 +483,45 @@ impl<'a> PoolHealth<'a> {
         })
     }
 
+    /// Returns the recent evidence from a reachable server.
+    pub fn evidence(&self, server: &ServerName) -> Option<&'a Evidence> {
+        let status = self.observed.servers.get(server)?;
+        let evidence = status
+            .evidence
+            .as_deref()
+            .filter(|_| status.error.is_none())?;
+        (self.now.duration_since(evidence.at).abs() < MAX_EVIDENCE_AGE).then_some(evidence)
+    }
+
+    /// Returns the other members to which `server` must have Flannel routes, with their pod CIDRs.
+    /// It omits those that have a problem of their own.
+    pub fn overlay_peers(&self, server: &ServerName) -> Vec<(&'a ServerName, ipnet::Ipv4Net)> {
+        let cluster = self
+            .cluster()
+            .filter(|_| self.pool.cni == super::Cni::Flannel);
+        let peer = |name: &'a ServerName| {
+            self.observed.current_facts(name)?;
+            let node = cluster?.nodes.get(name.as_str())?;
+            let works = node.ready && !node.startup_taint && node.network_problem.is_none();
+            Some((name, node.pod_cidr.filter(|_| works && name != server)?))
+        };
+        self.pool.members.keys().filter_map(peer).collect()
+    }
+
+    /// Returns the addresses of the other control planes if their etcd members are all healthy and
+    /// a majority. Only then do they have every committed write, and does etcd accept a new member.
+    pub fn etcd_majority_without(&self, server: &ServerName) -> Option<Vec<std::net::IpAddr>> {
+        let etcd = self.etcd().ok()??;
+        let control_planes = || self.pool.with_role(Role::ControlPlane);
+        let healthy = control_planes().filter(|(name, _)| {
+            let member = etcd.member_on(self.pool, name);
+            *name != server && member.is_some_and(|it| it.is_healthy() && !it.is_learner)
+        });
+        let addresses: Vec<_> = healthy.map(|(_, member)| member.address).collect();
+        let count = control_planes().count();
+        (addresses.len() > count / 2 && addresses.len() + 1 == count).then_some(addresses)
+    }
+
     fn cluster(&self) -> Option<&'a ClusterStatus> {
         self.observed.reachable_cluster(&self.pool.name)
     }
@@ -417,6 +542,9 @@ impl<'a> PoolHealth<'a> {
             server: server.cloned(),
             cause,
             remedy,
+            explanation: Explanation::None,
+            evidence: Vec::new(),
+            changed_files: Vec::new(),
             since: onset.map(|it| it.since),
         }
     }

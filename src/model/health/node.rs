@@ -3,7 +3,9 @@
 use std::net::IpAddr;
 
 use super::{Diagnosis, EtcdStatus, Fault, FaultKind, NodeRemedy, PoolHealth, Remedy};
-use crate::model::{Bytes, Cni, Facts, NodeStatus, ServerName, cluster_health::KubeletCertificate};
+use crate::model::{
+    Bytes, Cni, Facts, NodeStatus, Role, ServerName, cluster_health::KubeletCertificate,
+};
 
 /// Free disk space that the kubelet and containerd need to write their state.
 const FULL_DISK: Bytes = Bytes(100 << 20);
@@ -23,35 +25,40 @@ impl PoolHealth<'_> {
             .or_else(|| check.address())
             .or_else(|| check.etcd_partition())
             .or_else(|| check.readiness())
+            .or_else(|| check.kubelet())
             .or_else(|| check.etcd_member())
             .or_else(|| check.control_plane())
             .or_else(|| check.startup_taint())
             .or_else(|| check.pod_network())
+            .or_else(|| check.routes())
             .or_else(|| check.overlay())
+            .or_else(|| check.silent_peer())
             .or_else(|| check.hardware())
             .or_else(|| check.gpus())?;
-        Some(self.fault(kind, Some(name), cause, remedy))
+        let mut fault = self.fault(kind, Some(name), cause, remedy);
+        check.explain(&mut fault);
+        Some(fault)
     }
 }
 
-struct NodeCheck<'a> {
-    health: &'a PoolHealth<'a>,
-    name: &'a ServerName,
+pub(super) struct NodeCheck<'a> {
+    pub health: &'a PoolHealth<'a>,
+    pub name: &'a ServerName,
     /// The address with which the server joined.
     address: IpAddr,
     /// `None` while SSH fails.
-    facts: Option<&'a Facts>,
+    pub facts: Option<&'a Facts>,
     /// `None` if the Node is missing or the API server is unreachable.
-    node: Option<&'a NodeStatus>,
+    pub node: Option<&'a NodeStatus>,
 }
 
 impl NodeCheck<'_> {
-    fn is_control_plane(&self) -> bool {
+    pub(super) fn is_control_plane(&self) -> bool {
         self.health.pool.is_control_plane(self.name)
     }
 
     /// Returns the state of etcd if this node should be a member.
-    fn etcd(&self) -> Option<&EtcdStatus> {
+    pub(super) fn etcd(&self) -> Option<&EtcdStatus> {
         self.is_control_plane()
             .then(|| self.health.etcd().ok().flatten())?
     }
@@ -88,14 +95,19 @@ impl NodeCheck<'_> {
 
     fn not_joined(&self) -> Option<Diagnosis> {
         (self.facts?.kubelet_certificate == Some(KubeletCertificate::NoKubeconfig)).then(|| {
-            let remedy = if self.is_control_plane() || self.health.pool.adopted {
-                Remedy::Manual(format!("run `pooldeck server replace {}`", self.name))
-            } else {
-                Remedy::Node(NodeRemedy::Rejoin)
-            };
+            let replace = || Remedy::Manual(format!("run `pooldeck server replace {}`", self.name));
+            let remedy = self.rejoin().unwrap_or_else(replace);
             let cause = "/etc/kubernetes/kubelet.conf is missing, as after `kubeadm reset`";
             (FaultKind::NotJoined, cause.to_owned(), remedy)
         })
+    }
+
+    /// Returns the remedy that joins the node again, unless pooldeck did not install it or it has the
+    /// only copy of etcd's data.
+    fn rejoin(&self) -> Option<Remedy> {
+        let pool = self.health.pool;
+        let is_alone = self.is_control_plane() && pool.with_role(Role::ControlPlane).count() == 1;
+        (!pool.adopted && !is_alone).then_some(Remedy::Node(NodeRemedy::Rejoin))
     }
 
     fn certificate(&self) -> Option<Diagnosis> {
@@ -117,7 +129,7 @@ impl NodeCheck<'_> {
     }
 
     /// Returns the remedy if the certificates of a control plane have expired.
-    fn expired_control_plane(&self) -> Option<Remedy> {
+    pub(super) fn expired_control_plane(&self) -> Option<Remedy> {
         let PoolHealth {
             observed,
             pool,
@@ -154,7 +166,8 @@ impl NodeCheck<'_> {
             _ => return None,
         };
         let hint = format!("{fix}, or run `pooldeck server replace {name}`");
-        Some((FaultKind::NodeAddress, cause, Remedy::Manual(hint)))
+        let remedy = (self.rejoin().filter(|_| is_lost)).unwrap_or(Remedy::Manual(hint));
+        Some((FaultKind::NodeAddress, cause, remedy))
     }
 
     fn readiness(&self) -> Option<Diagnosis> {
@@ -206,8 +219,19 @@ impl NodeCheck<'_> {
         Some((FaultKind::NotReady, format!("NotReady {symptom}"), remedy))
     }
 
+    fn kubelet(&self) -> Option<Diagnosis> {
+        // A probe can find the kubelet running between two exits.
+        let evidence = self.health.evidence(self.name);
+        let failure = evidence.and_then(|evidence| evidence.failure("kubelet"));
+        let has_crashed = failure.is_some_and(|failure| failure.has_crashed());
+        (self.node?.ready && (has_crashed || self.facts?.restarts_kubelet())).then(|| {
+            let cause = "its kubelet keeps exiting".to_owned();
+            (FaultKind::Kubelet, cause, Remedy::Node(NodeRemedy::Restart))
+        })
+    }
+
     /// Returns the remedy of a pool fault that makes nodes fail. Repairing a node cannot help then.
-    fn pool_remedy(&self) -> Option<Remedy> {
+    pub(super) fn pool_remedy(&self) -> Option<Remedy> {
         let mut faults = self.health.pool_faults().into_iter();
         let fault = faults.find(|it| {
             // A failed control plane can be the reason why the endpoint does not work.
@@ -226,7 +250,8 @@ impl NodeCheck<'_> {
         let member = etcd.member_on(self.health.pool, self.name)?;
         let is_cut_off = member.status.is_ok() && !member.is_learner && !member.is_healthy();
         (is_cut_off && etcd.voters().has_quorum()).then(|| {
-            let hint = "allow TCP port 2380 between the control planes";
+            let hint =
+                "check that TCP port 2380 passes between the control planes, and see etcd's log";
             let cause = "its etcd member cannot reach the leader";
             (
                 FaultKind::EtcdMember,
@@ -241,10 +266,7 @@ impl NodeCheck<'_> {
         let etcd = self.etcd()?;
         let replace = format!("stop its kubelet, then run `pooldeck server replace {name}`");
         let (cause, remedy) = match etcd.member_on(pool, name).map(|it| (it, &it.status)) {
-            None => (
-                "it is not a member of etcd".to_owned(),
-                Remedy::Manual(replace),
-            ),
+            None => ("it is not a member of etcd".to_owned(), self.etcd_remedy()),
             Some((_, Err(error))) => (format!("etcd is down: {error}"), self.component_remedy()),
             Some((member, _)) if member.is_learner => (
                 "its etcd member is a learner, which does not vote".to_owned(),
@@ -315,6 +337,106 @@ impl NodeCheck<'_> {
         Some((FaultKind::PodNetwork, cause, remedy))
     }
 
+    /// Reports routes that Flannel has lost, as after a restart of the host's network. If other nodes
+    /// lack the same route, the cause is on the node that it leads to.
+    fn routes(&self) -> Option<Diagnosis> {
+        let unrouted = &self.health.evidence(self.name)?.unrouted;
+        self.node
+            .filter(|node| node.ready && !unrouted.is_empty())?;
+        let peers = self.health.overlay_peers(self.name);
+        let is_routed_elsewhere = |cidr| {
+            let mut others = peers
+                .iter()
+                .filter_map(|(name, _)| self.health.evidence(name));
+            others.all(|other| !other.unrouted.contains(cidr))
+        };
+        let missing: Vec<_> = peers
+            .iter()
+            .filter(|(_, cidr)| unrouted.contains(cidr))
+            .collect();
+        let (first, _) = missing.first()?;
+        let cause = match missing.len() {
+            1 => format!("its route to the pods of {first} is missing"),
+            count if count == peers.len() => {
+                "its routes to the pods of the other nodes are missing".to_owned()
+            }
+            count => format!(
+                "its routes to the pods of {first} and {} more are missing",
+                count - 1
+            ),
+        };
+        let is_own = missing.len() > 1 || missing.iter().any(|(_, cidr)| is_routed_elsewhere(cidr));
+        is_own.then_some((
+            FaultKind::PodNetwork,
+            cause,
+            Remedy::Node(NodeRemedy::RestartNetwork),
+        ))
+    }
+
+    /// Reports a peer that does not answer this node, although the inspecting control plane reaches both.
+    fn silent_peer(&self) -> Option<Diagnosis> {
+        let silent = &self.health.evidence(self.name)?.silent;
+        self.node.filter(|node| node.ready && !silent.is_empty())?;
+        let overlay = self.health.control_plane().ok()?.overlay.as_ref()?;
+        let own = self.node?.pod_cidr?;
+        let peers = self.health.overlay_peers(self.name);
+        let (peer, _) = peers.into_iter().find(|(name, cidr)| {
+            let address = cidr.network();
+            silent.contains(&address)
+                && address != overlay.observer
+                && !overlay.unreachable.contains(&address)
+                && self
+                    .health
+                    .evidence(name)
+                    .is_none_or(|it| !it.unrouted.contains(&own))
+        })?;
+        Some(self.lost_traffic(
+            format!("pod traffic between it and {peer} is lost"),
+            Some(peer),
+        ))
+    }
+
+    /// Adds the firewall rules of this node or `peer` to `symptom`, or says that they show no cause.
+    fn lost_traffic(&self, symptom: String, peer: Option<&ServerName>) -> Diagnosis {
+        let pool = self.health.pool;
+        let port = pool.repos.vxlan_port();
+        let direct = if pool.repos.flannel_direct_routing {
+            " and packets with pod addresses"
+        } else {
+            ""
+        };
+        let mut ends = [self.name].into_iter().chain(peer);
+        let rule =
+            ends.find_map(|name| Some((name, self.health.evidence(name)?.firewall.first()?)));
+        let is_inspected = self
+            .health
+            .evidence(self.name)
+            .is_some_and(|it| it.is_thorough);
+        let check = format!("check that UDP port {port}{direct} passes between the nodes");
+        let (cause, hint) = match rule {
+            Some((server, rule)) => (
+                format!("{symptom}; the firewall of {server} has the rule `{rule}`"),
+                format!(
+                    "allow UDP port {port}{direct} between the nodes; `pooldeck pool set-sources {}` restores the rules of ufw and firewalld",
+                    pool.name
+                ),
+            ),
+            None if is_inspected => (
+                format!(
+                    "{symptom}; the cause is unknown: its routes exist, and its firewall drops nothing"
+                ),
+                format!("{check}, for example with `tcpdump -ni any udp port {port}` on both"),
+            ),
+            None => (symptom, check),
+        };
+        // Flannel also writes its neighbour and forwarding entries again when it starts.
+        (
+            FaultKind::PodNetwork,
+            cause,
+            Remedy::After(hint, NodeRemedy::RestartNetwork),
+        )
+    }
+
     /// Reports a running node that the inspecting control plane cannot reach through Flannel. If
     /// that control plane reaches none of several nodes, the fault is its own.
     fn overlay(&self) -> Option<Diagnosis> {
@@ -334,23 +456,17 @@ impl NodeCheck<'_> {
         let (observer, peers): (Vec<_>, Vec<_>) = peers.partition(|it| it.1 == overlay.observer);
         let is_isolated =
             peers.len() > 1 && peers.iter().all(|it| overlay.unreachable.contains(&it.1));
-        let cause = match (own == overlay.observer, is_isolated) {
-            (true, true) => "its pod traffic reaches no other node".to_owned(),
-            (false, false) => format!("pod traffic between it and {} is lost", observer.first()?.0),
-            _ => return None,
-        };
-        let pool = self.health.pool;
-        let direct = if pool.repos.flannel_direct_routing {
-            " and packets with pod addresses"
-        } else {
-            ""
-        };
-        let hint = format!(
-            "allow UDP port {}{direct} between the nodes; `pooldeck pool set-sources {}` restores the rules of ufw and firewalld",
-            pool.repos.vxlan_port(),
-            pool.name
-        );
-        Some((FaultKind::PodNetwork, cause, Remedy::Manual(hint)))
+        let (observer, _) = *observer.first()?;
+        match (own == overlay.observer, is_isolated) {
+            (true, true) => {
+                Some(self.lost_traffic("its pod traffic reaches no other node".to_owned(), None))
+            }
+            (false, false) => {
+                let symptom = format!("pod traffic between it and {observer} is lost");
+                Some(self.lost_traffic(symptom, Some(observer)))
+            }
+            _ => None,
+        }
     }
 
     /// A Node that registers again may get another pod CIDR, which Flannel's bridge plugin rejects.

@@ -58,6 +58,7 @@ impl Rescheduling {
                 workloads.entry(&template.workload).or_default().pods += count;
             }
         }
+        let replicas = scheduled(status, |_, _| true);
         for batch in batches {
             let names: Vec<&str> = batch.iter().map(ServerName::as_str).collect();
             let forecast = cluster.drain(&names, fate);
@@ -67,6 +68,9 @@ impl Rescheduling {
                 let impact = workloads.entry(&template.workload).or_default();
                 impact.add(prediction);
                 result.pods += prediction.pods;
+                impact.stops_all_replicas |= fate != NodeFate::Failed
+                    && prediction.pods > 1
+                    && replicas.get(&template.workload) == Some(&prediction.pods);
                 let budget = template
                     .budget
                     .as_ref()
@@ -119,12 +123,17 @@ impl Rescheduling {
         for (id, pods) in &status.pending_pods {
             *pending.entry(&status.templates[*id].workload).or_default() += pods.count;
         }
+        let mut unready: BTreeMap<&Workload, u32> = BTreeMap::new();
+        for (id, count) in &status.unready_pods {
+            *unready.entry(&status.templates[*id].workload).or_default() += count;
+        }
         let actual = |it: &WorkloadImpact| {
-            let [scheduled, pending] =
-                [&scheduled, &pending].map(|all| all.get(&it.workload).copied().unwrap_or(0));
+            let [scheduled, unready, pending] = [&scheduled, &unready, &pending]
+                .map(|all| all.get(&it.workload).copied().unwrap_or(0));
             let scheduled = scheduled.saturating_sub(it.unaffected).min(it.pods);
             ActualPods {
                 scheduled,
+                unready: unready.min(scheduled),
                 pending: pending.min(it.pods - scheduled),
             }
         };

@@ -34,6 +34,9 @@ pub struct WorkloadImpact {
     pub reason: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub loses_data: bool,
+    /// Whether one batch evicts all of its several pods, with no PodDisruptionBudget to pace that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stops_all_replicas: bool,
     /// PodDisruptionBudgets that forbid an eviction now.
     #[serde(skip_serializing_if = "is_default")]
     pub blocked_by: BTreeSet<String>,
@@ -61,9 +64,19 @@ pub enum WorkloadResult {
 /// What became of a workload's evicted pods. Any others have no replacement on another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ActualPods {
-    /// Replacements that are bound to a node. They may not be Ready yet.
+    /// Replacements that are bound to a node.
     pub scheduled: u32,
+    /// Those of them that are not Ready.
+    #[serde(default)]
+    pub unready: u32,
     pub pending: u32,
+}
+
+impl ActualPods {
+    /// Returns the number of replacements that are Ready.
+    pub const fn available(self) -> u32 {
+        self.scheduled.saturating_sub(self.unready)
+    }
 }
 
 impl WorkloadImpact {
@@ -130,6 +143,9 @@ impl WorkloadImpact {
             _ if self.uncertain > 0 => Some(some(self.uncertain, "uncertain")),
             _ if is_blocked => None,
             Some(budget) => Some(format!("reschedules gradually (PDB {budget})")),
+            None if self.stops_all_replicas => {
+                Some("reschedules; all replicas stop at once".to_owned())
+            }
             None => Some("reschedules".to_owned()),
         };
         let blocked = is_blocked.then(|| format!("blocked by PDB {}", list(&self.blocked_by, 2)));

@@ -1,4 +1,4 @@
-//! Auto-heal of NotReady nodes: apply the diagnosed remedy, reboot, add spares, power off, and only then delete the Node.
+//! Auto-heal of NotReady nodes: power on, apply the diagnosed remedy, reboot, add spares, power off, and only then delete the Node.
 //!
 //! For a worker, each of these actions is a separate run, so a failure to power it off does not
 //! block other changes to its pool. A failed control plane is not rebooted. It is replaced in a
@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::{
     repair::{self, explain},
@@ -17,17 +17,20 @@ use super::{
 use crate::{
     model::{
         Automation, AutomationMode, Capacity, ClusterStatus, Pool, Role, ServerName,
-        health::{FaultKind, NodeRemedy, Remedy},
-        power::{Fencing, fencing},
+        health::{Explanation, FaultKind, NodeRemedy, Remedy},
+        power::{Fencing, PowerAction, fencing},
     },
     ops::{Repair, Replace, Request, ResizeControlPlanes, replace},
     plan::{builder, control_planes, format, pods},
-    run::{Outcome, Run},
+    rules::heal::{MAX_FAILED_REPLACEMENTS, Outage},
+    run::Run,
     store::decision::{AutomaticChange, DecisionState, Verdict},
 };
 
-/// After this many failures the cause is unlikely to be in the spares.
-const MAX_FAILED_REPLACEMENTS: usize = 3;
+/// How long a server may take from power-on until SSH works. Memory tests make some take this long.
+const BOOT_TIME: SignedDuration = SignedDuration::from_mins(10);
+/// How long a BMC may take to report a change, and a booted node to become Ready.
+const STARTUP_TIME: SignedDuration = SignedDuration::from_mins(2);
 
 /// Returns a verdict for each failed member, or a single one for the whole pool.
 pub(super) fn decide<'a>(
@@ -204,9 +207,7 @@ fn complete_control_planes<'a>(
     let shortage = format!("{} has {present} of {wanted} control planes", pool.name);
     let failures: Vec<_> = scan
         .runs(pool)
-        .take_while(|run| {
-            run.outcome != Some(Outcome::Succeeded) && scan.is_within(run.last_event_at, HISTORY)
-        })
+        .take_while(|run| !run.is_complete() && scan.is_within(run.last_event_at, HISTORY))
         .collect();
     let is_auto = pool.automation.auto_heal == AutomationMode::Auto
         && scan.snapshot.fleet.settings.max_repairs_per_hour > 0
@@ -292,7 +293,8 @@ impl<'a> Failure<'_, 'a> {
                 Some(due),
             ));
         }
-        if let Some(run) = self.failed_replacements().next()
+        let (snapshot, now) = (self.scan.snapshot, self.scan.now);
+        if let Some(run) = snapshot.failed_replacements(self.pool, name, now).next()
             && is_auto
             && self.scan.is_within(run.last_event_at, FAILURE_BACKOFF)
         {
@@ -303,6 +305,9 @@ impl<'a> Failure<'_, 'a> {
             ));
         }
 
+        if let Some(verdict) = self.power_on() {
+            return Ok(verdict);
+        }
         let (symptom, remedy) = self.diagnose()?;
         let explain = |remedy: &str| explain(&symptom, remedy, inhibitor.as_deref());
         let is_worker = !self.pool.is_control_plane(name);
@@ -317,17 +322,27 @@ impl<'a> Failure<'_, 'a> {
                 )
             });
         }
+        let repair = |remedy| Repair {
+            pool: self.pool.name.clone(),
+            server: name.clone(),
+            reboot: remedy == NodeRemedy::Reboot,
+        };
         if let Some(remedy) = remedy.and_then(|it| self.next_remedy(it)) {
-            let repair = Repair {
-                pool: self.pool.name.clone(),
-                server: name.clone(),
-                reboot: remedy == NodeRemedy::Reboot,
-            };
-            if is_auto && remedy == NodeRemedy::Rejoin {
-                let reason = repair::explain(&symptom, remedy.label(), Some(repair::RESETS_NODE));
-                return Ok(Verdict::run(false, reason, repair));
+            match remedy.needs_operator().filter(|_| is_auto) {
+                None => {
+                    return Ok(Verdict::run(
+                        is_auto,
+                        explain(remedy.label()),
+                        repair(remedy),
+                    ));
+                }
+                // A replacement restores the pool without waiting for the operator.
+                Some(_) if spares.is_some() && !(is_worker && self.was_reset()) => (),
+                inhibitor => {
+                    let reason = repair::explain(&symptom, remedy.label(), inhibitor);
+                    return Ok(Verdict::run(false, reason, repair(remedy)));
+                }
             }
-            return Ok(Verdict::run(is_auto, explain(remedy.label()), repair));
         }
         let Some(with) = spares else {
             if !is_worker {
@@ -402,12 +417,53 @@ impl<'a> Failure<'_, 'a> {
         })
     }
 
-    fn failed_replacements(&self) -> impl Iterator<Item = &'a Run> {
-        self.attempts().filter(|run| {
-            matches!(run.plan().request, Request::Replace(_))
-                && run.outcome != Some(Outcome::Succeeded)
-                && self.scan.is_within(run.last_event_at, HISTORY)
-        })
+    /// Returns whether someone has run `kubeadm reset` on the server, which they may have a reason for.
+    fn was_reset(&self) -> bool {
+        let fault = self.scan.context.health(self.pool).node_fault(self.name);
+        fault.is_some_and(|fault| fault.kind == FaultKind::NotJoined)
+    }
+
+    /// Returns the verdict that turns on a server that is off, or waits for it to boot. It is tried once
+    /// for each failure, and never after an operator or fencing has turned the server off.
+    fn power_on(&self) -> Option<Verdict> {
+        let (snapshot, name) = (self.scan.snapshot, self.name);
+        let status = snapshot.observed.servers.get(name)?;
+        let is_off = self.power() == Fencing::Off;
+        let last = snapshot
+            .records
+            .get(name)
+            .and_then(|record| record.last_power_change);
+        if let Some((PowerAction::On | PowerAction::Cycle, at)) = last {
+            let is_starting = match (&status.error, status.usage) {
+                _ if is_off => self.scan.is_within(at, STARTUP_TIME),
+                (None, Some(usage)) => usage.uptime < STARTUP_TIME.as_secs().cast_unsigned(),
+                _ => true,
+            };
+            if is_starting && self.scan.is_within(at, BOOT_TIME) {
+                return Some(Verdict::waiting(
+                    format!("{name} was powered on and is starting"),
+                    None,
+                ));
+            }
+        }
+        // A server that has run since then has failed anew. It may answer for a moment after a power cut.
+        let is_handled = last.is_some_and(|(action, at)| {
+            let margin = if action == PowerAction::Off {
+                STARTUP_TIME / 4
+            } else {
+                BOOT_TIME
+            };
+            status.last_seen < Some(at + margin)
+        });
+        if !is_off || is_handled || snapshot.fleet.quarantined.contains_key(name) {
+            return None;
+        }
+        // Local volumes and the limit on repairs are no reason to leave it off.
+        let is_auto = self.pool.automation.auto_heal == AutomationMode::Auto
+            && snapshot.is_enabled(name)
+            && !self.cluster.nodes[name.as_str()].cordoned;
+        let reason = explain(&format!("{name} is powered off"), "power it on", None);
+        is_auto.then(|| Verdict::acting(reason, AutomaticChange::PowerOn(name.clone())))
     }
 
     /// Returns the diagnosed remedy, and after that a reboot if it may help. Each is tried once, so a
@@ -431,46 +487,16 @@ impl<'a> Failure<'_, 'a> {
 
     /// Returns why the remedy is only proposed although the mode is `auto`.
     fn inhibitor(&self) -> Option<String> {
-        if self.pool.automation.auto_heal != AutomationMode::Auto {
-            return None;
-        }
-        let snapshot = self.scan.snapshot;
-        if !snapshot.is_enabled(self.name) {
-            Some("it is not enabled".to_owned())
-        } else if self.cluster.nodes[self.name.as_str()].cordoned {
-            Some("it is cordoned".to_owned())
-        } else if self.may_run_pods_twice() {
-            Some("it has local volumes or may still run application pods".to_owned())
-        } else if let Some(limit) = self.scan.repair_limit(self.pool, self.name) {
-            Some(limit)
-        } else if self.failed_replacements().count() >= MAX_FAILED_REPLACEMENTS {
-            Some(format!("{MAX_FAILED_REPLACEMENTS} attempts failed"))
-        } else {
-            self.scan.cancellation(self.pool, Automation::AutoHeal)
-        }
-    }
-
-    /// Replacing a control plane deletes the Nodes of all failed ones at once. Leaving etcd fences
-    /// their Kubernetes components, but not the applications that tolerate their taint.
-    fn may_run_pods_twice(&self) -> bool {
-        let snapshot = self.scan.snapshot;
-        let failed = self
-            .scan
-            .failed_members(self.pool, self.cluster, Role::ControlPlane);
-        failed.contains(&self.name)
-            && failed.iter().any(|name| {
-                let mut workloads = self
-                    .cluster
-                    .pods_on(&self.cluster.nodes[name.as_str()])
-                    .map(|(it, _)| &it.workload);
-                let is_off = matches!(
-                    fencing(&snapshot.fleet, &snapshot.observed, name, self.scan.now),
-                    Fencing::Off
-                );
-                pods::has_local_volumes(&self.scan.context, self.cluster, name) != Some(false)
-                    || !is_off
-                        && workloads.any(|it| !it.is_node_bound() && it.namespace != "kube-system")
-            })
+        let (scan, pool, cluster) = (self.scan, self.pool, self.cluster);
+        let outage = Outage {
+            snapshot: scan.snapshot,
+            context: &scan.context,
+            pool,
+            cluster,
+            failed_control_planes: &scan.failed_members(pool, cluster, Role::ControlPlane),
+        };
+        let inhibitor = outage.inhibitor(self.name, 0);
+        inhibitor.filter(|_| pool.automation.auto_heal == AutomationMode::Auto)
     }
 
     /// Describes the failure, starting with the server's name, and returns its remedy if that needs no
@@ -490,7 +516,9 @@ impl<'a> Failure<'_, 'a> {
             (Some(Some(_)), _) => Ok((format!("{name} is NotReady and SSH fails"), None)),
             (Some(None), Some(fault)) => Ok((
                 match fault.kind {
-                    FaultKind::NotReady => format!("{name} is {}", fault.cause),
+                    FaultKind::NotReady if fault.explanation != Explanation::Found => {
+                        format!("{name} is {}", fault.cause)
+                    }
                     _ => fault.to_string(),
                 },
                 match fault.remedy {

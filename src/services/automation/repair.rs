@@ -21,8 +21,6 @@ use crate::{
 
 /// Time until a repair is repeated, so that a recurring fault does not use up the fleet's hourly limit.
 const RETRY_AFTER: SignedDuration = SignedDuration::from_hours(24);
-/// Why [`NodeRemedy::Rejoin`] is never automatic.
-pub(super) const RESETS_NODE: &str = "it resets the node";
 
 /// Returns the verdict on the pool's own faults, and whether they make its nodes fail.
 pub(super) fn pool<'a>(
@@ -106,7 +104,7 @@ pub(super) fn nodes<'a>(
             .is_some_and(|it| it.cordoned);
         let inhibitor = (is_widespread.then(|| "many nodes have a fault".to_owned()))
             .or_else(|| is_cordoned.then(|| "it is cordoned".to_owned()))
-            .or_else(|| (remedy == NodeRemedy::Rejoin).then(|| RESETS_NODE.to_owned()))
+            .or_else(|| remedy.needs_operator().map(str::to_owned))
             .or_else(|| has_tried(scan, pool, |it| it.heal_target() == Some(name)))
             .or_else(|| scan.repair_limit(pool, name))
             .or_else(|| scan.cancellation(pool, Automation::AutoHeal));

@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
+pub(super) use crate::rules::heal::HISTORY;
 use crate::{
     model::{
         Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName,
         automation::is_mass_failure,
     },
     ops::plan,
-    plan::{PlanContext, Site, candidates::Candidate, format, placement},
-    run::{RollbackCause, Run},
+    plan::{PlanContext, Site, candidates::Candidate, placement},
+    run::Run,
     store::{
         command::CommandResult,
         decision::{DecisionState, Verdict},
@@ -24,9 +25,6 @@ const MAX_CLUSTER_AGE: SignedDuration = SignedDuration::from_secs(30);
 
 /// Time for the last change of a run to arrive through the watch.
 const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(2);
-
-/// How long failed, cancelled and completed runs affect decisions.
-pub(super) const HISTORY: SignedDuration = SignedDuration::from_hours(1);
 
 /// Cluster Autoscaler's `--scale-down-delay-after-failure`, applied to every automatic run.
 pub(super) const FAILURE_BACKOFF: SignedDuration = SignedDuration::from_mins(3);
@@ -254,30 +252,12 @@ impl<'a> Scan<'a> {
 
     /// Describes the pool's hourly limit if it forbids healing another server.
     pub fn repair_limit(&self, pool: &Pool, server: &ServerName) -> Option<String> {
-        let automatic = self
-            .recent_runs()
-            .filter(|run| run.plan().request.pool() == Some(&pool.name))
-            .filter(|run| run.automation() == Some(Automation::AutoHeal));
-        let healed: BTreeSet<_> = automatic
-            .filter_map(|run| run.plan().request.heal_target())
-            .collect();
-        let limit = self.snapshot.fleet.settings.max_repairs_per_hour as usize;
-        (healed.len() >= limit && !healed.contains(server)).then(|| {
-            format!(
-                "the limit of {} per hour is reached",
-                format::count(limit, "repair")
-            )
-        })
+        self.snapshot.repair_limit(pool, server, 0, self.now)
     }
 
     /// Describes a recent cancellation of an automatic run, which must not simply start again.
     pub fn cancellation(&self, pool: &'a Pool, automation: Automation) -> Option<String> {
-        let run = self
-            .runs(pool)
-            .find(|run| run.automation() == Some(automation))?;
-        let (cause, by) = run.rollback.as_ref()?;
-        (*cause != RollbackCause::Failure && self.is_within(run.last_event_at, HISTORY))
-            .then(|| format!("{by} cancelled run {}", run.id()))
+        self.snapshot.cancellation(pool, automation, self.now)
     }
 
     /// Returns the spares that can join the pool, warm ones first. Omits those that recently failed

@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Message, MessageStatus, Notice, ReceiverKind};
 use crate::{
     model::{PoolName, ServerName, ServerState, power::BmcStatus},
-    status::{
-        Alert, AlertKind, AlertTarget, FleetStatus, Health, ServerRow, is_recent, open_run_of,
-    },
+    status::{Alert, AlertKind, AlertTarget, FleetStatus, Health, ServerRow, is_recent},
     store::{
         metadata::{AlertId, Severity},
         snapshot::Snapshot,
@@ -111,7 +109,7 @@ impl<'a> Evaluation<'a> {
         match target {
             AlertTarget::Fleet | AlertTarget::Run(_) => self.is_observed(target),
             AlertTarget::Pool(name) => {
-                self.is_watched(name) && open_run_of(self.snapshot, name).is_none()
+                self.is_watched(name) && self.snapshot.open_run_of(name).is_none()
             }
             AlertTarget::Server(name) => self.server(name).is_some_and(|row| {
                 self.is_observed(target) && self.is_healthy(row) && self.knows_bmc(target, row)

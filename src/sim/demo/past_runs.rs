@@ -122,6 +122,7 @@ fn journal(record: &RunRecord, percent: i32) -> Vec<Event> {
     if let (Some(end), Some(predicted)) = (end, record.plan.rescheduling()) {
         let workloads = predicted.workloads.iter().map(|it| ActualPods {
             scheduled: it.rescheduled() + it.uncertain,
+            unready: 0,
             pending: it.unschedulable,
         });
         events.push(event(

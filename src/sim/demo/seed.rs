@@ -150,6 +150,7 @@ fn observe(world: &mut SimState, server: &Server, pool: Option<&Pool>) -> Option
         preflight: None,
         discovery: None,
         sources: None,
+        evidence: None,
         packages,
     })
 }

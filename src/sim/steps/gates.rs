@@ -6,7 +6,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{ScriptCall, ScriptExit, Shell, node::cluster};
 use crate::{
-    model::labels::LabelSelector,
+    model::{
+        labels::LabelSelector, script_output::RecordTag, unavailable_workload::UnavailableWorkload,
+    },
     plan::gates::HOLD_MARGIN_SECONDS,
     sim::{
         cluster::{PodController, SimCluster, SimGate},
@@ -45,32 +47,113 @@ pub fn is_open(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit
     ScriptExit::require(is_open, "the gate has not opened")
 }
 
-fn closed_gates(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> Vec<String> {
-    let previous = cluster.gate.as_ref().filter(|it| {
-        it.run == call.env("POOLDECK_RUN") && call.env("POOLDECK_WORKLOAD_GATE") == "1"
+/// Returns the result record of the gate that has opened last.
+pub fn result_record(world: &mut SimState, call: &ScriptCall) -> Option<String> {
+    let gate = cluster(world, call).ok()?.gate.as_ref()?;
+    (call.env("POOLDECK_UNNEEDED").is_empty()).then(|| gate.result.clone())
+}
+
+fn is_final(call: &ScriptCall) -> bool {
+    !call.env("POOLDECK_FINAL").is_empty()
+}
+
+/// Returns what the run's earlier gates have recorded for a workload.
+fn recorded(cluster: &SimCluster, call: &ScriptCall, workload: &str) -> (usize, usize) {
+    let gate = (cluster.gate.as_ref()).filter(|gate| gate.run == call.env("POOLDECK_RUN"));
+    let counts = gate.and_then(|gate| gate.available.get(workload));
+    counts.copied().unwrap_or_default()
+}
+
+/// Returns the workloads that have lost pods during the run, each with the pods that this step requires.
+fn unavailable(
+    cluster: &SimCluster,
+    call: &ScriptCall,
+    now: Timestamp,
+) -> Vec<(UnavailableWorkload, u32)> {
+    let count = |pods: usize| u32::try_from(pods).unwrap_or(u32::MAX);
+    let assess = |(workload, (available, wanted)): (String, (usize, usize))| {
+        let (previous, most) = recorded(cluster, call, &workload);
+        let mut losses = call.env("POOLDECK_PREDICTED_LOSSES").split(' ');
+        let lost =
+            losses.find_map(|it| it.strip_prefix(&workload)?.strip_prefix('=')?.parse().ok());
+        let needed = most.min(wanted).saturating_sub(lost.unwrap_or(0));
+        if available >= needed {
+            return None;
+        }
+        let name = workload.replacen("/Deployment/", "/", 1);
+        let mut pods = cluster.pods.iter().filter(|pod| pod.workload == name);
+        let reason = pods.find_map(|pod| match &pod.node {
+            None => Some(format!("pod {} cannot be scheduled", pod.name)),
+            Some(node) => (cluster.is_failing(pod))
+                .then(|| format!("pod {} on {node} cannot pull its image", pod.name)),
+        });
+        let required = match call.env("POOLDECK_WORKLOAD_GATE") {
+            _ if is_final(call) => needed,
+            "1" => previous.min(needed),
+            _ => 0,
+        };
+        let workload = UnavailableWorkload {
+            workload,
+            available: count(available),
+            needed: count(needed),
+            failing: reason.is_some(),
+            reason: reason.unwrap_or_default(),
+        };
+        Some((workload, count(required)))
+    };
+    workloads(cluster, now)
+        .into_iter()
+        .filter_map(assess)
+        .collect()
+}
+
+fn result(cluster: &SimCluster, call: &ScriptCall, now: Timestamp) -> String {
+    let workloads = unavailable(cluster, call, now).into_iter().take(12);
+    let workloads: Vec<_> = workloads.map(|(workload, _)| workload).collect();
+    RecordTag::Result.record(&serde_json::json!(workloads).to_string())
+}
+
+fn closed_gates(cluster: &SimCluster, call: &ScriptCall, held: u32, now: Timestamp) -> Vec<String> {
+    let unavailable = unavailable(cluster, call, now);
+    let seconds = |name| call.env(name).parse::<u32>().unwrap_or_default();
+    let waited = seconds("POOLDECK_LIMIT").saturating_sub(seconds("POOLDECK_REMAINING")) + held;
+    if is_final(call) && waited >= 60 && unavailable.iter().all(|(it, _)| it.failing) {
+        return Vec::new();
+    }
+    let disrupted = unavailable
+        .iter()
+        .filter(|(it, required)| it.available < *required);
+    let disrupted = disrupted.map(|(it, required)| {
+        let separator = if it.failing { "; " } else { "" };
+        let (name, available, reason) = (&it.workload, it.available, &it.reason);
+        format!("{name} ({available} of {required} pods available{separator}{reason})")
     });
-    let ignored = || call.env("POOLDECK_IGNORED_WORKLOADS").split(' ');
-    let disrupted =
-        workloads(cluster, now)
-            .into_iter()
-            .filter_map(|(name, (available, wanted))| {
-                let needed = wanted.min(*previous?.available.get(&name)?);
-                (available < needed && ignored().all(|it| it != name))
-                    .then(|| format!("{name} ({available} of {needed} pods available)"))
-            });
-    let names = call
+    let gates = call
         .env("POOLDECK_GATES")
         .lines()
-        .filter_map(|it| it.split(' ').nth(2));
-    let closed = names.filter(|it| cluster.closed_gates.contains_key(*it));
+        .filter(|_| !is_final(call));
+    let names = gates.filter_map(|it| it.split(' ').nth(2));
+    let closed = names.filter(|name| {
+        cluster.closed_gates.contains_key(*name) || cluster.missing_objects.contains(name)
+    });
     disrupted.chain(closed.map(str::to_owned)).collect()
 }
 
 pub async fn gate(shell: &Shell) -> Result<(), ScriptExit> {
     let call = &shell.call;
-    if call.env("POOLDECK_FORCED").is_empty()
-        && let Some(waiting) = hold(shell, closed_gates).await?
-    {
+    let held = if call.env("POOLDECK_FORCED").is_empty() {
+        hold(shell, closed_gates).await
+    } else {
+        Ok(None)
+    };
+    let record = shell.world(|world| {
+        let now = world.now();
+        cluster(world, call).map(|cluster| result(cluster, call, now))
+    });
+    if let Ok(record) = &record {
+        shell.print(record);
+    }
+    if let Some(waiting) = held?.filter(|_| !is_final(call) || record.is_err()) {
         let hint = "repair what the gate waits for, or correct the pool's gates";
         return Err(ScriptExit::time_out(
             &format!("timed out {waiting}"),
@@ -78,21 +161,28 @@ pub async fn gate(shell: &Shell) -> Result<(), ScriptExit> {
             hint,
         ));
     }
+    let result = record.map_err(super::node::retryable)?;
     shell.world(|world| {
         let now = world.now();
         let cluster = cluster(world, call).map_err(super::node::retryable)?;
-        let available = workloads(cluster, now).into_iter();
+        let counts = workloads(cluster, now)
+            .into_iter()
+            .map(|(name, (available, _))| {
+                let (_, most) = recorded(cluster, call, &name);
+                (name, (available, most.max(available)))
+            });
         cluster.gate = Some(SimGate {
             run: call.env("POOLDECK_RUN").to_owned(),
             step: call.env("POOLDECK_STEP").to_owned(),
             opened_at: now,
-            available: available.map(|(name, it)| (name, it.0)).collect(),
+            available: counts.collect(),
+            result,
         });
         Ok(())
     })
 }
 
-fn running_pods(cluster: &SimCluster, call: &ScriptCall, _: Timestamp) -> Vec<String> {
+fn running_pods(cluster: &SimCluster, call: &ScriptCall, _: u32, _: Timestamp) -> Vec<String> {
     let selectors = call.env("POOLDECK_WAIT_FOR").lines();
     let selectors: Vec<LabelSelector> = selectors.filter_map(|it| it.parse().ok()).collect();
     let pods = cluster.awaited_pods(&selectors);
@@ -104,7 +194,7 @@ pub fn have_pods_finished(world: &mut SimState, call: &ScriptCall) -> Result<(),
     let now = world.now();
     let is_over = !call.env("POOLDECK_FORCED").is_empty()
         || !has_time(call, 0)
-        || running_pods(cluster(world, call)?, call, now).is_empty();
+        || running_pods(cluster(world, call)?, call, 0, now).is_empty();
     ScriptExit::require(is_over, "pods are still running")
 }
 
@@ -119,23 +209,24 @@ fn has_time(call: &ScriptCall, held: u32) -> bool {
 }
 
 /// Simulates `hold_until` from `rollout-lib.sh`. Returns the last progress message on timeout.
+/// `reasons` also receives the seconds for which this attempt has waited.
 async fn hold(
     shell: &Shell,
-    reasons: fn(&SimCluster, &ScriptCall, Timestamp) -> Vec<String>,
+    reasons: fn(&SimCluster, &ScriptCall, u32, Timestamp) -> Vec<String>,
 ) -> Result<Option<String>, ScriptExit> {
     let (call, started) = (&shell.call, shell.sim.clock.now());
     loop {
+        let held = shell.sim.clock.now().duration_since(started).as_secs();
+        let held = u32::try_from(held).unwrap_or_default();
         let reasons = shell.world(|world| {
             let now = world.now();
-            let found = cluster(world, call).map(|it| reasons(it, call, now));
+            let found = cluster(world, call).map(|it| reasons(it, call, held, now));
             found.unwrap_or_else(|_| vec!["the API server".to_owned()])
         });
         if reasons.is_empty() {
             return Ok(None);
         }
         let waiting = format!("waiting for {}", crate::plan::format::list(reasons, 3));
-        let held = shell.sim.clock.now().duration_since(started).as_secs();
-        let held = u32::try_from(held).unwrap_or_default();
         if !has_time(call, held) {
             return Ok(Some(waiting));
         }

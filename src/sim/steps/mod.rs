@@ -206,6 +206,9 @@ fn check_output(sim: &Simulator, call: &ScriptCall) -> String {
         ScriptKind::Step(Action::MeasureDrill) => sim
             .with(|world| drill::report_record(world, call))
             .unwrap_or_default(),
+        ScriptKind::Step(Action::Gate) => sim
+            .with(|world| gates::result_record(world, call))
+            .unwrap_or_default(),
         ScriptKind::HostHistory => sim
             .machine(&call.server, |machine| recovery::host_evidence(machine))
             .unwrap_or_default(),
@@ -434,6 +437,9 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
             | Action::ClearEtcdAlarms,
             Apply,
         ) => repair::apply(shell, action).await,
+        (Action::RestoreConfiguration | Action::RebuildEtcdMember, Apply) => {
+            repair::restore(shell, action).await
+        }
         (Action::StopKubelet, Apply) => kubeadm::stop_kubelet(shell).await,
         (Action::Clean, Apply) => kubeadm::clean(shell).await,
         (Action::VerifyClean, Apply) => kubeadm::verify_clean(shell).await,

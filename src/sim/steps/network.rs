@@ -30,17 +30,32 @@ pub async fn install(shell: &Shell) -> Result<(), ScriptExit> {
     })
 }
 
+/// Returns the value of the annotation that records this test.
+fn test_id(call: &ScriptCall) -> String {
+    match (call.env("POOLDECK_RUN"), call.env("POOLDECK_TEST")) {
+        (run, "") => run.to_owned(),
+        (run, test) => format!("{run}-{test}"),
+    }
+}
+
 pub fn is_tested(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
+    if !call.env("POOLDECK_FORCED").is_empty() {
+        return Ok(());
+    }
     let node = node(cluster(world, call)?, call);
     let tested_by = node.and_then(|node| node.annotations.get("pooldeck/smoke-tested"));
     ScriptExit::require(
-        tested_by.is_some_and(|run| run == call.env("POOLDECK_RUN")),
+        tested_by == Some(&test_id(call)),
         "the node has not passed the smoke test",
     )
 }
 
 pub async fn smoke_test(shell: &Shell) -> Result<(), ScriptExit> {
     let (call, name) = (&shell.call, shell.env("POOLDECK_NODE"));
+    let lacks_gpus = || shell.world(|world| super::node::has_gpus(world, call).is_err());
+    if !call.env("POOLDECK_GPUS").is_empty() && lacks_gpus() {
+        super::node::await_gpus(shell).await?;
+    }
     shell.print(&format!("starting a test pod on {name}"));
     let mut is_up = false;
     for _ in 0..SMOKE_TEST_SECONDS {
@@ -58,7 +73,7 @@ pub async fn smoke_test(shell: &Shell) -> Result<(), ScriptExit> {
             };
             node.startup_taint = false;
             node.annotations
-                .insert("pooldeck/smoke-tested", call.env("POOLDECK_RUN").to_owned());
+                .insert("pooldeck/smoke-tested", test_id(call));
             Ok(true)
         })?;
         if passed {

@@ -98,3 +98,19 @@ pub async fn apply(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
     })?;
     generic::run(shell, action.spec()).await
 }
+
+/// Restores a node's configuration, or rebuilds its etcd member from the others.
+pub async fn restore(shell: &Shell, action: Action) -> Result<(), ScriptExit> {
+    let mut peers = shell.env("POOLDECK_ETCD").split_whitespace();
+    if !shell.world(|world| peers.all(|address| world.api_at(address).is_some())) {
+        return Err(ScriptExit::fail(
+            "refusing to rebuild the etcd member",
+            "see `pooldeck pool show`",
+        ));
+    }
+    shell.machine(|host| match action {
+        Action::RebuildEtcdMember => host.faults.damaged_etcd = false,
+        _ => host.faults.edited_manifest &= shell.env("POOLDECK_FILES").is_empty(),
+    });
+    generic::run(shell, action.spec()).await
+}

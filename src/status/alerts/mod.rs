@@ -73,6 +73,7 @@ pub enum AlertKind {
     PatchProposed,
     PatchBlocked,
     PatchOverdue,
+    Gate,
     MemoryOveruse,
     BelowDesired,
     Certificate,
@@ -139,6 +140,7 @@ impl AlertKind {
             | Self::PatchProposed
             | Self::PatchBlocked
             | Self::PatchOverdue
+            | Self::Gate
             | Self::MemoryOveruse
             | Self::BelowDesired
             | Self::Certificate

@@ -6,7 +6,8 @@ use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
         AutomationMode, BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role,
-        health::{FaultKind, PoolHealth},
+        gate::Gate,
+        health::{Explanation, FaultKind, PoolHealth},
         preflight::pool_keys,
         usage::Utilization,
     },
@@ -14,7 +15,6 @@ use crate::{
     plan::{control_planes, pods::PendingCauses},
     status::{
         Health, PoolRow, PoolState, backups, certificate_expiries, downtime, format, resilience,
-        runs::open_run_of,
     },
     store::snapshot::Snapshot,
 };
@@ -27,7 +27,9 @@ const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
 pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Alert> {
     let pool = &snapshot.fleet.pools[&row.name];
-    let request = open_run_of(snapshot, &row.name).map(|run| &run.plan().request);
+    let request = snapshot
+        .open_run_of(&row.name)
+        .map(|run| &run.plan().request);
     let mut alerts: Vec<_> = row
         .faults
         .iter()
@@ -62,11 +64,8 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     if !matches!(request, Some(Request::Create(_) | Request::Destroy(_))) {
         alerts.extend(zone_risk(snapshot, pool));
     }
-    // A cluster is expected to be incomplete while it is created, adopted or destroyed.
-    if !matches!(
-        request,
-        Some(Request::Create(_) | Request::Adopt(_) | Request::Destroy(_))
-    ) && let Some(cluster) = snapshot.observed.pools.get(&row.name)
+    if !downtime::is_incomplete(snapshot, pool)
+        && let Some(cluster) = snapshot.observed.pools.get(&row.name)
     {
         if !row.api_unreachable {
             alerts.extend(quorum(snapshot, pool, row, cluster, now));
@@ -82,6 +81,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
     alerts.extend(certificate(snapshot, pool, now));
     alerts.extend(end_of_life(pool, row, now));
     alerts.extend(overdue_patches(snapshot, pool, now));
+    alerts.extend(invalid_gate(snapshot, pool, now));
     if pool.backups.is_some() {
         let problem = backups::problem(snapshot, pool, now);
         alerts
@@ -107,8 +107,17 @@ fn api_unreachable(
     now: Timestamp,
 ) -> Option<Alert> {
     let error = cluster.error.as_ref()?;
-    let message = format!("API server unreachable: {}", format::first_line(error));
-    let hint = control_planes::api_unreachable_hint(&snapshot.observed, pool, now);
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    let control_planes = pool.with_role(Role::ControlPlane);
+    let mut faults = control_planes.filter_map(|(name, _)| health.node_fault(name));
+    let (cause, hint) = match faults.find(|fault| fault.explanation == Explanation::Found) {
+        Some(fault) => (fault.to_string(), fault.hint()),
+        None => (
+            format::first_line(error).to_owned(),
+            control_planes::api_unreachable_hint(&snapshot.observed, pool, now),
+        ),
+    };
+    let message = format!("API server unreachable: {cause}");
     Some(
         alert(pool, AlertKind::ApiUnreachable, message, &hint)
             .critical()
@@ -271,6 +280,19 @@ fn outdated_sources(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     );
     let hint = format!("run `pooldeck pool set-sources {}`", pool.name);
     Some(alert(pool, AlertKind::Sources, message, &hint))
+}
+
+/// Reports a gate that can never open, which would block the next drain.
+fn invalid_gate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
+    let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
+    let (gate, state) = health.control_plane().ok()?.invalid_gate(pool)?;
+    let message = format!("gate `{gate}` {state}");
+    Some(alert(
+        pool,
+        AlertKind::Gate,
+        message,
+        &Gate::invalid_hint(&pool.name),
+    ))
 }
 
 /// Reports members that have needed updates or a reboot for too long. With auto-patch, also reports

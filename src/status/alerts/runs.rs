@@ -36,7 +36,10 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
         }
         _ => return Vec::new(),
     };
-    if now.duration_since(run.last_event_at) >= FAILURE_RETENTION || was_cleaned_up(snapshot, run) {
+    if now.duration_since(run.last_event_at) >= FAILURE_RETENTION
+        || was_cleaned_up(snapshot, run)
+        || was_retested(snapshot, run)
+    {
         return Vec::new();
     }
     let id = run.id();
@@ -87,9 +90,7 @@ fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
             Request::Destroy(_) => true,
             _ => discriminant(other) == discriminant(request),
         };
-        is_repetition
-            && other.pool() == Some(pool)
-            && (later.is_open() || later.outcome == Some(Outcome::Succeeded))
+        is_repetition && other.pool() == Some(pool) && (later.is_open() || later.is_complete())
     };
     let mut later = snapshot.runs.range(id..).skip(1);
     (!later.any(|(_, it)| supersedes(it))).then(|| {
@@ -98,6 +99,23 @@ fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
         Alert::new(AlertTarget::Run(id), AlertKind::Incomplete, message, hint)
             .since(Some(run.last_event_at))
     })
+}
+
+/// Returns whether the run is a `pool test`, and a later one has passed on all of its nodes.
+fn was_retested(snapshot: &Snapshot, run: &Run) -> bool {
+    let is_test = |run: &Run| matches!(run.plan().request, Request::TestPool(_));
+    let mut later = snapshot
+        .runs
+        .range(run.id()..)
+        .skip(1)
+        .map(|(_, later)| later);
+    let failed = || run.progress().filter(|(_, progress)| progress.has_failed);
+    is_test(run)
+        && later.any(|later| {
+            is_test(later)
+                && later.is_complete()
+                && failed().all(|(step, _)| later.steps_on(&step.target).next().is_some())
+        })
 }
 
 /// Returns whether later runs have cleaned every server that this run failed to roll back.

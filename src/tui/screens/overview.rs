@@ -111,10 +111,10 @@ impl Screen for Overview {
 
     fn refresh(&mut self, ctx: &mut Context) {
         let status = &ctx.status;
-        let pools = status.pools.iter().filter(|row| {
-            self.filter
-                .matches(&[row.name.as_str(), &pool::state_label(row)])
-        });
+        let pools = status
+            .pools
+            .iter()
+            .filter(|row| self.filter.matches(&[row.name.as_str(), &row.label()]));
         let mut pools: Vec<_> = pools.map(|row| row.name.clone()).collect();
         pools.sort_by(|a, b| natural_cmp(a.as_str(), b.as_str()));
         let fleet = (!status.pools.is_empty()).then_some(None);
@@ -236,9 +236,10 @@ impl Overview {
             .pools
             .iter()
             .map(|row| pool::name_with_env(ctx, &row.name).width());
+        let badges = status.pools.iter().map(|row| pool::badge(ctx, row).width());
         let columns = [
             Column::text("NAME", cells(names.max().unwrap_or(0)).clamp(5, 24)),
-            Column::text("STATUS", 12),
+            Column::text("STATUS", cells(badges.max().unwrap_or(0)).clamp(12, 24)),
             Column::number("NODES", if status.enabled < 100 { 5 } else { 7 }),
             Column::text(" CPU cores", 10).grow(44),
             Column::text(" MEMORY GiB", 10).grow(44),
@@ -271,7 +272,7 @@ impl Overview {
                 let mut line: Vec<Line> = match row {
                     Some(row) => vec![
                         pool::name_with_env(ctx, &row.name),
-                        pool::badge(ctx, row).into(),
+                        pool::badge(ctx, row),
                         pool::ready_nodes(row).into(),
                     ],
                     None => vec![

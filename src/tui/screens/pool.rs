@@ -14,6 +14,7 @@ use super::{
     text_page::TextPage,
     usage::{UsagePanels, requested_percent},
 };
+use crate::model::health::Explanation;
 use crate::{
     model::{
         BackupStatus, PoolName, Role, ServerName,
@@ -164,6 +165,16 @@ impl Screen for PoolPage {
                 .open_run_of(&self.name)
                 .map(|run| runs::summary_line(ctx, run)),
         );
+        let faults = ctx
+            .status
+            .servers
+            .iter()
+            .filter_map(|row| row.fault.as_ref());
+        let explained =
+            faults.filter(|it| it.pool == self.name && it.explanation == Explanation::Found);
+        for fault in explained.take(1) {
+            text.finding(Health::Degraded, &fault.to_string());
+        }
         let target = AlertTarget::Pool(self.name.clone());
         for alert in ctx.status.alerts.iter().filter(|it| it.target == target) {
             text.finding(alert.health, &format::sentence(&alert.message));
@@ -249,25 +260,29 @@ pub fn env_tag(ctx: &Context, name: Option<&PoolName>) -> Option<Span<'static>> 
     Some(Span::styled(format!(" {env}"), ctx.theme().degraded))
 }
 
-/// Returns the pool's state. An otherwise healthy pool shows how many nodes are drained for maintenance.
-pub fn badge(ctx: &Context, row: &PoolRow) -> Span<'static> {
+/// Returns the pool's state, followed by the activity of its run. An otherwise healthy pool shows how
+/// many nodes are drained for maintenance.
+pub fn badge(ctx: &Context, row: &PoolRow) -> Line<'static> {
+    let theme = ctx.theme();
     let windows = ctx.status.snapshot.fleet.maintenance_windows.iter();
     let drained = windows.filter(|(_, window)| window.run.is_some());
     let drained = drained.filter_map(|(name, _)| ctx.status.server(name)?.pool.as_ref());
-    match (row.state, drained.filter(|it| **it == row.name).count()) {
-        (PoolState::Ok, count @ 1..) => ctx
-            .theme()
-            .badge(Health::Maintenance, &format!("{count} drained")),
-        _ => ctx.theme().badge(row.health, &state_label(row)),
-    }
-}
-
-pub fn state_label(row: &PoolRow) -> String {
-    format::sentence(match row.state {
+    let state = match (row.state, drained.filter(|it| **it == row.name).count()) {
+        (PoolState::Ok, count @ 1..) => {
+            theme.badge(Health::Maintenance, &format!("{count} drained"))
+        }
+        (PoolState::Changing, _) => {
+            return theme
+                .badge(row.health, &format::sentence(&row.label()))
+                .into();
+        }
         // The full label does not fit the status column.
-        PoolState::AwaitingCni => "Needs CNI",
-        state => state.label(),
-    })
+        (PoolState::AwaitingCni, _) => theme.badge(row.health, "Needs CNI"),
+        (state, _) => theme.badge(row.health, &format::sentence(state.label())),
+    };
+    let activity =
+        (row.activity).map(|it| Span::styled(format!(", {}", it.label), theme.health(it.health)));
+    [state].into_iter().chain(activity).collect()
 }
 
 /// Formats Ready and total nodes: `7/8`.
@@ -336,7 +351,8 @@ fn alert_style(ctx: &Context, row: &PoolRow, kind: &AlertKind) -> Style {
 fn summary(ctx: &Context, row: &PoolRow) -> Line<'static> {
     let (theme, snapshot) = (ctx.theme(), &ctx.status.snapshot);
     let expiries = certificate_expiries(snapshot, &snapshot.fleet.pools[&row.name]);
-    let mut line = Line::from(vec![" ".into(), badge(ctx, row)]);
+    let mut line = Line::from(" ");
+    line.extend(badge(ctx, row));
     line.extend(env_tag(ctx, Some(&row.name)));
     line.extend([
         theme.muted("  nodes "),

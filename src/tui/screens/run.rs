@@ -366,10 +366,13 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
         }
     }
     let is_explained = !text.lines.is_empty();
+    for (server, cause) in run.unresolved_causes() {
+        text.finding(Health::Down, &format!("On {server}, {cause}"));
+    }
     if run
         .outcome
         .as_ref()
-        .is_some_and(|it| *it != Outcome::Succeeded)
+        .is_some_and(|outcome| !outcome.is_complete())
         && !run.is_pruned()
     {
         let policy = &run.plan().policy;
@@ -386,6 +389,12 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
         _ if run.is_pruned() => text.styled(&format::sentence(PRUNED), theme.dim),
         Some(Outcome::Failed(error) | Outcome::Stuck(error)) if !is_explained => {
             text.error(Health::Down, error);
+        }
+        Some(Outcome::Degraded(error)) => {
+            text.error(Health::Degraded, error);
+            if let Some(hint) = run.follow_up() {
+                text.finding(Health::Changing, &format::sentence(&hint));
+            }
         }
         Some(Outcome::SucceededWithout(servers)) => {
             text.finding(

@@ -192,6 +192,9 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
             steps.push(alert.hint.clone());
         }
     }
+    for line in row.fault.iter().flat_map(|fault| &fault.evidence) {
+        text.hanging("  ".into(), line, ctx.theme().dim);
+    }
     let findings = ctx.status.findings(row);
     let is_explained = !text.lines.is_empty()
         || matches!(row.state, ServerState::Ineligible(_))

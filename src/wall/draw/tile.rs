@@ -51,6 +51,10 @@ impl<'a> Tile<'a> {
             status,
             note: match (age, pool.nodes_ready) {
                 (Some(age), _) => format!("STALE {}", format::age(age)),
+                (None, Some(ready)) if let Some(activity) = &pool.activity => {
+                    format!("{ready}/{} Ready, {activity}", pool.nodes)
+                }
+                (None, None) if let Some(activity) = &pool.activity => activity.clone(),
                 (None, Some(ready)) => format!("{ready}/{} nodes Ready", pool.nodes),
                 (None, None) => format::count(pool.nodes, "node"),
             },

@@ -38,7 +38,8 @@ fn load_runs_on_another_worker_throughout_the_reboot() {
     let plan = fixture.plan(&drill(None)).unwrap();
     assert_eq!(
         steps(&plan),
-        "start-drill@w5 cordon@w4 drain@w4 reboot@w4 uncordon@w4 measure-drill@w5 remove-drill@w5"
+        "start-drill@w5 gate@w4 cordon@w4 drain@w4 reboot@w4 retest-node@w4 uncordon@w4 \
+         measure-drill@w5 remove-drill@w5 verify-workloads@w5"
     );
     for pair in plan.steps.windows(2) {
         assert!(pair[1].needs.contains(&pair[0].id), "{:?}", pair[1]);
@@ -88,7 +89,7 @@ fn control_plane_must_be_redundant_and_keep_quorum() {
 
     node(&mut fixture, "c3").ready = false;
     let error = fixture.plan(&drill(Some("c1"))).unwrap_err().to_string();
-    assert!(error.contains("quorum"), "{error}");
+    assert!(error.contains("only 2 of 3"), "{error}");
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn another_worker_must_be_able_to_carry_the_service() {
         let mut fixture = web(1);
         fault(node(&mut fixture, "w4"));
         let plan = fixture.plan(&drill(None)).unwrap();
-        assert!(steps(&plan).starts_with("start-drill@w6 cordon@w5"));
+        assert!(steps(&plan).starts_with("start-drill@w6 gate@w5 cordon@w5"));
         fault(node(&mut fixture, "w6"));
         let error = fixture.plan(&drill(Some("w5"))).unwrap_err().to_string();
         assert!(error.contains("no other worker"), "{error}");

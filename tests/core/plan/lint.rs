@@ -1,11 +1,11 @@
 //! The linter detects deliberately corrupted plans.
 
 use pooldeck::{
-    ops::{Plan, Request},
-    plan::{Action, Confirmation, StepId, builder, lint::lint},
+    ops::{Plan, Reboot, Request},
+    plan::{Action, Confirmation, StepId, lint::lint},
 };
 
-use super::fixtures::{create, fleet_of, name, resize, server};
+use super::fixtures::{fleet_of, name, resize, server};
 
 /// A plan that replaces one worker.
 fn valid_plan() -> Plan {
@@ -45,7 +45,7 @@ fn reports_each_corruption() {
         broken(|plan| first(plan, Action::Drain).env.clear()),
         broken(|plan| first(plan, Action::Reset).target = name("s01")),
         broken(|plan| first(plan, Action::Join).timeout_s = 0),
-        broken(|plan| drop(plan.steps.pop())),
+        broken(|plan| plan.steps.truncate(plan.steps.len() - 2)),
         broken(|plan| plan.steps.swap(0, 1)),
         broken(|plan| plan.summary.confirm = Confirmation::Yes),
         broken(|plan| plan.summary.after.cores += 1),
@@ -75,27 +75,14 @@ fn step_order_follows_the_specs() {
 
 #[test]
 fn rolling_plan_takes_one_control_plane_at_a_time() {
-    let fleet = fleet_of(["s01", "s02", "s03", "s04", "s05"].map(server));
-    let mut request = create("web", 16, 64);
-    request.control_planes = 3;
-    let created = fleet.plan(&Request::Create(request)).unwrap();
-    let fleet = fleet.apply(&created);
-    let lint_batches = |batches: &[&str]| {
-        let batches: Vec<Vec<_>> = batches
-            .iter()
-            .map(|batch| batch.split(' ').map(name).collect())
-            .collect();
-        let mut plan = fleet.plan(&Request::Resize(resize("web", "", ""))).unwrap();
-        plan.steps = builder::rolling(plan.pool.as_ref().unwrap(), &batches, "", |_| Vec::new());
-        plan.generations = created.generations.clone();
-        lint(&plan)
-    };
+    let request = Reboot::new("web".parse().unwrap());
+    let mut plan = super::reboot::web(3).plan(&request.into()).unwrap();
+    assert_eq!(lint(&plan), Vec::<String>::new());
+    let mut steps = plan.steps.iter_mut();
+    let second = steps.find(|step| step.is_gate() && step.target == name("c2"));
+    second.unwrap().needs.clear();
     assert_eq!(
-        lint_batches(&["s01", "s02", "s03", "s04 s05"]),
-        Vec::<String>::new()
-    );
-    assert_eq!(
-        lint_batches(&["s01 s02", "s03"]),
-        ["cordon of s02 does not wait for uncordon of s01"]
+        lint(&plan),
+        ["cordon of c2 does not wait for uncordon of c1"]
     );
 }

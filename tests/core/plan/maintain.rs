@@ -69,7 +69,13 @@ fn assert_rejected(fixture: &TestFleet, request: &Request, reason: &str) {
 #[test]
 fn drains_worker_and_keeps_membership() {
     let plan = web().plan(&maintain("s02")).unwrap();
-    let all = [Action::Cordon, Action::Drain].map(|action| (action, name("s02")));
+    let all = [
+        Action::Gate,
+        Action::Cordon,
+        Action::Drain,
+        Action::VerifyWorkloads,
+    ];
+    let all = all.map(|action| (action, name("s02")));
     assert_eq!(actions(&plan), all);
     assert_eq!(lint(&plan), Vec::<String>::new());
     assert!(plan.summary.outgoing.is_empty() && plan.summary.incoming.is_empty());
@@ -95,8 +101,9 @@ fn return_uncordons_even_after_expiry() {
         let plan = in_maintenance("s02", hours)
             .plan(&end_maintenance("s02"))
             .unwrap();
-        assert_eq!(actions(&plan), [(Action::Uncordon, name("s02"))]);
-        assert_eq!(plan.steps[0].env["POOLDECK_CORDONED"], "4");
+        let expected = [Action::RetestNode, Action::Uncordon].map(|action| (action, name("s02")));
+        assert_eq!(actions(&plan), expected);
+        assert_eq!(plan.steps[1].env["POOLDECK_CORDONED"], "4");
         assert_eq!(lint(&plan), Vec::<String>::new());
         assert_eq!(plan.summary.confirm, Confirmation::Yes);
     }
@@ -163,10 +170,10 @@ fn linter_rejects_corrupted_maintenance_plan() {
         lint(&plan)
     };
     let all: [fn(&mut Plan); 8] = [
-        |plan| plan.steps[1].action = Action::StopKubelet,
-        |plan| plan.steps[0].target = name("s03"),
-        |plan| drop(plan.steps.pop()),
-        |plan| plan.steps[1].needs.clear(),
+        |plan| plan.steps[2].action = Action::StopKubelet,
+        |plan| plan.steps[1].target = name("s03"),
+        |plan| plan.steps.truncate(2),
+        |plan| plan.steps[2].needs.clear(),
         |plan| plan.steps[0].id = StepId(3),
         |plan| plan.summary.confirm = Confirmation::Yes,
         |plan| plan.summary.after.cores += 1,

@@ -2,6 +2,7 @@
 
 mod addons;
 mod adopt;
+mod causes;
 mod compare;
 mod control_planes;
 mod create;

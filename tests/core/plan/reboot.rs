@@ -67,6 +67,7 @@ fn control_planes_go_one_at_a_time_and_workers_in_batches() {
     assert!(
         plan.steps
             .iter()
+            .filter(|step| step.action != Action::VerifyWorkloads)
             .all(|step| step.policy.on_failure == OnFailure::Pause)
     );
     assert_eq!(plan.summary.quorum.lowest, (2, 3));
@@ -104,7 +105,7 @@ fn rejects_servers_that_cannot_be_rebooted_safely() {
             .clone(),
     );
     for (server, reason) in [
-        ("c1", "quorum"),
+        ("c1", "only 2 of 3 control planes are Ready; c3: NotReady"),
         ("c3", "NotReady"),
         ("w4", "not enabled"),
         ("w5", "the captain runs on it"),

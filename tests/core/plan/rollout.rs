@@ -95,13 +95,18 @@ fn upgrade_orders_control_planes_then_a_canary_then_batches() {
         waves(&plan, &actions),
         [
             "drain c1",
+            "retest-node c1",
             "drain c2",
+            "retest-node c2",
             "drain c3",
+            "retest-node c3",
             "verify-rollout c1",
             "drain w4",
             "retest-node w4",
             "drain w5, drain w6",
+            "retest-node w5, retest-node w6",
             "drain w7",
+            "retest-node w7",
             "verify-rollout c1"
         ]
     );

@@ -20,6 +20,7 @@ use super::{
 fn status(fixture: &TestFleet) -> FleetStatus {
     let mut snapshot = Snapshot::empty(&MemoryStore::new().unwrap());
     (snapshot.fleet, snapshot.observed) = (fixture.fleet.clone(), fixture.observed.clone());
+    snapshot.inventory.servers = snapshot.fleet.servers.clone();
     FleetStatus::new(snapshot, now())
 }
 

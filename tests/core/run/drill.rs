@@ -10,8 +10,8 @@ use pooldeck::{
 use super::{driver::RunDriver, web};
 use crate::plan::fixtures::{name, pool};
 
-const REBOOT: u32 = 3;
-const REMOVE: u32 = 6;
+const REBOOT: u32 = 4;
+const REMOVE: u32 = 8;
 
 fn started(step: u32) -> EventKind {
     EventKind::Started {

@@ -1,12 +1,10 @@
 //! Tests of failure and rollback policies.
 
-use std::collections::BTreeMap;
-
 use jiff::SignedDuration;
 use pooldeck::{
     model::{Diagnostic, ErrorKind},
-    ops::{Plan, Request},
-    plan::{Action, RunPolicy, ServerGroup, StepId, builder},
+    ops::{Plan, Reboot, Request},
+    plan::{Action, RunPolicy, ServerGroup, StepId},
     run::{EventKind, Outcome, RollbackCause, StepState},
 };
 use proptest::prelude::*;
@@ -21,11 +19,18 @@ const BATCHES: [&[&str]; 3] = [&["s01"], &["s02", "s03"], &["s04"]];
 
 /// A rolling plan whose work is await-ready. Undoing that step would delete the Node.
 fn rolling() -> Plan {
-    let mut plan = plans().swap_remove(2);
-    let batches = BATCHES.map(|batch| batch.iter().map(|server| name(server)).collect());
-    plan.steps = builder::rolling(plan.pool.as_ref().unwrap(), &batches, "", |_| {
-        vec![(Action::AwaitReady, BTreeMap::new())]
-    });
+    let reboot = Reboot {
+        max_unavailable: 2.try_into().unwrap(),
+        ..Reboot::new("web".parse().unwrap())
+    };
+    let mut plan = web().plan(&reboot.into()).unwrap();
+    for step in plan
+        .steps
+        .iter_mut()
+        .filter(|step| step.action == Action::Reboot)
+    {
+        step.action = Action::AwaitReady;
+    }
     plan.policy = RunPolicy::default();
     plan
 }
@@ -105,7 +110,8 @@ fn group_rolls_back_only_when_it_cannot_reach_its_minimum() {
 
 #[test]
 fn rolling_run_pauses_at_any_failure_and_resume_retries() {
-    for step in rolling().steps {
+    let steps = rolling().steps.into_iter();
+    for step in steps.filter(|step| step.action != Action::VerifyWorkloads) {
         let mut driver = RunDriver::new(rolling());
         let failed = fail_at(&mut driver, step.target.as_str(), step.action);
         assert!(driver.run.needs_operator());

@@ -98,6 +98,23 @@ impl Etcd {
                 return Some(rejected("not leader"));
             }
             "cluster/member/list" => list("members", self.members.iter().map(Member::to_json)),
+            "cluster/member/add" => {
+                let url = request["peerURLs"][0].as_str()?;
+                let added = self.add(url.strip_prefix("https://")?.strip_suffix(":2380")?);
+                (added.is_learner, added.is_running) = (request["isLearner"] == true, false);
+                String::new()
+            }
+            "cluster/member/promote" => {
+                let mut members = self.members.iter_mut();
+                let learner = members.find(|member| request["ID"] == *member.id)?;
+                if !learner.is_running {
+                    return Some(rejected(
+                        "can only promote a learner member which is in sync",
+                    ));
+                }
+                learner.is_learner = false;
+                String::new()
+            }
             "cluster/member/remove" => {
                 // etcd's own quorum check is left out, so that tests see what a script asks for.
                 let mut members = self.members.iter();
@@ -122,7 +139,9 @@ impl Member {
         } else {
             ""
         };
-        format!(r#"{{"ID":"{id}","peerURLs":["https://{address}:2380"]{learner}}}"#)
+        format!(
+            r#"{{"ID":"{id}", "name":"m{id}", "peerURLs":["https://{address}:2380"]{learner}}}"#
+        )
     }
 }
 

@@ -160,7 +160,7 @@ fn act_on_objects(
 /// Whether `resource`, such as `pods`, `pv` or `volumes.longhorn.io`, names the object's kind.
 fn has_type(object: &Value, resource: &str) -> bool {
     let kind = object["kind"].as_str().unwrap().to_lowercase();
-    match resource.split('.').next().unwrap() {
+    match resource.to_lowercase().split('.').next().unwrap() {
         "pdb" => kind == "poddisruptionbudget",
         "pv" => kind == "persistentvolume",
         "pvc" => kind == "persistentvolumeclaim",
@@ -169,18 +169,21 @@ fn has_type(object: &Value, resource: &str) -> bool {
 }
 
 /// Whether the object matches the call's namespace and selectors. A term is `KEY=VALUE`, `LABEL`,
-/// `LABEL in (VALUE)` or `FIELD!=VALUE`.
+/// `FIELD!=VALUE`, or a whole selector `LABEL in (VALUE,...)`.
 fn matches_options(object: &Value, call: &Call) -> bool {
     let terms = |options: &[&str]| {
         let selectors = options.iter().flat_map(|option| call.options(option));
-        let terms = selectors.flat_map(|selector| selector.split(','));
+        let terms = selectors.flat_map(|selector| {
+            let is_set = selector.contains(" in (");
+            selector.split(move |character| character == ',' && !is_set)
+        });
         terms.filter(|term| !term.is_empty()).collect::<Vec<_>>()
     };
     let labels = &object["metadata"]["labels"];
     let has_label = |term: &&str| match term.split_once('=') {
         Some((key, value)) => labels[key] == value,
         None => match term.split_once(" in (") {
-            Some((key, value)) => labels[key] == value.trim_end_matches(')'),
+            Some((key, values)) => values.split([',', ')']).any(|value| labels[key] == value),
             None => labels.get(term).is_some(),
         },
     };

@@ -1,6 +1,6 @@
 //! `gate.sh`: the conditions that hold back the next batch of a run.
 
-use pooldeck::model::gate::Gate;
+use pooldeck::model::{gate::Gate, unavailable_workload::UnavailableWorkload};
 use serde_json::{Value, json};
 
 use crate::{
@@ -38,7 +38,7 @@ fn set_available(system: &mut System, available: u32) {
     system.cluster.add(json!({
         "kind": "Deployment",
         "metadata": {"namespace": "shop", "name": "page"},
-        "spec": {"replicas": 3},
+        "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "page"}}},
         "status": {"availableReplicas": available},
     }));
 }
@@ -155,7 +155,7 @@ fn records_the_available_pods_after_any_fault() {
         .when_done(|host| {
             let record = host.system.cluster.get("ConfigMap", "pooldeck-gate");
             let available = &record.unwrap()["data"]["available"];
-            assert_eq!(available, "shop/Deployment/page 3\n");
+            assert_eq!(available, "shop/Deployment/page 3 3\n");
         })
         .run();
 }
@@ -179,4 +179,69 @@ fn job_gate_opens_only_after_its_job_has_succeeded() {
         let outcome = host.execute(&step);
         assert_eq!(outcome.is_done(), opens, "{}", outcome.output);
     }
+}
+
+/// Returns a host on which `shop/page` had three pods at the first gate, and has `available` now.
+fn after_drain(available: u32) -> Host {
+    let mut host = Host::new();
+    set_available(&mut host.system, 3);
+    host.execute(&gate(&[])).assert_done();
+    set_available(&mut host.system, available);
+    host
+}
+
+/// Executes the final check, and returns the workloads in its last result.
+fn final_result(host: &mut Host, predicted: &str) -> Vec<UnavailableWorkload> {
+    let step = gate(&[]).with("STEP", "9").with("FINAL", "1");
+    let outcome = host.execute(&step.with("PREDICTED_LOSSES", predicted));
+    outcome.assert_done();
+    let mut lines = outcome.output.lines().rev();
+    let result = lines.find_map(|line| line.strip_prefix("::result:: "));
+    serde_json::from_str(result.unwrap()).unwrap()
+}
+
+#[test]
+fn final_check_names_a_lost_workload_and_its_reason() {
+    let mut host = after_drain(0);
+    let container = json!({"ready": false, "state": {"waiting": {"reason": "ImagePullBackOff"}}});
+    host.system.cluster.objects.extend([
+        json!({
+            "kind": "Pod",
+            "metadata": {"namespace": "shop", "name": "page-1", "uid": "u1", "labels": {"app": "page"}},
+            "spec": {"nodeName": "s03"},
+            "status": {"phase": "Pending", "containerStatuses": [container]},
+        }),
+        json!({
+            "kind": "Event",
+            "metadata": {"namespace": "shop", "name": "event"},
+            "involvedObject": {"uid": "u1"},
+            "type": "Warning",
+            "reason": "Failed",
+            "message": "Failed to pull image \"shop:1\": not found",
+        }),
+    ]);
+    let [workload] = &final_result(&mut host, "")[..] else {
+        panic!("expected one workload");
+    };
+    assert!(workload.failing, "{workload}");
+    assert_eq!(
+        workload.to_string(),
+        "shop/Deployment/page has 0 of 3 pods available: pod page-1 on s03 cannot pull its image: \
+         Failed to pull image 'shop:1': not found"
+    );
+}
+
+#[test]
+fn final_check_accepts_only_as_many_losses_as_were_predicted() {
+    let predicted = "shop/Deployment/page=1";
+    assert_eq!(final_result(&mut after_drain(2), predicted), []);
+    assert_eq!(final_result(&mut after_drain(1), predicted)[0].needed, 2);
+}
+
+#[test]
+fn final_check_remembers_a_loss_that_a_forced_gate_let_pass() {
+    let mut host = after_drain(1);
+    host.execute(&gate(&[]).with("STEP", "2").with("FORCED", "1"))
+        .assert_done();
+    assert_eq!(final_result(&mut host, "")[0].needed, 3);
 }

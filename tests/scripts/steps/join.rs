@@ -241,3 +241,24 @@ fn control_plane_gets_no_token_if_a_manifest_cannot_be_read() {
     assert_eq!(output.code, exit::RETRY, "{}", output.text);
     assert!(!host.called("kubectl create"));
 }
+
+#[test]
+fn rejoin_resets_a_joined_control_plane_once_and_keeps_its_data() {
+    let mut host = prepared_host();
+    let join = join_control_plane(&host);
+    host.execute(&join).assert_done();
+    host.root().write(&format!("{DATA}/db"), "old");
+    host.system.etcd.members.pop();
+    FaultSearch::new(host, [join.in_new_run().with("REJOIN", "1")])
+        .slow()
+        .when_done(|host| {
+            assert_control_plane_joined(host);
+            let kept = [8, 9].map(|run| {
+                host.root()
+                    .list(&format!("/var/lib/pooldeck/replaced/run-{run}"))
+            });
+            assert!(kept.iter().any(|files| !files.is_empty()));
+            assert!(!host.root().exists(&format!("{DATA}/db")));
+        })
+        .run();
+}

@@ -245,3 +245,21 @@ fn rejected_write_quotes_the_api_server() {
         assert!(error.hint.unwrap().contains("webhook"), "{step}");
     }
 }
+
+#[test]
+fn node_test_waits_for_the_system_pods_before_it_starts_a_pod() {
+    let mut host = new_node();
+    set_ready(&mut host, "True", "");
+    add_pod(
+        &mut host,
+        "await-ready",
+        &waiting("CrashLoopBackOff", 3),
+        "",
+    );
+    let pod = host.system.cluster.get_mut("Pod", "flannel-1").unwrap();
+    pod["metadata"]["labels"] = json!({"app": "flannel"});
+    let step = Step::new("smoke-test").with("SYSTEM_PODS", "1");
+    let error = diagnose(&host.run(&step, ScriptVerb::Apply).text);
+    assert_eq!(error.message, "pod kube-flannel/flannel-1 is not Ready");
+    assert!(!host.called("kubectl create"));
+}

@@ -7,6 +7,7 @@ use pooldeck::{
     captain::{ControllerOptions, ExitReason, captain},
     model::{
         Automation::AutoHeal, AutomationMode, Bytes, ConnectErrorKind, ScriptVerb, ServerName,
+        power::PowerAction,
     },
     ops::Replace,
     plan::{Confirmation, WarningKind},
@@ -60,7 +61,7 @@ fn has_node(site: &TestSite, worker: &ServerName) -> bool {
 async fn dead_worker_is_replaced_and_stays_quarantined_until_returned() {
     let (site, workers) = start(&[("web", 2)], 1).await;
     let (before, dead) = (site.pool("web").unwrap(), &workers[0]);
-    site.sim.power_off(dead);
+    site.sim.break_down(dead);
     let due = site
         .expect_decision(AutoHeal, Waiting, "a repair of")
         .await
@@ -111,7 +112,7 @@ async fn what_if_predicts_which_pool_gets_the_last_spare() {
     assert_eq!((web.spares.len(), web.manual_because), (1, None));
 
     for server in &failure.servers {
-        site.sim.power_off(server);
+        site.sim.break_down(server);
     }
     site.expect_runs(&REPLACEMENT).await;
     assert!(site.workers("web").contains(web.spares.first().unwrap()));
@@ -166,7 +167,7 @@ async fn worker_that_recovers_after_its_replacement_is_left_running() {
 async fn node_is_kept_if_the_power_returns_during_a_replacement() {
     let (site, workers) = start(&[("web", 2)], 1).await;
     site.configure("web", |it| it.auto_heal = AutomationMode::Propose);
-    site.sim.power_off(&workers[0]);
+    site.sim.break_down(&workers[0]);
     let proposal = site
         .expect_decision(AutoHeal, Proposed, "is powered off")
         .await;
@@ -255,7 +256,7 @@ async fn ssh_loss_and_stale_data_trigger_nothing() {
     expect_no_action(&site).await;
 
     site.configure("web", |it| it.heal_after = SignedDuration::from_mins(1));
-    site.sim.power_off(&workers[0]);
+    site.sim.break_down(&workers[0]);
     for fault in [ApiFault::StaleWatch, ApiFault::Unavailable] {
         site.expect_decision(AutoHeal, Waiting, "a repair of").await;
         site.sim.set_api_fault("web", Some(fault));
@@ -268,7 +269,7 @@ async fn ssh_loss_and_stale_data_trigger_nothing() {
 async fn mass_failure_stops_repairs_and_restarts_the_grace_period() {
     let (site, workers) = start(&[("web", 4)], 2).await;
     for worker in &workers[..2] {
-        site.sim.power_off(worker);
+        site.sim.break_down(worker);
     }
     expect_no_action(&site).await;
     site.expect_decision(AutoHeal, Blocked, "2 of 4 workers")
@@ -283,8 +284,8 @@ async fn mass_failure_stops_repairs_and_restarts_the_grace_period() {
 #[tokio::test(start_paused = true)]
 async fn mass_failure_counts_servers_outside_the_pool() {
     let (site, workers) = start(&[("web", 2)], 2).await;
-    site.sim.power_off(&workers[0]);
-    site.sim.power_off(
+    site.sim.break_down(&workers[0]);
+    site.sim.break_down(
         site.fleet
             .large
             .iter()
@@ -300,9 +301,9 @@ async fn mass_failure_counts_servers_outside_the_pool() {
 async fn rate_limit_turns_a_repair_into_a_proposal() {
     let (site, workers) = start(&[("web", 2)], 2).await;
     site.configure_fleet(|it| it.max_repairs_per_hour = 1);
-    site.sim.power_off(&workers[0]);
+    site.sim.break_down(&workers[0]);
     site.expect_runs(&REPLACEMENT).await;
-    site.sim.power_off(&workers[1]);
+    site.sim.break_down(&workers[1]);
     site.expect_decision(AutoHeal, Proposed, "1 repair per hour")
         .await;
     site.expect_runs(&REPLACEMENT).await;
@@ -314,8 +315,8 @@ async fn last_spare_goes_to_the_higher_priority_even_if_it_is_due_later() {
     site.configure("web", |it| {
         (it.priority, it.heal_after) = (1, SignedDuration::from_mins(2));
     });
-    site.sim.power_off(&site.workers("batch")[0]);
-    site.sim.power_off(&workers[0]);
+    site.sim.break_down(&site.workers("batch")[0]);
+    site.sim.break_down(&workers[0]);
     site.expect_runs(&REPLACEMENT).await;
     assert!(!has_node(&site, &workers[0]));
     site.expect_decision(AutoHeal, Blocked, "no available spare")
@@ -325,7 +326,7 @@ async fn last_spare_goes_to_the_higher_priority_even_if_it_is_due_later() {
 #[tokio::test(start_paused = true)]
 async fn spare_that_fails_to_join_is_not_selected_again() {
     let (site, workers) = start(&[("web", 2)], 2).await;
-    site.sim.power_off(&workers[0]);
+    site.sim.break_down(&workers[0]);
     let spare = site
         .wait_until("replacement started", |it| {
             it.runs
@@ -360,7 +361,7 @@ async fn plain_stop_halts_an_automatic_run_and_a_cancelled_one_is_not_repeated()
         );
     };
     stop();
-    site.sim.power_off(&workers[0]);
+    site.sim.break_down(&workers[0]);
     expect_no_action(&site).await;
     clear_stop(&site);
     let run = site
@@ -433,7 +434,7 @@ async fn operator_releases_a_worker_without_a_bmc() {
     site.fleet.inventory.get_mut(&dead).unwrap().bmc = None;
     site.configure("web", |it| it.auto_heal = AutomationMode::Auto);
     site.captain();
-    site.sim.power_off(&dead);
+    site.sim.break_down(&dead);
     let verdict = site.expect_decision(AutoHeal, Blocked, "no BMC").await;
     site.expect_runs(&REPLACEMENT[..1]).await;
     assert!(has_node(&site, &dead));
@@ -441,4 +442,22 @@ async fn operator_releases_a_worker_without_a_bmc() {
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert_eq!(site.workers("web").len(), 2);
     site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_is_off_is_powered_on_unless_an_operator_turned_it_off() {
+    let (site, workers) = start(&[("web", 3)], 0).await;
+    let is_off = |server| site.sim.powered_off().contains(server);
+    site.sim.power_off(&workers[0]);
+    site.wait_until("powered on", |_| (!is_off(&workers[0])).then_some(()))
+        .await;
+    site.expect_decision(AutoHeal, Idle, "no node has failed")
+        .await;
+
+    let (server, action) = (workers[1].clone(), PowerAction::Off);
+    site.submit(CommandKind::Power { server, action }.typed(Some(workers[1].to_string())))
+        .await;
+    sleep_minutes(10).await;
+    assert!(is_off(&workers[1]));
+    site.expect_runs(&[]).await;
 }

@@ -254,7 +254,7 @@ async fn changed_node_address_is_reported() {
         member.address
     );
     assert_eq!(*text, lost);
-    assert!(hint.contains("`pooldeck server replace "), "{hint}");
+    assert!(hint.contains("`pooldeck server repair "), "{hint}");
     captain.abort();
 }
 

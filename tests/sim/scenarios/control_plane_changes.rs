@@ -178,7 +178,7 @@ async fn cancelling_a_refused_removal_keeps_the_member() {
     site.delay_next_cordon("web");
     let id = site.start(resize_to("web", 1)).await;
     let leaving = site.run(id).plan().summary.outgoing.clone();
-    site.sim.power_off(&leaving[1].server);
+    site.sim.break_down(&leaving[1].server);
     wait_until_paused(&site, id).await;
     site.submit(site.with_pool_name(CommandKind::Cancel(id)))
         .await;
@@ -196,7 +196,7 @@ async fn cancelling_a_refused_removal_keeps_the_member() {
 async fn control_plane_that_recovers_before_its_removal_stays() {
     let site = start(3, Some(VIP)).await;
     let failed = site.control_planes("web").remove(0);
-    site.sim.power_off(&failed);
+    site.sim.break_down(&failed);
     site.wait_for_ready_control_planes("web", 2).await;
     let spare = site
         .plan(&replace(&failed))
@@ -232,7 +232,7 @@ async fn auto_heal_replaces_two_failed_control_planes_of_five() {
     enable_healing(&site);
     let failed = site.control_planes("web")[..2].to_vec();
     for name in &failed {
-        site.sim.power_off(name);
+        site.sim.break_down(name);
     }
     site.expect_runs(&["heal: control plane"]).await;
     site.assert_control_planes("web", 5);
@@ -259,7 +259,7 @@ async fn auto_heal_adds_a_control_plane_after_its_first_spare_failed() {
     site.sim
         .inject_fault(&spare, "join", ScriptVerb::Apply, ScriptFault::Fails(1), 1);
     enable_healing(&site);
-    site.sim.power_off(&failed);
+    site.sim.break_down(&failed);
     site.expect_decision(
         AutoHeal,
         DecisionState::Waiting,
@@ -279,7 +279,7 @@ async fn without_quorum_nothing_changes_and_the_options_are_explained() {
     enable_healing(&site);
     let planes = site.control_planes("web");
     for name in &planes[..2] {
-        site.sim.power_off(name);
+        site.sim.break_down(name);
     }
     sleep_minutes(5).await;
     site.expect_runs(&[]).await;

@@ -204,7 +204,10 @@ async fn run_with_a_full_journal_stops_retrying() {
         site.sim
             .inject_fault(server, "drain", ScriptVerb::Apply, fault, u32::MAX);
     }
-    let gates = plan.steps.iter().filter(|it| it.is_gate());
+    let gates = plan
+        .steps
+        .iter()
+        .filter(|step| step.effect() == pooldeck::steps::NodeEffect::Holds);
     let limit =
         plan.steps.len() * 8 * 1024 + gates.map(|it| it.timeout_s as usize * 4).sum::<usize>();
     let run = site.start(request).await;

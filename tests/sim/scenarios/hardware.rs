@@ -81,11 +81,11 @@ async fn gpu_worker_is_replaced_only_by_a_gpu_server() {
     succeed(&site, create_with(0, |it| it.desired.gpus = 2)).await;
     site.configure("ml", |it| it.auto_heal = AutomationMode::Auto);
     let first = site.workers("ml").remove(0);
-    site.sim.power_off(&first);
+    site.sim.break_down(&first);
     site.expect_runs(&["heal: replace", "heal: release"]).await;
     assert_eq!(site.pool("ml").unwrap().capacity().gpus, 2);
 
-    site.sim.power_off(&site.workers("ml")[0]);
+    site.sim.break_down(&site.workers("ml")[0]);
     site.expect_decision(AutoHeal, Blocked, "2 GPUs").await;
 }
 

@@ -329,7 +329,7 @@ async fn broken_webhook_withdraws_the_promise_that_pods_reschedule() {
     let webhook = BrokenWebhook {
         configuration: "validatingwebhookconfiguration site".to_owned(),
         name: "pods.example.org".to_owned(),
-        service: "policy/engine".to_owned(),
+        problem: "its Service policy/engine has no ready endpoint".to_owned(),
         rejects_pods: true,
     };
     site.sim
@@ -421,5 +421,81 @@ async fn etcd_that_cannot_be_inspected_is_unknown_and_blocks_restarts() {
             .voters()
             .healthy,
         3
+    );
+}
+
+/// Waits for the alert of `server` that contains `cause`.
+async fn expect_cause(site: &TestSite, server: &ServerName, cause: &str) -> Alert {
+    site.wait_until(cause, |_| {
+        let mut alerts = status(site).alerts.into_iter();
+        alerts.find(|alert| alert.subject == server.as_str() && alert.message.contains(cause))
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn crashing_api_server_is_explained_by_its_edited_manifest() {
+    let site = site(3).await;
+    let planes = site.control_planes(POOL);
+    site.sim
+        .machine(&planes[2], |host| host.faults.edited_manifest = true);
+    sleep_minutes(2).await;
+    let alert = expect_cause(&site, &planes[2], "`unknown flag: --verbose`").await;
+    assert!(
+        alert.hint.contains("restore its configuration"),
+        "{alert:?}"
+    );
+    let refusal = refusal(&site, reboot(&planes[0])).await;
+    assert!(refusal.contains("kube-apiserver exits"), "{refusal}");
+    expect_repair(&site, repair(&planes[2])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_etcd_member_is_rebuilt_only_after_a_typed_confirmation() {
+    let site = site(3).await;
+    let server = site.control_planes(POOL)[1].clone();
+    site.sim
+        .machine(&server, |host| host.faults.damaged_etcd = true);
+    sleep_minutes(2).await;
+    let alert = expect_cause(&site, &server, "etcd exits with status 2").await;
+    assert!(alert.hint.contains("rebuild its etcd member"), "{alert:?}");
+    let plan = site.plan(&repair(&server)).await.unwrap();
+    assert_ne!(plan.summary.confirm, Confirmation::Yes);
+    expect_repair(&site, repair(&server)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reinstalled_member_joins_again_with_its_new_machine_id() {
+    let site = site(3).await;
+    let servers = [
+        site.workers(POOL).remove(0),
+        site.control_planes(POOL).remove(0),
+    ];
+    for (server, digit) in servers.into_iter().zip(["e", "f"]) {
+        site.sim
+            .machine(&server, |host| host.hardware.machine.0 = digit.repeat(32));
+        site.lose(&[], std::slice::from_ref(&server)).await;
+        sleep_minutes(2).await;
+        let plan = site.plan(&repair(&server)).await.unwrap();
+        assert_ne!(plan.summary.confirm, Confirmation::Yes);
+        expect_repair(&site, repair(&server)).await;
+        assert_eq!(site.snapshot().fleet.machines[&server].0, digit.repeat(32));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn machine_of_another_server_is_never_accepted() {
+    let site = site(1).await;
+    let (worker, fleet) = (site.workers(POOL).remove(0), site.snapshot().fleet);
+    let (other, machine) = (fleet.machines.iter())
+        .find(|(name, _)| fleet.pool_of(name).is_none())
+        .unwrap();
+    site.sim
+        .machine(&worker, |host| host.hardware.machine = machine.clone());
+    sleep_minutes(6).await;
+    let refusal = refusal(&site, repair(&worker)).await;
+    assert!(
+        refusal.contains(&format!("the machine of {other}")),
+        "{refusal}"
     );
 }

@@ -32,6 +32,7 @@ mod probes;
 mod reboot;
 mod recovery;
 mod restore;
+mod results;
 pub mod rollout;
 mod simulator;
 mod slow_nodes;

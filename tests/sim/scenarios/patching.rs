@@ -113,7 +113,9 @@ async fn next_batch_waits_for_a_workload_until_it_is_forced() {
     site.submit(CommandKind::Decide(AnswerRequest { run, server, reply }).typed(Some(typed)))
         .await;
     site.submit(CommandKind::Resume(run)).await;
-    assert_ends(&site, run, Outcome::Succeeded).await;
+    let outcome = site.wait_for_outcome(run).await;
+    assert!(matches!(outcome, Outcome::Degraded(_)), "{outcome:?}");
+    assert_eq!(started(&site, run, Action::Reboot), servers);
 }
 
 #[tokio::test(start_paused = true)]

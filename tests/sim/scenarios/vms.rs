@@ -381,7 +381,7 @@ async fn heal_creates_as_many_vms_as_replace_the_worker_one_at_a_time() {
     });
     site.captain();
     sleep(Duration::from_secs(5)).await;
-    site.sim.power_off(&site.workers("web")[0]);
+    site.sim.break_down(&site.workers("web")[0]);
     site.wait_until("a replacement", |it| {
         assert!(it.vms.values().filter(|vm| vm.is_being_created()).count() <= 1);
         (!it.runs.is_empty()).then_some(())
@@ -395,7 +395,7 @@ async fn heal_creates_as_many_vms_as_replace_the_worker_one_at_a_time() {
     );
 
     // One more VM would not be enough.
-    site.sim.power_off(&workers[0]);
+    site.sim.break_down(&workers[0]);
     site.expect_decision(AutoHeal, Blocked, "2 more VMs would exceed the limit of 3")
         .await;
     assert_eq!(site.snapshot().vms.len(), 2);

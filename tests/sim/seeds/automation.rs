@@ -62,7 +62,7 @@ pub async fn provoke(simulation: &Simulation, mut prng: Prng) {
         sim.machine(worker, |it| it.faults.bmc_unreachable = prng.chance(20));
         let fault = prng.below(5);
         match fault {
-            0 => sim.power_off(worker),
+            0 => sim.break_down(worker),
             1 => drop(sim.machine(worker, |it| it.faults.partitioned = true)),
             2 => drop(sim.machine(worker, |it| it.boot.kubelet = false)),
             _ => drop(sim.cluster(POOL, |cluster| {

@@ -87,7 +87,7 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
             });
         }
         12 if simulation.lost.lock().unwrap().is_empty() && prng.chance(50) => {
-            sim.power_off(&server);
+            sim.break_down(&server);
             simulation.lost.lock().unwrap().insert(server);
             simulation.record_fault("power lost permanently");
         }

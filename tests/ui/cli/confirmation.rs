@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 83] = [
+const COMMANDS: [(&str, Requires); 84] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -82,6 +82,7 @@ const COMMANDS: [(&str, Requires); 83] = [
     ),
     ("pool reboot web", Requires::Name),
     ("pool restart web", Requires::Yes),
+    ("pool test web", Requires::Yes),
     (
         "pool set-scheduling web --schedule-on-control-planes",
         Requires::Yes,

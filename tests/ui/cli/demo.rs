@@ -77,7 +77,9 @@ fn headless_demo_serves_other_processes() {
 
     eventually("the demo has healed and scaled", || {
         let runs = pooldeck("run list").stdout;
-        (runs.contains("(auto-heal)") && runs.contains("(autoscale)")).then_some(())
+        // Auto-heal powers on the worker of `lab` that is off at the start.
+        let is_healed = pooldeck("pool show lab").stdout.starts_with("lab  ready");
+        (is_healed && runs.contains("(autoscale)")).then_some(())
     });
 
     kill_process(Pid::from_child(&demo.0), Signal::TERM).unwrap();

@@ -99,6 +99,16 @@ fn run_in(root: &Path, dir: &str, line: &str) -> CliOutput {
 }
 
 #[test]
+fn server_check_rejects_an_invalid_inventory() {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, _store) = (dir.path(), two_fleets(dir.path(), None));
+    fs::write(root.join("prod/inventory/hosts.yaml"), "all: [").unwrap();
+    let output = run_in(root, "prod", "server check");
+    assert_eq!(output.code, 2, "{output:?}");
+    assert!(output.stderr.contains("hosts.yaml"), "{output:?}");
+}
+
+#[test]
 fn inventory_of_another_fleet_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (root, store) = (dir.path(), two_fleets(dir.path(), None));

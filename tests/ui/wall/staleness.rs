@@ -48,8 +48,8 @@ fn stale_pool_is_marked_whatever_the_clock_offset() {
             assert_eq!(model.freshness(), Freshness::Current);
             let text = text(&model, 80, 24);
             assert_eq!(
-                (text.contains("STALE 30s"), text.contains("● READY")),
-                (stale, !stale),
+                (text.contains("STALE 30s"), text.matches("● READY").count()),
+                (stale, if stale { 1 } else { 2 }),
                 "{text}"
             );
         }

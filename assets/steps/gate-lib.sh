@@ -1,0 +1,43 @@
+# shellcheck shell=sh disable=SC2154 # the caller sets the fields of the gate
+# Evaluates the pool's own gates, and reads the availability of workloads. Runs on a control plane.
+# POOLDECK_GATES: the gates, one per line; see src/model/gate.rs.
+
+# Prints the state of each object that the gate in `kind namespace name type selector path value` selects:
+#   open|closed TEXT   the object passes the gate, or does not
+#   unset TEXT         the object has no value at the gate's path
+#   invalid TEXT       the gate selects no object, or its path does not lead to a single plain value
+#   failed TEXT        the request failed
+object_states() {
+    if [ "$namespace" = - ]; then set -- -A; else set -- -n "$namespace"; fi
+    [ "$name" = - ] || set -- "$@" "--field-selector=metadata.name=$name"
+    [ "$selector" = - ] || set -- "$@" "--selector=$selector"
+    # kubectl joins values with spaces, which a single value can also contain, so this prints a dot for each.
+    fields="{.metadata.name} ={range ${path#?}.{end} $path"
+    objects=$(k get "$type" "$@" -o "jsonpath={range .items[*]}$fields{\"\\n\"}{end}" 2>&1) || {
+        say "failed $type ($(say "$objects" | tail -n 1))"
+        return 0
+    }
+    # The API server warns about deprecated types.
+    objects=$(say "$objects" | sed '/^Warning: /d')
+    scope=
+    [ "$namespace" = - ] || scope=" in namespace $namespace"
+    [ "$selector" = - ] || scope="$scope with labels $selector"
+    [ -n "$objects" ] || { say "invalid $type/${name#-} (not found$scope)" | sed 's|/ | |'; return 0; }
+    say "$objects" | while read -r object dots actual; do
+        case $dots:$kind:$actual in
+            "=:$kind:" | "=.:$kind:") say "unset $type/$object ($path is not set)" ;;
+            =..*) say "invalid $type/$object ($path has $((${#dots} - 1)) values, not one)" ;;
+            "=.:$kind:["* | "=.:$kind:{"*) say "invalid $type/$object ($path is a list or an object)" ;;
+            "=.:is:$value") say "open $type/$object ($actual)" ;;
+            =.:is:*) say "closed $type/$object ($actual, not $value)" ;;
+            "=.:not:$value") say "closed $type/$object ($actual)" ;;
+            =.:not:*) say "open $type/$object ($actual)" ;;
+            *) say "invalid $type ($path has several lines)" ;;
+        esac
+    done
+}
+
+# A JSONPath template for `WANTED AVAILABLE` of a Deployment, StatefulSet or DaemonSet. A count of zero is missing from
+# the status, so each number gets a leading zero.
+REPLICA_COUNTS='0{.spec.replicas}{.status.desiredNumberScheduled}'
+REPLICA_COUNTS=$REPLICA_COUNTS' 0{.status.availableReplicas}{.status.numberAvailable}'

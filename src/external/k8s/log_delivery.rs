@@ -1,0 +1,154 @@
+//! Checks that OpenTelemetry Collectors deliver their logs, from the metrics of their exporters.
+//!
+//! A collector stays Ready while its endpoint is down or rejects its requests. The metrics are
+//! described in the Collector's documentation, under "Internal telemetry".
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, Client, ResourceExt, api::ListParams, core::Request};
+use tokio::time::timeout;
+
+/// On the pods of a collector. The value is the name of its add-on.
+const LABEL: &str = "pooldeck/log-exporter";
+const METRICS_PORT: u16 = 8888;
+/// A failure of the endpoint affects every pod, so a few are enough.
+const MAX_PODS: u32 = 3;
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The exporter metrics of one collector.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Counters {
+    sent: f64,
+    /// Records that were dropped after a permanent error, such as HTTP 401.
+    failed: f64,
+    queued: f64,
+}
+
+impl Counters {
+    /// Parses the Prometheus text format. Returns `None` if it has no exporter queue.
+    fn parse(text: &str) -> Option<Self> {
+        let sum = |metric: &str| {
+            let samples = text.lines().filter(|line| line.starts_with(metric));
+            let values = samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+            values.reduce(|total, value| total + value)
+        };
+        Some(Self {
+            // A counter appears with its first increment.
+            sent: sum("otelcol_exporter_sent_log_records").unwrap_or(0.0),
+            failed: sum("otelcol_exporter_send_failed_log_records").unwrap_or(0.0),
+            queued: sum("otelcol_exporter_queue_size")?,
+        })
+    }
+}
+
+/// The last counters of a collector, and what they have shown.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Exporter {
+    counters: Option<Counters>,
+    problem: Option<&'static str>,
+}
+
+impl Exporter {
+    const DROPS: &str = "drops logs because the endpoint rejects them";
+    const STALLED: &str = "cannot deliver its queued logs";
+    const UNKNOWN: &str = "does not report whether it delivers its logs";
+
+    /// Returns the state after a scrape. A failure to deliver lasts until a record is sent.
+    fn update(self, counters: Option<Counters>) -> Self {
+        let problem = match (self.counters, counters) {
+            (_, None) => Some(Self::UNKNOWN),
+            (None, Some(_)) => None,
+            (Some(old), Some(new)) if new.failed > old.failed => Some(Self::DROPS),
+            (Some(old), Some(new)) if new.sent > old.sent => None,
+            (Some(old), Some(new)) if old.queued > 0.0 && new.queued > 0.0 => {
+                self.problem.or(Some(Self::STALLED))
+            }
+            _ => self.problem,
+        };
+        Self { counters, problem }
+    }
+}
+
+/// The sampled collectors, by add-on and `NAMESPACE/POD`.
+#[derive(Debug, Default)]
+pub(super) struct LogDelivery(BTreeMap<(String, String), Exporter>);
+
+impl LogDelivery {
+    /// Scrapes some of the running collectors. If they cannot be listed, it keeps the last results.
+    pub(super) async fn refresh(&mut self, client: &Client) {
+        let running = ListParams::default()
+            .labels(LABEL)
+            .fields("status.phase=Running");
+        let pods = Api::<Pod>::all(client.clone());
+        let Ok(pods) = pods.list_metadata(&running.limit(MAX_PODS)).await else {
+            return;
+        };
+        let scrapes = pods.items.iter().take(MAX_PODS as usize).map(async |pod| {
+            let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+            let counters = scrape(client, &namespace, &name).await;
+            let addon = pod.labels().get(LABEL).cloned().unwrap_or_default();
+            ((addon, format!("{namespace}/{name}")), counters)
+        });
+        let updated = join_all(scrapes).await.into_iter().map(|(key, counters)| {
+            let previous = self.0.get(&key).copied().unwrap_or_default();
+            (key, previous.update(counters))
+        });
+        self.0 = updated.collect();
+    }
+
+    /// Describes the first collector of `addon` that does not deliver.
+    pub(super) fn problem(&self, addon: &str) -> Option<String> {
+        let mut exporters = self.0.iter().filter(|((name, _), _)| name == addon);
+        exporters.find_map(|((_, pod), exporter)| Some(format!("pod {pod} {}", exporter.problem?)))
+    }
+}
+
+async fn scrape(client: &Client, namespace: &str, pod: &str) -> Option<Counters> {
+    let pods = Request::new(format!("/api/v1/namespaces/{namespace}/pods"));
+    let request = pods.get_subresource("proxy/metrics", &format!("{pod}:{METRICS_PORT}"));
+    let response = timeout(SCRAPE_TIMEOUT, client.request_text(request.ok()?)).await;
+    Counters::parse(&response.ok()?.ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn problems(scrapes: &[(u32, u32, u32)]) -> Vec<Option<&'static str>> {
+        let states = scrapes
+            .iter()
+            .scan(Exporter::default(), |exporter, scrape| {
+                let (sent, failed, queued) = scrape;
+                let text = format!(
+                    "# TYPE otelcol_exporter_queue_size gauge\n\
+                 otelcol_exporter_queue_size{{exporter=\"otlp_http\"}} {queued}\n\
+                 otelcol_exporter_send_failed_log_records_total{{error=\"a b\"}} {failed}\n\
+                 otelcol_exporter_sent_log_records{{exporter=\"otlp_http\"}} {sent}\n"
+                );
+                *exporter = exporter.update(Counters::parse(&text));
+                Some(exporter.problem)
+            });
+        states.collect()
+    }
+
+    #[test]
+    fn queue_that_does_not_move_is_a_problem_until_a_record_is_sent() {
+        let found = problems(&[(5, 0, 1), (9, 0, 1), (9, 0, 7), (20, 0, 1)]);
+        assert_eq!(found, [None, None, Some(Exporter::STALLED), None]);
+    }
+
+    #[test]
+    fn dropped_records_stay_a_problem_while_the_node_is_quiet() {
+        let found = problems(&[(5, 0, 0), (5, 3, 0), (5, 3, 0), (6, 3, 0)]);
+        let drops = Some(Exporter::DROPS);
+        assert_eq!(found, [None, drops, drops, None]);
+    }
+
+    #[test]
+    fn missing_metrics_are_not_healthy() {
+        let exporter = Exporter::default().update(Counters::parse("404 page not found"));
+        assert_eq!(exporter.problem, Some(Exporter::UNKNOWN));
+    }
+}

@@ -1,0 +1,349 @@
+//! What `assets/steps/diagnose-node.sh` finds on a node. The output is untrusted, so it is bounded.
+
+use std::{collections::BTreeSet, fmt, net::Ipv4Addr};
+
+use ipnet::Ipv4Net;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// The static pods of a control plane. Each depends on the one before it, or on the API server.
+pub const CONTROL_PLANE_COMPONENTS: [&str; 4] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+];
+/// The names of the containers of kube-proxy and of the CNIs that pooldeck recognizes.
+pub const NETWORK_CONTAINERS: [&str; 6] = [
+    "kube-proxy",
+    "install-cni-plugin",
+    "install-cni",
+    "kube-flannel",
+    "calico-node",
+    "cilium-agent",
+];
+
+const MAX_LINES: usize = 120;
+const MAX_TEXT_CHARS: usize = 400;
+const MANIFESTS: &str = "/etc/kubernetes/manifests/";
+
+/// The state of a node's services, system containers, configuration and network at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Evidence {
+    /// When the collection started.
+    pub at: Timestamp,
+    /// Unless this is set, only the pod network was checked.
+    pub is_thorough: bool,
+    /// The services and containers that do not work.
+    pub failures: Vec<Failure>,
+    /// The latest errors of the kubelet and containerd, as `(service, text)`, newest first.
+    pub errors: Vec<(String, String)>,
+    /// The files that differ from what pooldeck installed.
+    pub files: Vec<ChangedFile>,
+    /// Whether the node has no copies to compare its files with, as after an adoption.
+    pub is_untracked: bool,
+    /// What keeps a component from starting, as `(component, text)`. `host` stands for all of them.
+    pub obstacles: Vec<(String, String)>,
+    pub host: BTreeSet<HostChange>,
+    /// Whether containerd runs without its CRI plugin.
+    pub lacks_cri: bool,
+    /// Why the kubelet's credentials cannot read its Node.
+    pub api_error: Option<String>,
+    /// The pod CIDRs of other nodes to which the host has no route.
+    pub unrouted: BTreeSet<Ipv4Net>,
+    /// The overlay addresses of other nodes that have a route, but do not answer.
+    pub silent: BTreeSet<Ipv4Addr>,
+    /// Rules of the host's firewall that drop packets.
+    pub firewall: Vec<String>,
+}
+
+/// A systemd service or a system container that does not work. `Display` describes it and quotes its error.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// Such as `kubelet` or `etcd`.
+    pub component: String,
+    pub state: FailureState,
+    /// Its last error. Empty if it logged none.
+    pub error: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FailureState {
+    /// It has exited with this status.
+    Exited(i32),
+    OutOfMemory,
+    /// A service that was stopped, or a static pod without a container.
+    NotRunning,
+    Masked,
+    /// A service that runs, but does not answer requests.
+    Hung,
+}
+
+/// A configuration file that differs from the copy that the last step kept.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedFile {
+    pub path: String,
+    pub change: FileChange,
+    /// The first removed (`-`) and added (`+`) lines.
+    pub diff: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FileChange {
+    Changed,
+    Missing,
+    Added,
+}
+
+/// A difference between the host and the state that a node needs. `Display` describes it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostChange {
+    Swap,
+    /// This kernel module is not loaded.
+    Module(String),
+    /// The kubelet would register under this name instead of that of its Node.
+    Hostname(String),
+    /// `/etc/hosts` has lost the entries that pooldeck added.
+    Hosts,
+    /// Its etcd member belongs to another cluster than those of the other control planes.
+    SeparateEtcd,
+    /// etcd's data directory has no write-ahead log.
+    NoEtcdData,
+}
+
+impl Evidence {
+    pub const SCRIPT: &str = "diagnose-node";
+
+    /// Parses the script's output, and passes each quoted text through `redact`. Returns `None` if the
+    /// output is incomplete.
+    pub fn parse(output: &str, redact: impl Fn(&str) -> String) -> Option<Self> {
+        output.lines().find(|line| *line == "end")?;
+        let quote = |text: &str| -> String {
+            let printable = text.trim().chars().filter(|c| !c.is_control());
+            // A secret that is cut off might no longer match a pattern.
+            let redacted = redact(&printable.take(4 * MAX_TEXT_CHARS).collect::<String>());
+            redacted.chars().take(MAX_TEXT_CHARS).collect()
+        };
+        let mut evidence = Self::default();
+        for line in output.lines().take(MAX_LINES) {
+            evidence.add(line, &quote);
+        }
+        Some(evidence)
+    }
+
+    /// Adds one line of the output. An invalid line is ignored.
+    fn add(&mut self, line: &str, quote: &impl Fn(&str) -> String) -> Option<()> {
+        let (key, rest) = line.split_once(' ').unwrap_or((line, ""));
+        let (subject, text) = rest.split_once(' ').unwrap_or((rest, ""));
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-~+".contains(c);
+        let name =
+            || (subject.len() <= 200 && subject.chars().all(is_plain)).then(|| subject.to_owned());
+        let file = |change| {
+            name().map(|path| ChangedFile {
+                path,
+                change,
+                diff: Vec::new(),
+            })
+        };
+        match key {
+            "unit" | "container" => {
+                let (state, error) = text.split_once(' ').unwrap_or((text, ""));
+                self.failures.push(Failure {
+                    component: name()?,
+                    state: FailureState::parse(state)?,
+                    error: quote(error),
+                });
+            }
+            "log" => {
+                // The newest error of a service is the one with which it exited.
+                let mut failures = self.failures.iter_mut();
+                let failure = failures.find(|it| it.component == subject && it.has_crashed());
+                if let Some(failure) = failure.filter(|it| it.error.is_empty()) {
+                    failure.error = quote(text);
+                }
+                self.errors.push((name()?, quote(text)));
+            }
+            "untracked" => self.is_untracked = true,
+            "changed" => self.files.push(file(FileChange::Changed)?),
+            "missing" => self.files.push(file(FileChange::Missing)?),
+            "added" => self.files.push(file(FileChange::Added)?),
+            "diff" => (self.files.iter_mut().find(|it| it.path == subject)?.diff).push(quote(text)),
+            "obstacle" => self.obstacles.push((name()?, quote(text))),
+            "swap" => drop(self.host.insert(HostChange::Swap)),
+            "module" => drop(self.host.insert(HostChange::Module(name()?))),
+            "hostname" => drop(self.host.insert(HostChange::Hostname(name()?))),
+            "hosts" => drop(self.host.insert(HostChange::Hosts)),
+            "separate-etcd" => drop(self.host.insert(HostChange::SeparateEtcd)),
+            "no-etcd-data" => drop(self.host.insert(HostChange::NoEtcdData)),
+            "no-cri" => {
+                self.lacks_cri = true;
+                let text = match quote(rest).as_str() {
+                    "" => "containerd's CRI plugin is disabled".to_owned(),
+                    error => format!("a plugin of containerd has failed: `{error}`"),
+                };
+                self.obstacles.push(("kubelet".to_owned(), text));
+            }
+            "api" => self.api_error = Some(quote(rest)),
+            "unrouted" => drop(self.unrouted.insert(subject.parse().ok()?)),
+            "silent" => drop(self.silent.insert(subject.parse().ok()?)),
+            "firewall" => self.firewall.push(quote(rest)),
+            _ => (),
+        }
+        Some(())
+    }
+
+    pub fn failure(&self, component: &str) -> Option<&Failure> {
+        self.failures.iter().find(|it| it.component == component)
+    }
+
+    /// Returns the crashed component on which the other crashed ones depend.
+    pub fn first_crash(&self) -> Option<&Failure> {
+        let services = ["containerd", "kubelet"].into_iter();
+        let components = services
+            .chain(CONTROL_PLANE_COMPONENTS)
+            .chain(NETWORK_CONTAINERS);
+        let mut failures = components.filter_map(|component| self.failure(component));
+        failures.find(|failure| failure.has_crashed())
+    }
+
+    /// Returns what keeps `component` from starting.
+    pub fn obstacle(&self, component: &str) -> Option<&str> {
+        let found = self.obstacles.iter().find(|(name, _)| name == component);
+        found.map(|(_, text)| text.as_str())
+    }
+
+    /// Returns the changed files that configure `component`.
+    pub fn files_of(&self, component: &str) -> Vec<&ChangedFile> {
+        let configures = |file: &&ChangedFile| match file.path.strip_prefix(MANIFESTS) {
+            // The kubelet also reads a copy such as `etcd.yaml.bak`.
+            Some(name) => name.starts_with(component),
+            None if file.path.contains("containerd") => component == "containerd",
+            None => component == "kubelet",
+        };
+        self.files.iter().filter(configures).collect()
+    }
+
+    /// Lists everything that was found, one item per line.
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines: Vec<_> = self.failures.iter().map(ToString::to_string).collect();
+        lines.extend(self.obstacles.iter().map(|(_, text)| text.clone()));
+        lines.extend(self.host.iter().map(ToString::to_string));
+        lines.extend(self.files.iter().flat_map(ChangedFile::lines));
+        lines.extend(
+            (self.api_error.iter()).map(|error| format!("request to the API server: {error}")),
+        );
+        lines.extend(
+            (self.errors.iter()).map(|(service, text)| format!("{service} logged: {text}")),
+        );
+        lines
+    }
+}
+
+impl Failure {
+    pub const fn has_crashed(&self) -> bool {
+        matches!(
+            self.state,
+            FailureState::Exited(_) | FailureState::OutOfMemory
+        )
+    }
+}
+
+impl FailureState {
+    fn parse(word: &str) -> Option<Self> {
+        Some(match word {
+            "oom" => Self::OutOfMemory,
+            "stopped" | "absent" => Self::NotRunning,
+            "masked" => Self::Masked,
+            "hung" => Self::Hung,
+            status => Self::Exited(status.trim_start_matches("exited:").parse().ok()?),
+        })
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ", self.component)?;
+        match self.state {
+            FailureState::Exited(status) => write!(f, "exits with status {status}")?,
+            FailureState::OutOfMemory => return f.write_str("is killed for lack of memory"),
+            FailureState::NotRunning => f.write_str("is not running")?,
+            FailureState::Masked => f.write_str("is masked in systemd")?,
+            FailureState::Hung => f.write_str("is running, but does not respond")?,
+        }
+        match self.error.as_str() {
+            "" => Ok(()),
+            error => write!(f, ": `{error}`"),
+        }
+    }
+}
+
+impl ChangedFile {
+    /// Describes the change, followed by the lines that differ.
+    pub fn lines(&self) -> Vec<String> {
+        [self.to_string()]
+            .into_iter()
+            .chain(self.diff.iter().cloned())
+            .collect()
+    }
+}
+
+impl fmt::Display for ChangedFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let change = match self.change {
+            FileChange::Changed => "differs from what pooldeck installed",
+            FileChange::Missing => "is missing",
+            FileChange::Added => "was not installed by pooldeck",
+        };
+        write!(f, "{} {change}", self.path)
+    }
+}
+
+impl fmt::Display for HostChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Swap => f.write_str("swap is on"),
+            Self::Module(name) => write!(f, "the kernel module {name} is not loaded"),
+            Self::Hostname(name) => write!(f, "its host name has changed to {name}"),
+            Self::Hosts => f.write_str("/etc/hosts has lost the entries that pooldeck added"),
+            Self::NoEtcdData => f.write_str("its etcd member has lost its data directory"),
+            Self::SeparateEtcd => f.write_str(
+                "its etcd member has started a separate cluster, as after losing its data",
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(output: &str) -> Option<Evidence> {
+        Evidence::parse(output, |text| text.replace("hunter2", "(redacted)"))
+    }
+
+    #[test]
+    fn first_crash_follows_the_dependencies() {
+        let output = "container kube-apiserver 1 no etcd\nunit kubelet running\nlog kubelet old\n\
+                      container etcd 2 failed to open database\nend";
+        let evidence = parse(output).unwrap();
+        let expected = "etcd exits with status 2: `failed to open database`";
+        assert_eq!(evidence.first_crash().unwrap().to_string(), expected);
+    }
+
+    #[test]
+    fn service_exits_with_its_newest_error() {
+        let output = "unit kubelet exited:1\nlog kubelet bad hunter2\u{1b}\nlog kubelet old\nend";
+        let expected = "kubelet exits with status 1: `bad (redacted)`";
+        assert_eq!(parse(output).unwrap().failures[0].to_string(), expected);
+    }
+
+    #[test]
+    fn incomplete_output_and_unsafe_paths_are_ignored() {
+        assert_eq!(parse("unit kubelet exited:1"), None);
+        assert_eq!(parse("changed /etc/$(id)\nend"), Some(Evidence::default()));
+    }
+}

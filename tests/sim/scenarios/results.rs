@@ -1,0 +1,222 @@
+//! What a run verifies after its changes: each node, and the workloads that it evicted.
+
+use pooldeck::{
+    model::{Bytes, PoolUpdate, RunId, ServerName},
+    ops::{Reboot, Request, Resize, TestPool},
+    plan::Action,
+    run::{AnswerRequest, Outcome, StepState},
+    status::{FleetStatus, PoolState, doctor},
+    store::command::CommandKind,
+};
+
+use crate::support::{
+    automation::sleep_minutes,
+    site::{TestSite, describe_run, step_state},
+};
+
+const POOL: &str = "web";
+const ALERT: &str = "web/workload";
+
+/// Returns a site whose workload `shop/page` has its only pods on the first of three workers.
+async fn start() -> (TestSite, Vec<ServerName>) {
+    let site = TestSite::uniform(&[(POOL, 3)], 0);
+    let workers = site.workers(POOL);
+    site.sim
+        .deploy(POOL, "shop/page", 2, None, (10, Bytes(1 << 20)));
+    site.sim.cluster(POOL, |cluster| {
+        for pod in cluster
+            .pods
+            .iter_mut()
+            .filter(|pod| pod.workload == "shop/page")
+        {
+            (pod.node, pod.ready_at) = (Some(workers[0].to_string()), jiff::Timestamp::MIN);
+        }
+    });
+    site.captain();
+    sleep_minutes(1).await;
+    (site, workers)
+}
+
+fn remove_image(site: &TestSite) {
+    let now = site.sim.clock.now();
+    (site.sim).cluster(POOL, |cluster| {
+        cluster.missing_images.insert("shop/page".to_owned(), now)
+    });
+}
+
+fn reboot(servers: &[ServerName]) -> Request {
+    Request::Reboot(Reboot {
+        servers: servers.to_vec(),
+        ..Reboot::new(POOL.parse().unwrap())
+    })
+}
+
+fn status(site: &TestSite) -> FleetStatus {
+    FleetStatus::new(site.snapshot(), site.sim.clock.now())
+}
+
+async fn await_alert(site: &TestSite, id: &str, is_raised: bool) {
+    site.wait_until(id, |_| (site.has_alert(id) == is_raised).then_some(()))
+        .await;
+}
+
+async fn await_pause(site: &TestSite, run: RunId) {
+    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+        .await;
+}
+
+async fn set_gate(site: &TestSite, gate: &str) {
+    let mut update = PoolUpdate::new(POOL.parse().unwrap());
+    update.patching.gates = Some(vec![gate.to_owned()]);
+    site.submit(CommandKind::SetPool(Box::new(update))).await;
+    sleep_minutes(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_that_leaves_a_workload_unavailable_is_degraded() {
+    for removes in [false, true] {
+        let (site, workers) = start().await;
+        remove_image(&site);
+        let removal = Resize {
+            remove: [workers[0].clone()].into(),
+            ..Resize::unchanged(POOL.parse().unwrap())
+        };
+        let request = if removes {
+            removal.into()
+        } else {
+            reboot(&workers[..1])
+        };
+        let run = site.start(request).await;
+        let Outcome::Degraded(error) = site.wait_for_outcome(run).await else {
+            panic!("{}", describe_run(&site.run(run)));
+        };
+        assert!(
+            error.to_string().contains("cannot pull its image"),
+            "{error}"
+        );
+
+        sleep_minutes(2).await;
+        assert!(site.has_alert(ALERT));
+        assert_ne!(status(&site).pools[0].state, PoolState::Ok);
+        let ended = site.run(run);
+        let mut results = ended.workload_results();
+        let (_, actual) = results
+            .find(|(impact, _)| impact.workload.name == "page")
+            .unwrap();
+        assert_eq!(actual.unwrap().available(), 0);
+
+        site.sim
+            .cluster(POOL, |cluster| cluster.missing_images.clear());
+        await_alert(&site, ALERT, false).await;
+        site.assert_consistent();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn gate_that_waits_for_a_failing_workload_raises_its_alert() {
+    let (site, workers) = start().await;
+    remove_image(&site);
+    let run = site.start(reboot(&workers[..2])).await;
+    await_alert(&site, ALERT, true).await;
+    let run = site.run(run);
+    let held = run.held_step(&workers[1]).unwrap();
+    assert!(held.reason.contains("cannot pull its image"), "{held:?}");
+    assert_eq!(
+        step_state(&run, Action::Cordon, &workers[1]),
+        StepState::Pending
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_fails_its_test_stays_cordoned_until_the_test_is_skipped() {
+    let (site, workers) = start().await;
+    let server = workers[1].clone();
+    site.sim
+        .machine(&server, |host| host.faults.drops_pod_traffic = true);
+    let run = site.start(reboot(&workers[..2])).await;
+    await_pause(&site, run).await;
+    assert_eq!(
+        step_state(&site.run(run), Action::Uncordon, &server),
+        StepState::Pending
+    );
+
+    let reply = site.run(run).held_step(&server).unwrap().force();
+    let typed = site.run(run).force_confirmation(&server, true);
+    site.submit(CommandKind::Decide(AnswerRequest { run, server, reply }).typed(Some(typed)))
+        .await;
+    site.submit(CommandKind::Resume(run)).await;
+    site.expect_success(run).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_test_finds_a_broken_node_and_its_alert_ends_with_a_passed_test() {
+    let (site, workers) = start().await;
+    let request = || {
+        TestPool {
+            pool: POOL.parse().unwrap(),
+            servers: Vec::new(),
+        }
+        .into()
+    };
+    site.sim
+        .machine(&workers[2], |host| host.faults.drops_pod_traffic = true);
+    let outcome = site.wait_for_outcome(site.start(request()).await).await;
+    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
+    let has_alert = || {
+        status(&site)
+            .alerts
+            .iter()
+            .any(|alert| alert.id.to_string() != "web/backup")
+    };
+    assert!(has_alert());
+
+    site.sim
+        .machine(&workers[2], |host| host.faults.drops_pod_traffic = false);
+    site.expect_success(site.start(request()).await).await;
+    assert!(!has_alert());
+}
+
+#[tokio::test(start_paused = true)]
+async fn preview_shows_each_gate_and_rejects_one_that_matches_nothing() {
+    let (site, workers) = start().await;
+    set_gate(&site, "cm/storage --for jsonpath={.data.health}=ok").await;
+    let plan = site.plan(&reboot(&workers)).await.unwrap();
+    assert!(plan.summary.cautions.concat().contains("is open now"));
+
+    site.sim
+        .cluster(POOL, |cluster| cluster.missing_objects.push("storage"));
+    await_alert(&site, "web/gate", true).await;
+    let error = site.try_start(&reboot(&workers)).await.unwrap_err();
+    assert!(error.message.contains("can never open"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_run_does_not_hide_a_dead_worker() {
+    let (site, workers) = start().await;
+    let now = site.sim.clock.now();
+    site.sim.cluster(POOL, |cluster| {
+        cluster.closed_gates.insert("hold".to_owned(), now)
+    });
+    set_gate(&site, "cm/hold --for jsonpath={.data.open}=yes").await;
+    // The run has reserved the server that dies.
+    let run = site.start(reboot(&workers[..2])).await;
+    site.submit(CommandKind::Pause(run)).await;
+    sleep_minutes(1).await;
+    assert_eq!(status(&site).pools[0].label(), "ready, paused");
+
+    site.sim.power_off(&workers[1]);
+    sleep_minutes(2).await;
+    let status = status(&site);
+    assert_eq!(status.pools[0].label(), "degraded, paused");
+    let findings = doctor::findings(
+        &status,
+        &doctor::LocalChecks::default(),
+        site.sim.clock.now(),
+    );
+    assert!(
+        findings
+            .iter()
+            .any(|finding| finding.subject == workers[1].as_str()),
+        "{findings:?}"
+    );
+}
