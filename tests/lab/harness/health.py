@@ -4,7 +4,7 @@ import time
 
 from .lab import IMAGES, Scenario, eventually
 
-REPORT_SECONDS = 60
+REPORT_SECONDS, CAUSE_SECONDS = 60, 120
 
 
 class HealthScenario(Scenario):
@@ -38,6 +38,17 @@ class HealthScenario(Scenario):
         # The cause after the colon can change between two connection attempts.
         self.assertIn(alert["message"].partition(": ")[0][:30], " ".join(self.lab.pooldeck("doctor", code=None).split()))
         return alert
+
+    def await_cause(self, subject: str, cause: str, timeout=CAUSE_SECONDS) -> dict:
+        """Returns the alert whose ID starts with `subject` and whose message has `cause`. Call this right after injecting the fault."""
+        started = time.monotonic()
+        matches = lambda: [it for it in self.alerts().values() if it["id"].startswith(subject) and cause in it["message"]]
+        alert = eventually(f"an alert says `{cause}`", matches, timeout, interval=2)[0]
+        print(f"[{alert['id']} after {time.monotonic() - started:.0f} s: {alert['message']}; {alert['hint']}]", end=" ", flush=True)
+        return alert
+
+    def address(self, server: str) -> str:
+        return dict(line.split()[:2] for line in self.lab.ctl("list").splitlines())[server]
 
     def await_healthy(self, timeout=REPORT_SECONDS):
         deadline = time.monotonic() + timeout

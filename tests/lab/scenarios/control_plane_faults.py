@@ -125,8 +125,8 @@ class ControlPlaneFaults(HealthScenario):
     def test_9_missing_manifest_is_named(self):
         self.lab.sh("s02", "mv /etc/kubernetes/manifests/kube-scheduler.yaml /root/")
         self.await_alert("s02/control-plane-pod")
-        self.assertIn("kube-scheduler.yaml is missing", self.go("server", "repair", "s02", code=None))
-        self.lab.sh("s02", "mv /root/kube-scheduler.yaml /etc/kubernetes/manifests/")
+        self.await_cause("s02", "kube-scheduler.yaml is missing")
+        self.go("server", "repair", "s02")
         eventually("the fault clears", lambda: "s02/control-plane-pod" not in self.alerts())
 
 
