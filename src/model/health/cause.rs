@@ -4,9 +4,12 @@
 //! controllers and the pod network. The first that fails explains the rest.
 
 use super::{Explanation, Fault, FaultKind, NodeRemedy, Remedy, node::NodeCheck};
-use crate::model::evidence::{
-    CONTROL_PLANE_COMPONENTS, ChangedFile, Evidence, Failure, FailureState, HostChange,
-    NETWORK_CONTAINERS,
+use crate::model::{
+    Facts,
+    evidence::{
+        CONTROL_PLANE_COMPONENTS, ChangedFile, Evidence, Failure, FailureState, HostChange,
+        NETWORK_CONTAINERS,
+    },
 };
 
 /// The first failure on a node.
@@ -18,7 +21,7 @@ struct Cause<'a> {
 }
 
 impl Cause<'_> {
-    fn new(text: impl ToString, remedy: Remedy) -> Self {
+    fn new(text: impl std::fmt::Display, remedy: Remedy) -> Self {
         Self {
             text: text.to_string(),
             remedy,
@@ -67,7 +70,7 @@ impl NodeCheck<'_> {
             fault.remedy,
             Remedy::Node(NodeRemedy::Restart | NodeRemedy::Reboot)
         ) && is_stopped == [false; 2]
-            && self.facts.is_some_and(|facts| facts.runs_kubelet())
+            && self.facts.is_some_and(Facts::runs_kubelet)
     }
 
     fn first_failure<'e>(&self, evidence: &'e Evidence, kind: FaultKind) -> Option<Cause<'e>> {
@@ -81,7 +84,7 @@ impl NodeCheck<'_> {
             return self.service(evidence, failure);
         }
         if kind == FaultKind::PodNetwork {
-            return self.network(evidence);
+            return network(evidence);
         }
         if self.is_control_plane() {
             if let Some(cause) = self.static_pod(evidence) {
@@ -93,7 +96,7 @@ impl NodeCheck<'_> {
             }
         }
         let lacks_cni = self.node.is_some_and(|node| node.lacks_cni);
-        (self.connection(evidence)).or_else(|| self.network(evidence).filter(|_| lacks_cni))
+        (self.connection(evidence)).or_else(|| network(evidence).filter(|_| lacks_cni))
     }
 
     /// Returns a remedy that starts with the operator's `action` on this server.
@@ -276,25 +279,18 @@ impl NodeCheck<'_> {
         );
         (!self.is_control_plane()).then(|| Cause::new(text, Remedy::Node(NodeRemedy::Restart)))
     }
+}
 
-    /// Explains a failure of the CNI's or kube-proxy's pod.
-    fn network<'e>(&self, evidence: &'e Evidence) -> Option<Cause<'e>> {
-        let failure = NETWORK_CONTAINERS
-            .iter()
-            .find_map(|name| evidence.failure(name))?;
-        let mut changes = evidence.host.iter();
-        Some(
-            match changes.find(|it| matches!(it, HostChange::Module(_))) {
-                Some(module) => Cause::new(
-                    format!("{failure}; {module}"),
-                    Remedy::Node(NodeRemedy::RestoreConfiguration),
-                ),
-                None => {
-                    let remedy =
-                        Remedy::After("fix that error".to_owned(), NodeRemedy::RestartNetwork);
-                    Cause::new(failure, remedy)
-                }
-            },
-        )
+/// Explains a failure of the CNI's or kube-proxy's pod.
+fn network<'e>(evidence: &Evidence) -> Option<Cause<'e>> {
+    let failure = NETWORK_CONTAINERS
+        .iter()
+        .find_map(|name| evidence.failure(name))?;
+    let mut changes = evidence.host.iter();
+    if let Some(module) = changes.find(|change| matches!(change, HostChange::Module(_))) {
+        let remedy = Remedy::Node(NodeRemedy::RestoreConfiguration);
+        return Some(Cause::new(format!("{failure}; {module}"), remedy));
     }
+    let remedy = Remedy::After("fix that error".to_owned(), NodeRemedy::RestartNetwork);
+    Some(Cause::new(failure, remedy))
 }

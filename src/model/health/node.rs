@@ -223,7 +223,7 @@ impl NodeCheck<'_> {
         // A probe can find the kubelet running between two exits.
         let evidence = self.health.evidence(self.name);
         let failure = evidence.and_then(|evidence| evidence.failure("kubelet"));
-        let has_crashed = failure.is_some_and(|failure| failure.has_crashed());
+        let has_crashed = failure.is_some_and(crate::model::evidence::Failure::has_crashed);
         (self.node?.ready && (has_crashed || self.facts?.restarts_kubelet())).then(|| {
             let cause = "its kubelet keeps exiting".to_owned();
             (FaultKind::Kubelet, cause, Remedy::Node(NodeRemedy::Restart))
