@@ -177,8 +177,15 @@ fn bundle_has_the_failed_run_and_the_logs_of_its_rolled_back_server() {
         assert!(files.contains_key(path), "{path}: {:?}", files.keys());
     }
     assert!(!files.contains_key("logs/spares/s03/kubelet.log"));
-    assert_eq!(fleet.run("support-bundle --server nobody").code, 1);
-    assert_eq!(fleet.run("support-bundle --server s05").code, 2);
+    // Within the same second, the default file name would exist already.
+    let code = |server| {
+        fleet
+            .run(&format!(
+                "support-bundle --file other.tar.gz --server {server}"
+            ))
+            .code
+    };
+    assert_eq!((code("nobody"), code("s05")), (1, 2));
 }
 
 #[test]
