@@ -17,9 +17,12 @@ addresses=$({
 } | sort -u)
 
 # A 401 comes from a running API server that does not allow anonymous requests, and a 403 from one that cannot read its
-# RBAC rules. A slow etcd makes every API server unready at once. Connections must then neither be cut nor refused,
-# because clients that list everything again would add to the load. A regular expression would need `execmem` in
-# SELinux.
+# RBAC rules. A regular expression would need `execmem` in SELinux.
+#
+# Each API server is checked twice. The fast check in `ready` chooses where new connections go. The slow one closes
+# existing connections after 12 to 24 seconds: requests hang on an API server whose etcd member is down, a kubelet does
+# not reconnect by itself, and its Node becomes NotReady after 40 seconds. A slow etcd makes every API server unready at
+# once. The backup servers then accept connections, and keep them, because reconnecting clients add to the load.
 haproxy_config() {
     cat <<END
 # $MARK
@@ -29,27 +32,41 @@ global
     log /dev/log daemon notice
     hard-stop-after 10m
 
-listen kube-apiserver
-    bind :8443
+defaults
     mode tcp
     log global
-    balance roundrobin
-    retries 3
-    option redispatch 1
-    option tcpka
     timeout connect 1s
     timeout check 5s
     timeout client 4h
     timeout server 4h
     option httpchk GET /readyz
     http-check expect status 200,401
+
+backend ready
+    default-server check inter 1s fastinter 500ms rise 1 fall 3
+$(for address in $POOLDECK_ENDPOINT_IP; do say "    server $address $address:6443 check-ssl verify none"; done)
+
+listen kube-apiserver
+    bind :8443
+    balance roundrobin
+    retries 3
+    option redispatch 1
+    option tcpka
     option allbackups
-    default-server check inter 1s fastinter 500ms rise 1 fall 3 tcp-ut 10s
+    default-server check inter 2s rise 1 fall 6 tcp-ut 10s
 END
+    left=0
     for address in $POOLDECK_ENDPOINT_IP; do
-        say "    server $address $address:6443 check-ssl verify none"
+        say "    server $address $address:6443 check-ssl verify none on-marked-down shutdown-sessions"
         say "    server $address-unready $address:6443 backup no-check"
+        left=$((left + 1))
     done
+    # The first rules choose among the ready servers at random. The others apply if the last server is not ready.
+    for address in $POOLDECK_ENDPOINT_IP; do
+        say "    use-server $address if { srv_is_up(ready/$address) } { rand($left) eq 0 }"
+        left=$((left - 1))
+    done
+    for address in $POOLDECK_ENDPOINT_IP; do say "    use-server $address if { srv_is_up(ready/$address) }"; done
 }
 keepalived_config() {
     cat <<END

@@ -267,8 +267,8 @@ impl NodeCheck<'_> {
         })
     }
 
-    /// Explains a kubelet that logs errors although a new connection works. HAProxy keeps the
-    /// connections to an API server that has become unready.
+    /// Explains a kubelet that logs errors although a new connection works. HAProxy keeps a
+    /// connection that it accepted while no API server was ready.
     fn hung_connection<'e>(&self, evidence: &Evidence) -> Option<Cause<'e>> {
         self.health.pool.endpoint.vip()?;
         let mut api_servers = self.health.control_plane().ok()?.api_servers.iter();

@@ -34,6 +34,9 @@ class Causes(HealthScenario):
         self.lab.sh("s05", CORRUPT)
         # A kubelet whose API server hangs takes two minutes to start a static pod.
         self.assertIn("etcd exits", self.await_cause("s05", "failed to open database", 200)["message"])
+        # HAProxy has closed the connections to that API server, so the workers' kubelets kept their leases.
+        events = self.k("get", "events", "--field-selector", "reason=NodeNotReady,involvedObject.kind=Node", "-o", "jsonpath={..involvedObject.name}")
+        self.assertFalse({FIRST, SECOND} & set(events.split()), events)
         self.k("create", "configmap", "written-later")
         self.assertIn("cannot", self.lab.pooldeck("pool", "reboot", "web", "--server", "s02", "--plan-only", code=None))
         self.assertIn("--confirm web", self.lab.pooldeck("server", "repair", "s05", "--yes", code=None))

@@ -35,7 +35,7 @@ class ControlPlanes(Scenario):
         self.assertEqual(self.lab.nodes(planes[0]), dict.fromkeys([*planes, WORKER], True))
         self.assertEqual(len(self.holders()), 1)
         for plane in planes:
-            self.assertEqual(self.lab.sh(plane, "grep -c check-ssl /etc/haproxy/pooldeck.cfg"), str(count))
+            self.assertEqual(self.lab.sh(plane, "grep -c shutdown-sessions /etc/haproxy/pooldeck.cfg"), str(count))
 
     def test_1_create_without_a_stable_endpoint(self):
         self.lab.pooldeck("pool", "create", "web", "--control-plane-server", "s11", "--server", WORKER, "--yes", "--wait")
