@@ -1,5 +1,7 @@
 """A scenario that injects a fault, expects its alert within a minute, and expects the repair to clear it."""
 
+import re
+import shlex
 import time
 
 from .lab import IMAGES, Scenario, eventually
@@ -46,6 +48,21 @@ class HealthScenario(Scenario):
         alert = eventually(f"an alert says `{cause}`", matches, timeout, interval=2)[0]
         print(f"[{alert['id']} after {time.monotonic() - started:.0f} s: {alert['message']}; {alert['hint']}]", end=" ", flush=True)
         return alert
+
+    def replay(self, server: str, fault: str, cause: str, manual_fix: str = ""):
+        """Injects a fault and follows the alert's advice. `manual_fix` is for advice that leaves a step to the operator."""
+        self.lab.sh(server, fault)
+        hint = self.await_cause("", cause)["hint"]
+        if manual_fix:
+            self.lab.sh(server, manual_fix)
+        for command in re.findall(r"`([^`]+)`", hint):
+            program, *args = shlex.split(command)
+            if program != "pooldeck":
+                self.lab.sh(server, f"KUBECONFIG=/etc/kubernetes/admin.conf {command}")
+            elif self.alerts():
+                # The lab adds the store and the inventory itself.
+                self.go(*shlex.split(re.sub(r"--(store|inventory) \S+", "", shlex.join(args))))
+        self.await_healthy(150)
 
     def address(self, server: str) -> str:
         return dict(line.split()[:2] for line in self.lab.ctl("list").splitlines())[server]
