@@ -281,7 +281,7 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     };
     let _publisher = publish::start(&opened.store, &opened.location, view)?;
     // A temporary captain may inherit POOLDECK_LISTEN, but would stop serving at any time.
-    let _api = if args.until_idle {
+    let api = if args.until_idle {
         None
     } else {
         listen(ctx, &opened.store, &args.api)?
@@ -290,6 +290,7 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
         probe_interval: Duration::from_secs(args.probe_interval),
         recovery_key,
+        api_certificate: args.api.tls_cert.clone().filter(|_| api.is_some()),
         log: Arc::new(|line| drop(writeln!(io::stderr(), "{line}"))),
         ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
     };

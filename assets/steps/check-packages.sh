@@ -45,6 +45,10 @@ keys() {
         DOWNLOAD_TIMEOUT=20 signing_key_problem "$name" "$PACKAGE_CHECK_DIR" | sed 's/^/signing-key /' &
     done
     wait
+    for name in packages containerd_packages; do
+        key_file=$PACKAGE_CHECK_DIR/$name.selected
+        [ ! -s "$key_file" ] || say "key-expires $name $(pgp_expiry "$key_file")"
+    done
 }
 # newest_version PACKAGE: prints the version that an upgrade would install, or else the installed one.
 newest_version() { packages candidate "$1" | grep . || packages_version "$1"; }

@@ -9,13 +9,15 @@
 # POOLDECK_FINAL=1: no batch follows. The step waits for the most pods that each workload had at any gate, and ignores
 # the pool's own gates. It also succeeds if they keep failing or the time is up, and its result then names them.
 # POOLDECK_FORCED=1: an operator has opened this gate. POOLDECK_UNNEEDED=1: its whole batch was skipped.
+# POOLDECK_SKIPPED: the nodes that the run leaves out. Their DaemonSet pods need not be available.
 #
-# The result is stored in a ConfigMap, because the next gate may run on another control plane. It counts for a minute,
-# so that a run that is resumed later checks again.
+# The result is stored in the ConfigMap POOLDECK_GATE_STATE, because the next gate may run on another control plane. It
+# counts for a minute, so that a run that is resumed later checks again.
 # include: gate-lib rollout-lib startup-lib
 # include: gate-result.awk gate-unavailable-workloads.awk
 work=/run/pooldeck/gate-$POOLDECK_RUN
-stored() { k -n kube-system get configmap pooldeck-gate --ignore-not-found -o "jsonpath={.data.$1}"; }
+state_name=${POOLDECK_GATE_STATE:-pooldeck-gate}
+stored() { k -n kube-system get configmap "$state_name" --ignore-not-found -o "jsonpath={.data.$1}"; }
 is_final() { [ -n "${POOLDECK_FINAL:-}" ]; }
 
 check() {
@@ -48,7 +50,7 @@ apply() {
         $3 > most[$1] + 0 { most[$1] = $3 }
         most[$1] > 0 { print $1, $3, most[$1] }' "$work/before" "$work/now" >"$work/available"
     response=$(
-        k -n kube-system create configmap pooldeck-gate --from-file="$work/available" --dry-run=client -o json \
+        k -n kube-system create configmap "$state_name" --from-file="$work/available" --dry-run=client -o json \
             --from-literal="result=$(cat "$work/result")" \
             --from-literal="opened=$POOLDECK_RUN $POOLDECK_STEP $(date +%s)" |
             k apply --server-side --force-conflicts --validate=false -f - 2>&1
@@ -99,10 +101,13 @@ keep_failing() {
 #   unavailable   the input of gate-result.awk, with a reason for the first three
 #   result        its output
 observe_workloads() {
-    k get deployments,statefulsets,daemonsets -A -o \
-        "jsonpath={range .items[*]}{.metadata.namespace}/{.kind}/{.metadata.name} $REPLICA_COUNTS{\"\\n\"}{end}" \
+    columns="{.metadata.namespace}/{.kind}/{.metadata.name} $REPLICA_COUNTS 0{.status.numberMisscheduled}"
+    k get deployments,statefulsets,daemonsets -A -o "jsonpath={range .items[*]}$columns{\"\\n\"}{end}" \
         >"$work/list" || return
-    awk '{ print $1, $2 + 0, $3 + 0 }' "$work/list" >"$work/now"
+    for skipped in ${POOLDECK_SKIPPED:-}; do daemon_pods "$skipped" || return; done >"$work/skipped"
+    # A pod that does not tolerate its dead node's taints is misscheduled, and so not among the desired ones.
+    awk 'FILENAME ~ /skipped$/ { down[$1] += $2 != "True"; next }
+        { print $1, $2 - (down[$1] > $4 + 0 ? down[$1] - $4 : 0), $3 + 0 }' "$work/skipped" "$work/list" >"$work/now"
     awk -v predicted="${POOLDECK_PREDICTED_LOSSES:-}" "$GATE_UNAVAILABLE_WORKLOADS_AWK" "$work/before" "$work/now" |
         sort -k 2,2n -k 1,1 | {
         rank=0
@@ -113,6 +118,13 @@ observe_workloads() {
     } >"$work/unavailable"
     result=$(awk "$GATE_RESULT_AWK" "$work/unavailable")
     file_equals "$work/result" "$result" || { say "$result" >"$work/result"; report result "$result" >&3; }
+}
+# daemon_pods NODE: prints `NAMESPACE/DaemonSet/NAME READY` for each DaemonSet pod on the node.
+daemon_pods() {
+    owner='{.metadata.namespace}/{.metadata.ownerReferences[0].kind}/{.metadata.ownerReferences[0].name}'
+    pods=$(k get pods -A "--field-selector=spec.nodeName=$1" \
+        -o "jsonpath={range .items[*]}$owner {.status.conditions[?(@.type==\"Ready\")].status}{\"\\n\"}{end}") || return
+    say "$pods" | grep /DaemonSet/ || :
 }
 # Finding a cause takes several requests, so it is repeated only every 15 seconds.
 cached_cause() {

@@ -162,6 +162,7 @@ main() {
     printf '%s %s %s %s\n' "$POOLDECK_RUN" "${POOLDECK_STEP:--}" "$verb" "$POOLDECK_FLEET" >>"$STATE/applied" ||
         fail "cannot write $STATE/applied" 'free up disk space on this server'
     [ "$POOLDECK_ON" = control-plane ] || update_motd
+    [ "$verb" != apply ] || [ -z "${POOLDECK_QUORUM_PEERS:-}" ] || require_quorum_without_self 9>&-
     ! tracks_files || begin_tracking 2>/dev/null
     # Close descriptor 9 so that child processes cannot keep the lock.
     case $verb in
@@ -443,6 +444,23 @@ etcd_members() {
     printf '%s' "$response" | tr '{' '\n' | sed -nE \
         -e 's/^"ID":"([0-9]+)".*"peerURLs":\["https:\/\/([^"]*):2380".*"isLearner":true.*/\2 learner \1/p; t' \
         -e 's/^"ID":"([0-9]+)".*"peerURLs":\["https:\/\/([^"]*):2380".*/\2 voter \1/p'
+}
+# Ends a step that stops this server's etcd member, unless the other control planes in POOLDECK_QUORUM_PEERS have
+# quorum without it. etcd may have voters that are not control planes, so they are counted from its own list.
+require_quorum_without_self() {
+    wait_until 10 peers_have_quorum || quorum_reason=$(peers_have_quorum) ||
+        fail "etcd would lose quorum without this server: $quorum_reason" \
+            'repair the other control planes, and remove stale members with `pooldeck pool repair`'
+}
+peers_have_quorum() {
+    quorum_voters=0 quorum_healthy=0
+    for quorum_peer in $POOLDECK_QUORUM_PEERS; do
+        quorum_list=$(etcd_members "$quorum_peer") || continue
+        quorum_voters=$(say "$quorum_list" | grep -c ' voter ') quorum_healthy=$((quorum_healthy + 1))
+    done
+    [ "$quorum_voters" -gt 0 ] || { say 'no other member has quorum'; return 1; }
+    say "$quorum_healthy of $quorum_voters voters would be healthy"
+    [ $((quorum_healthy * 2)) -gt "$quorum_voters" ]
 }
 # Prints the API URL in this host's kubeconfigs, if any. admin.conf takes precedence because since Kubernetes 1.33 a
 # control plane's kubelet.conf points to its own address.

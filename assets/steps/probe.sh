@@ -90,6 +90,11 @@ gpus() {
                 model=$(sed -n 's/^Model:[[:space:]]*//p' "/proc/driver/nvidia/gpus/$slot/information" 2>/dev/null)
                 mib=$(printf '%s\n' "$smi" | sed -n "s/^0*$slot, *\([0-9]*\)$/\1/Ip")
                 [ -z "$mib" ] || bytes=$((mib * 1048576))
+                # Without NVIDIA's driver the memory is unknown, and the card that shows the console is the display.
+                if [ "$(first_line "$class")" = 0x030000 ]; then
+                    [ -n "$bytes" ] || [ "$driver" = nvidia ] || [ "$(first_line "$dir/boot_vga")" != 1 ] || continue
+                    [ -z "$bytes" ] || [ "$bytes" -gt 4000000000 ] || continue
+                fi
                 ;;
             0x1002)
                 vendor=amd model=$(first_line "$dir/product_name") bytes=$(first_line "$dir/mem_info_vram_total")
@@ -324,7 +329,8 @@ certificates() {
         [ "$ca" != etcd/ca ] || [ -e /etc/kubernetes/manifests/etcd.yaml ] || continue
         [ ! -e "/etc/kubernetes/pki/$ca.crt" ] || [ -e "/etc/kubernetes/pki/$ca.key" ] || emit external_ca 1
     done
-    expiries certificate /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt
+    expiries certificate /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt \
+        /etc/kubernetes/admin.conf /etc/kubernetes/controller-manager.conf /etc/kubernetes/scheduler.conf
 }
 kubelet_credentials() {
     [ "$(id -u)" = 0 ] || return 0
@@ -333,8 +339,12 @@ kubelet_credentials() {
     [ -e /var/lib/pooldeck/claim ] || return 0
     emit restart_failed "$(first_line /run/pooldeck/restart-failed)"
     file=/var/lib/kubelet/pki/kubelet-client-current.pem
-    ! grep -q "$file" /etc/kubernetes/kubelet.conf || expiries kubelet_certificate "$file" | grep . ||
-        emit kubelet_certificate missing
+    if grep -q "$file" /etc/kubernetes/kubelet.conf; then
+        expiries kubelet_certificate "$file" | grep . || emit kubelet_certificate missing
+        emit kubelet_certificate_issued "$(stat -L -c %Y "$file" 2>/dev/null)"
+    else
+        expiries kubelet_certificate /etc/kubernetes/kubelet.conf
+    fi
 }
 node_services() {
     [ -e /var/lib/pooldeck/claim ] || return 0
@@ -348,15 +358,23 @@ node_services() {
     [ "$(with_timeout 2 systemctl show kubelet -p SubState --value)" != auto-restart ] ||
         emit kubernetes kubelet-restarting
 }
-# expiries KEY FILE...: reports when the first certificate of each file expires; private keys are skipped. openssl may
-# be missing and is slow to start, so this searches the DER encoding for the validity: two adjacent times, with
-# two-digit years until 2049 (RFC 5280, 4.1.2.5).
+# expiries KEY FILE...: reports when the first certificate of each PEM file or kubeconfig expires; private keys are
+# skipped. openssl may be missing and is slow to start, so this searches the DER encoding for the validity: two adjacent
+# times, with two-digit years until 2049 (RFC 5280, 4.1.2.5).
 expiries() {
     key=$1
     shift
     for file; do
-        printf '\nfile %s\n' "${file#/etc/kubernetes/pki/}"
-        sed '0,/^-----BEGIN CERTIFICATE/d; /^-----END/,$d' "$file" | base64 -di
+        case $file in
+            *.conf)
+                printf '\nfile %s\n' "${file##*/}"
+                sed -n 's/^ *client-certificate-data: *//p' "$file" | base64 -di | first_certificate
+                ;;
+            *)
+                printf '\nfile %s\n' "${file#/etc/kubernetes/pki/}"
+                first_certificate <"$file"
+                ;;
+        esac
     done 2>/dev/null | grep -aoE '^file .*|[0-9]{12}Z..[0-9]{12,14}Z' | while read -r line; do
         case $line in 'file '*) file=${line#file } && continue ;; esac
         end=${line#*Z??}
@@ -364,6 +382,7 @@ expiries() {
         emit "$key" "${end%Z} $file"
     done
 }
+first_certificate() { sed '0,/^-----BEGIN CERTIFICATE/d; /^-----END/,$d' | base64 -di; }
 
 probe() {
     printf 'pooldeck-probe-1\n'

@@ -1,6 +1,8 @@
 # shellcheck shell=sh disable=SC2154 # rollout-lib.sh sets `reason`
 # Verifies that every API server and the nodes in POOLDECK_NODES are healthy at POOLDECK_VERSION, and that kube-proxy
-# and CoreDNS have rolled out, if the cluster has them. Runs on a control plane. Apply only waits.
+# and CoreDNS have rolled out, if the cluster has them. Runs on a control plane. Apply only waits,
+# unless the run leaves out the nodes in POOLDECK_SKIPPED. One that is down uses up the DaemonSet's `maxUnavailable`, so
+# apply then replaces the outdated kube-proxy pods of the other nodes, one at a time.
 # include: rollout-lib
 add_ons='k8s-app in (kube-proxy, kube-dns)'
 
@@ -22,9 +24,32 @@ nodes_are_healthy() {
     [ -z "$node" ] || unsatisfied "node ${node%% *} is not Ready at $POOLDECK_VERSION"
 }
 add_ons_are_rolled_out() {
-    is_rolled_out daemonset/kube-proxy \
-        .status.desiredNumberScheduled .status.updatedNumberScheduled .status.numberAvailable &&
-        is_rolled_out deployment/coredns .status.replicas .status.updatedReplicas .status.availableReplicas
+    if [ -z "${POOLDECK_SKIPPED:-}" ]; then
+        is_rolled_out daemonset/kube-proxy \
+            .status.desiredNumberScheduled .status.updatedNumberScheduled .status.numberAvailable || return
+    else
+        pending=$(pending_proxy_pods 2>&1) || inconclusive "$pending"
+        [ -z "$pending" ] || { unsatisfied 'daemonset/kube-proxy has not rolled out'; return; }
+    fi
+    is_rolled_out deployment/coredns .status.replicas .status.updatedReplicas .status.availableReplicas
+}
+# Prints `starting NAME` or `outdated NAME` for the kube-proxy pods that are not done, except on the skipped nodes.
+pending_proxy_pods() {
+    generation=$(k -n kube-system get daemonset kube-proxy --ignore-not-found \
+        -o 'jsonpath={.metadata.annotations.deprecated\.daemonset\.template\.generation}') || return
+    fields='{.metadata.name} {.spec.nodeName} {.metadata.labels.pod-template-generation}'
+    fields=$fields' {.status.conditions[?(@.type=="Ready")].status}{.metadata.deletionTimestamp}'
+    pods=$(k -n kube-system get pods -l k8s-app=kube-proxy -o "jsonpath={range .items[*]}$fields{\"\\n\"}{end}") ||
+        return
+    say "$pods" | awk -v skipped=" $POOLDECK_SKIPPED " -v generation="$generation" '
+        !NF || index(skipped, " " $2 " ") { next }
+        $4 != "True" { print "starting", $1; next }
+        $3 != generation { print "outdated", $1 }'
+}
+replace_proxy_pod() {
+    pending=$(pending_proxy_pods) && ! say "$pending" | grep -q '^starting ' || return 0
+    pod=$(say "$pending" | sed -n '1s/^outdated //p')
+    [ -z "$pod" ] || k_write 'replace a kube-proxy pod' -n kube-system delete pod "$pod" --timeout=60s
 }
 
 # is_rolled_out WORKLOAD TOTAL UPDATED AVAILABLE: the last three are JSONPaths of pod counts.
@@ -38,7 +63,8 @@ is_rolled_out() {
 apply() {
     say 'waiting for the API servers, the nodes, kube-proxy and CoreDNS'
     await 60 nodes_are_healthy || retry_later "$reason" 'check `kubectl get nodes` and the pods in `kube-system`'
-    ! await 30 add_ons_are_rolled_out || verify_again
+    [ -z "${POOLDECK_SKIPPED:-}" ] || replace_proxy_pod
+    ! await 15 add_ons_are_rolled_out || verify_again
     columns='{.ready} {.restartCount} {.state.waiting.reason}'
     crashes=$(k -n kube-system get pods -l "$add_ons" \
         -o "jsonpath={range .items[*].status.containerStatuses[*]}$columns{\"\\n\"}{end}" || :)

@@ -56,6 +56,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(get("/v1/pools"), ("listPools", "List pools and spare servers"), pools).cached(),
         Route::new(get("/v1/pools/{pool}"), ("getPool", "Show a pool"), pool),
         Route::new(get("/v1/alerts"), ("listAlerts", "List alerts, most severe first"), alerts).cached(),
+        Route::new(get("/v1/deadlines"), ("listDeadlines", "List the certificates, keys, tokens and releases that expire"), deadlines),
         Route::new(get("/v1/timeline"), ("getTimeline", "List runs, commands, decisions, outages, reboots and alerts, newest first"), timeline).with_query(&TIMELINE_QUERY),
         Route::post("/v1/what-if", ("predictFailure", "Predict what happens to each pool if servers or zones fail"), what_if),
         Route::post("/v1/plans", ("createPlan", "Preview an operation without changing anything"), plans::create),
@@ -116,6 +117,18 @@ fn alerts(call: &Call) -> ApiResult<AlertListJson> {
         ),
         error: None,
     })
+}
+
+fn deadlines(call: &Call) -> ApiResult<crate::json::DeadlineListJson> {
+    let (visible, now) = (call.visible(), call.view.at);
+    let mut all = crate::status::deadlines::all(call.view.snapshot(), now);
+    all.retain(|deadline| {
+        deadline
+            .pool
+            .as_ref()
+            .map_or(visible.is_global(), |pool| visible.pool(pool.as_str()))
+    });
+    Ok(crate::json::DeadlineListJson::new(all, now))
 }
 
 fn timeline(call: &Call) -> ApiResult<TimelineJson> {

@@ -33,8 +33,8 @@ const MAX_CONCURRENT_BACKUPS: usize = 2;
 /// How long a backup counts against [`MAX_CONCURRENT_BACKUPS`]. A slower one continues.
 const SLOT_TIME: SignedDuration = SignedDuration::from_mins(2);
 
-/// The stored backup and the error. There are both if only the retention failed.
-type Outcome = (Option<StoredBackup>, Option<Diagnostic>);
+/// The stored backup with the space that is left, and the error. There are both if only the retention failed.
+type Outcome = (Option<(StoredBackup, Option<u64>)>, Option<Diagnostic>);
 
 pub struct BackupSchedule {
     pub status: BTreeMap<PoolName, ScheduleStatus>,
@@ -89,6 +89,7 @@ impl BackupSchedule {
                 since: now,
                 last: None,
                 started: None,
+                free_bytes: None,
                 failure: None,
             });
             if self.running.contains_key(&pool.name)
@@ -137,7 +138,9 @@ impl BackupSchedule {
             let (stored, error) = result.unwrap_or_else(|error| (None, Some(error)));
             backed_up.extend(stored.is_some().then(|| pool.clone()));
             if let Some(status) = self.status.get_mut(pool).filter(|it| it.target == *target) {
-                status.last = stored.or(status.last.take());
+                if let Some((backup, free_bytes)) = stored {
+                    (status.last, status.free_bytes) = (Some(backup), free_bytes);
+                }
                 finish_attempt(status, error, now);
             }
             false
@@ -245,10 +248,14 @@ async fn take(
         drop(run_upload(transport, &server, &unit, &script, &mut |_| ()).await);
         let pruned = async {
             let storage = Storage::open(&target.destination)?;
-            storage.prune(&pool, &receipt.backup, settings.keep).await
+            storage.prune(&pool, &receipt.backup, settings.keep).await?;
+            Ok(storage.free_bytes())
         };
-        let error = pruned.await.err();
-        return (Some(receipt.backup), error);
+        let pruned: Result<_, Diagnostic> = pruned.await;
+        return (
+            Some((receipt.backup, pruned.clone().ok().flatten())),
+            pruned.err(),
+        );
     }
     (None, Some(error))
 }

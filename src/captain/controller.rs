@@ -24,10 +24,12 @@ use super::{
     inspections::Inspections,
     inventory_watch, lifecycle,
     lifecycle::ShutdownSignals,
+    local_certificates::LocalCertificates,
     manual_upload::ManualUploader,
     options::{ControllerOptions, InventoryProvider},
     package_checks::PackageChecks,
     partition::detect_partition,
+    paused_runs,
     power::PowerControl,
     prober::{ProbeResult, Prober, merge_probe},
     reconcile, retention,
@@ -90,6 +92,7 @@ pub struct Controller {
     serving_certificates: ServingCertificates,
     notifier: Option<Notifier>,
     captains: Option<standby::CaptainWatch>,
+    certificates: LocalCertificates,
     manuals: ManualUploader,
     usage: UsageRecorder,
     scanner: Scanner,
@@ -146,6 +149,7 @@ impl Controller {
             backup: StateUploads::default(),
             notifier: None,
             captains: None,
+            certificates: LocalCertificates::default(),
             manuals: ManualUploader::default(),
             scanner: Scanner::new((options.clock)()),
             gateway: None,
@@ -360,8 +364,9 @@ impl Controller {
         self.power.poll_due(&self.state, now);
         self.vms.tick(&mut self.state, &mut self.cache, now)?;
         self.packages
-            .tick(&mut self.state, &mut self.cache, &self.transport, now);
+            .tick(&mut self.state, &mut self.cache, &self.transport, now)?;
         automation::close_windows(&mut self.state, now)?;
+        paused_runs::tick(&mut self.state, now)?;
         automation::submit_due(&mut self.scanner, &mut self.state, now)?;
         if self.state.conditions().hold(JobKind::NewRun).is_none() {
             reconcile::start_next_run(&mut self.state, now)?;
@@ -385,13 +390,22 @@ impl Controller {
         self.prober.prune(&self.state);
         self.usage
             .sample_totals(&self.state.snapshot, &mut self.cache, now);
+        self.certificates
+            .refresh(self.state.store.as_ref(), &self.options, now);
         let heartbeat = self.heartbeat(now);
+        if heartbeat.notifies {
+            self.state.confirm_notifications()?;
+        }
         self.cache.heartbeat(&heartbeat);
         self.cache.backups(self.backup.schedule.latest());
         self.state.snapshot.captain = Some(heartbeat);
         // Before the flush: once a new boot ID is stored, the next captain cannot see the reboot.
         self.record_incidents(now)?;
         self.cache.flush(self.state.store.as_ref())?;
+        if let Some(host) = standby::better_standby(&self.state, now) {
+            let reason = format!("this host reaches no server, but the standby on {host} does");
+            return Ok(Some(ExitReason::Fenced(reason)));
+        }
         if !self.exits_when_idle() || !lifecycle::is_idle(&self.state, self.options.idle_after, now)
         {
             self.last_needed = now;
@@ -506,6 +520,14 @@ impl Controller {
             at: now,
             started_at: Some(self.state.started_at),
             until_idle: self.exits_when_idle(),
+            autostarted: self.options.until_idle,
+            notifies: self.notifier.as_ref().is_some_and(Notifier::is_configured),
+            certificates: self.certificates.all.clone(),
+            store_members: self
+                .captains
+                .as_ref()
+                .map(standby::CaptainWatch::members)
+                .unwrap_or_default(),
             forwarded_agent: self.options.forwarded_agent,
             networks: self.options.networks.clone(),
             machine: self.options.machine.clone(),
@@ -630,8 +652,10 @@ impl Controller {
             if let Some(capacity) = capacity {
                 self.state.sync_capacity(server, capacity)?;
             }
+            let owner = self.state.snapshot.fleet.busy.get(server).copied();
             self.record_for_open_runs(now, |run| {
-                let held = rebooted
+                // A run that has passed this one may reboot the server.
+                let held = (rebooted && owner == Some(run.id()))
                     .then(|| external_change::rebooted(run, server))
                     .flatten();
                 held.or_else(|| resume_event(run, server))

@@ -231,6 +231,19 @@ impl Engine {
             .filter_map(|(_, step)| run.plan().step(*step))
     }
 
+    /// Counts the control planes that serve the API and have not exceeded the unreachable timeout.
+    fn failover_candidates(&self, state: &ControllerState, run: &Run, now: Timestamp) -> usize {
+        let serving = run
+            .plan()
+            .control_planes
+            .iter()
+            .filter(|name| run.serves_api(name));
+        let servers = serving.filter_map(|name| state.snapshot.fleet.servers.get(name));
+        servers
+            .filter(|server| unreachable_for(state, server, now) < self.unreachable_timeout)
+            .count()
+    }
+
     fn build_task(
         &self,
         state: &ControllerState,
@@ -242,7 +255,7 @@ impl Engine {
     ) -> Option<StepTask> {
         let mut step = run.plan().step(job.step)?.clone();
         let fleet = &state.snapshot.fleet;
-        let target = fleet.servers.get(&step.target)?.clone();
+        let target = target_of(state, run, &step)?;
         if step.policy.requires_power_off {
             match fencing(fleet, &state.snapshot.observed, &step.target, now) {
                 Fencing::Off => (),
@@ -316,15 +329,6 @@ impl Engine {
         if job.verb == ScriptVerb::Undo {
             check = check.with("POOLDECK_UNDONE", &1);
         }
-        // A control plane that has exceeded the unreachable timeout is no failover candidate.
-        let serving = run
-            .plan()
-            .control_planes
-            .iter()
-            .filter(|it| run.serves_api(it));
-        let serving = serving.filter_map(|it| fleet.servers.get(it));
-        let serving =
-            serving.filter(|it| unreachable_for(state, it, now) < self.unreachable_timeout);
         let secret_script = secret_script.zip(control_plane.as_ref());
         Some(StepTask {
             transport: Arc::clone(&self.transport),
@@ -342,6 +346,7 @@ impl Engine {
                 Some(Transfer::Load(source)) => transfer::holder(state, &source.location),
                 _ => None,
             },
+            retention: transfer::retention(state, run, &step),
             power_cut: PowerCut::new(&self.bmcs, state, &step, &progress, now)
                 .filter(|_| job.attempt == 1),
             quorum_check: (run.plan().pool.as_ref())
@@ -357,7 +362,7 @@ impl Engine {
             env,
             target,
             control_plane,
-            can_fail_over: serving.count() > 1,
+            can_fail_over: self.failover_candidates(state, run, now) > 1,
             resumed,
             reverting: run.rollback.is_some() || run.direction(&step.target) != Direction::Forward,
             started_at: started_at.unwrap_or(now),
@@ -386,6 +391,15 @@ fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
         ("REPORTED", reported.unwrap_or_default()),
         ("UNNEEDED", unneeded.to_owned()),
     ]));
+}
+
+/// Returns the server under which `step` is listed. A control plane stands in for a former member that
+/// has left the fleet, whose steps for the whole pool remain.
+fn target_of(state: &ControllerState, run: &Run, step: &Step) -> Option<Server> {
+    let substitute =
+        || pick_control_plane(state, run, None).filter(|_| run.left.contains(&step.target));
+    let listed = state.snapshot.fleet.servers.get(&step.target);
+    listed.cloned().or_else(substitute)
 }
 
 /// Returns `previous` if given, otherwise the healthiest control plane. If none is healthy, the

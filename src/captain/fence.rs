@@ -82,6 +82,7 @@ fn hosts_used(run: &Run) -> Vec<ServerName> {
         .filter(|(_, progress)| progress.started_at.is_some());
     let targets = started.map(|(step, _)| step.target.clone());
     targets
+        .filter(|name| !run.left.contains(name))
         .chain(run.plan().control_planes.iter().cloned())
         .collect()
 }

@@ -11,7 +11,7 @@ use tokio::{
 use super::{options::ControllerOptions, state::ControllerState};
 use crate::{
     model::Epoch,
-    run::{EventKind, STALE_AFTER},
+    run::{AUTOMATIC, EventKind, STALE_AFTER},
     store::{Store, StoreError, record, record::cache_key},
 };
 
@@ -60,7 +60,7 @@ pub fn pause_stale_runs(
         .snapshot
         .runs
         .values()
-        .filter(|run| run.is_open() && run.paused.is_none());
+        .filter(|run| run.is_open() && (run.paused.is_none() || run.yielded_to.is_some()));
     let stale: Vec<_> = open
         .filter_map(|run| {
             let since_last_event = now.duration_since(run.last_event_at);
@@ -75,7 +75,7 @@ pub fn pause_stale_runs(
         state.record(
             id,
             &[EventKind::Paused {
-                by: "captain".to_owned(),
+                by: AUTOMATIC.to_owned(),
                 reason,
             }],
             now,
@@ -90,7 +90,7 @@ pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) ->
     let busy = snapshot
         .runs
         .values()
-        .any(|run| run.is_open() && run.paused.is_none());
+        .any(|run| run.is_open() && (run.paused.is_none() || run.yielded_to.is_some()));
     let has_commands = snapshot
         .commands
         .values()

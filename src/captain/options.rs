@@ -85,6 +85,8 @@ pub struct ControllerOptions {
     /// Path of the recovery key file, which encrypts the fleet's settings in the state backups that
     /// are uploaded to pool members. If `None`, the backups omit the encrypted settings.
     pub recovery_key: Option<PathBuf>,
+    /// The TLS certificate of the HTTP API, whose expiry is reported.
+    pub api_certificate: Option<PathBuf>,
     pub clock: Clock,
     pub gateway: GatewayProbe,
     pub bmcs: Arc<dyn BmcConnector>,
@@ -121,6 +123,7 @@ impl ControllerOptions {
             unreachable_timeout: DEFAULT_UNREACHABLE_TIMEOUT,
             retention: Retention::default(),
             recovery_key: None,
+            api_certificate: None,
             clock: Arc::new(Timestamp::now),
             gateway: Arc::new(gateway::probe_default_gateway),
             bmcs: Arc::new(NetworkBmcs),

@@ -15,6 +15,7 @@ use crate::{
     },
     plan::{RunsOn, env},
     rules::hold::JobKind,
+    store::StoreError,
 };
 
 /// Time between two checks of a server. Each can download its distribution's package lists.
@@ -55,9 +56,9 @@ impl PackageChecks {
         cache: &mut CacheWriter,
         transport: &Arc<dyn Transport>,
         now: Timestamp,
-    ) {
+    ) -> Result<(), StoreError> {
         for (name, result) in Job::take_all(&mut self.jobs) {
-            let mut report = result.unwrap_or_else(|it| PackageReport::failed(now, &it.summary()));
+            let report = result.unwrap_or_else(|it| PackageReport::failed(now, &it.summary()));
             if self
                 .requested
                 .get(&name)
@@ -67,9 +68,13 @@ impl PackageChecks {
             }
             if let Some(status) = state.snapshot.observed.servers.get_mut(&name) {
                 let reboot_required = status.facts.as_ref().is_some_and(|it| it.reboot_required);
-                report.continue_from(status.packages.as_deref(), reboot_required);
+                let due = report.due_since(
+                    state.snapshot.fleet.updates_due.get(&name).copied(),
+                    reboot_required,
+                );
                 status.packages = Some(Arc::new(report));
                 cache.server(&name, status);
+                state.set_updates_due(&name, due)?;
             }
         }
         for (name, status) in &mut state.snapshot.observed.servers {
@@ -80,7 +85,7 @@ impl PackageChecks {
         }
         let (snapshot, fleet) = (&state.snapshot, &state.snapshot.fleet);
         let can_check = |name: &ServerName| {
-            !fleet.busy.contains_key(name) && snapshot.allows_background_work(name, now)
+            fleet.changed_by(name).is_none() && snapshot.allows_background_work(name, now)
         };
         self.jobs.retain(|name, _| can_check(name));
         self.requested
@@ -93,7 +98,7 @@ impl PackageChecks {
                     && !self.jobs.contains_key(name)
                 {
                     if state.room_for(JobKind::PackageCheck) == 0 {
-                        return;
+                        return Ok(());
                     }
                     let running = self.jobs.keys().filter(|it| pool.members.contains_key(*it));
                     if running.count() >= MAX_CHECKS_PER_POOL {
@@ -106,6 +111,7 @@ impl PackageChecks {
                 }
             }
         }
+        Ok(())
     }
 }
 
@@ -135,7 +141,8 @@ fn is_due(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timestam
         RETRY_INTERVAL
     };
     let predates_run = released > Some(&report.at);
-    predates_run && (report.needed_since.is_some() || !report.signing_keys.is_empty())
+    predates_run
+        && (snapshot.fleet.updates_due.contains_key(name) || !report.signing_keys.is_empty())
         || has_settled && (predates_run || now.duration_since(report.at).abs() >= interval)
 }
 

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, convert::Infallible, net::IpAddr, sync::Arc, ti
 
 use futures::{StreamExt, stream};
 use ipnet::IpNet;
+use jiff::{SignedDuration, Timestamp};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -19,12 +20,12 @@ use super::{
 use crate::{
     external::ssh::Transport,
     inventory::{self, Environment},
-    model::{Epoch, Server, ServerName, plural::count},
+    model::{Epoch, Server, ServerName, cluster_health::RENEW_BEFORE, plural::count},
     plan::format::list,
     services::recovery::RecoveryKey,
     store::{
         Commit, Store, StoreError,
-        failover::{CaptainHost, CaptainProcess, FailoverRecord, StandbyCheck},
+        failover::{CaptainHost, CaptainProcess, EndpointStatus, FailoverRecord, StandbyCheck},
         json,
         record::{InventoryRecord, key},
         snapshot::decode,
@@ -34,6 +35,8 @@ use crate::{
 /// Long enough that fail2ban, with its default settings, does not ban a standby with a wrong key.
 const CHECK_INTERVAL: Duration = Duration::from_mins(5);
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the active captain must have reached no server before a standby's check counts against it.
+const YIELD_AFTER: SignedDuration = SignedDuration::from_mins(1);
 const MAX_CONCURRENT_PROBES: usize = 16;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -82,10 +85,11 @@ fn own_host(options: &ControllerOptions) -> CaptainHost {
     }
 }
 
-/// The active captain's view of the running captains, which is refreshed in the background so that
-/// a slow store does not delay the event loop.
+/// The active captain's view of the running captains and of the store's members. It is refreshed in the
+/// background, so that a slow store does not delay the event loop.
 pub struct CaptainWatch {
     latest: watch::Receiver<Option<Vec<CaptainProcess>>>,
+    members: watch::Receiver<Vec<EndpointStatus>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -94,19 +98,25 @@ impl CaptainWatch {
     pub fn start(store: &Arc<dyn Store>) -> Option<Self> {
         store.replicated()?;
         let (store, (sender, latest)) = (Arc::clone(store), watch::channel(None));
+        let (member_sender, members) = watch::channel(Vec::new());
         let task = tokio::spawn(async move {
             loop {
                 // Sleep first, so that captains that start together have all announced themselves.
                 sleep(WATCH_INTERVAL).await;
                 let store = Arc::clone(&store);
-                let read = spawn_blocking(move || store.replicated()?.captains().ok());
-                if let Ok(running @ Some(_)) = read.await {
-                    sender.send_replace(running);
+                let read = spawn_blocking(move || {
+                    let replicated = store.replicated()?;
+                    Some((replicated.captains().ok()?, replicated.endpoints()))
+                });
+                if let Ok(Some((running, endpoints))) = read.await {
+                    sender.send_replace(Some(running));
+                    member_sender.send_replace(endpoints);
                 }
             }
         });
         Some(Self {
             latest,
+            members,
             _task: AbortOnDropHandle::new(task),
         })
     }
@@ -115,6 +125,44 @@ impl CaptainWatch {
     pub fn latest(&self) -> Option<Vec<CaptainProcess>> {
         self.latest.borrow().clone()
     }
+
+    /// Returns the health of the store's members at the last successful poll.
+    pub fn members(&self) -> Vec<EndpointStatus> {
+        self.members.borrow().clone()
+    }
+}
+
+/// Returns the host of a standby that has reached servers since this captain lost contact with all of them.
+pub fn better_standby(state: &ControllerState, now: Timestamp) -> Option<&str> {
+    let (snapshot, since) = (
+        &state.snapshot,
+        state.partition.as_ref()?.since.max(state.started_at),
+    );
+    let enabled = || {
+        snapshot
+            .fleet
+            .servers
+            .keys()
+            .filter(|name| snapshot.is_enabled(name))
+    };
+    let is_reachable = |name: &ServerName| {
+        snapshot
+            .observed
+            .servers
+            .get(name)
+            .is_some_and(|status| status.error.is_none())
+    };
+    if now.duration_since(since) < YIELD_AFTER || enabled().any(is_reachable) {
+        return None;
+    }
+    let is_better = |check: &StandbyCheck| {
+        since + YIELD_AFTER <= check.at
+            && check.problems.is_empty()
+            && check.unreachable.len() * 2 < enabled().count()
+    };
+    let mut running = snapshot.captain.as_ref()?.captains.as_ref()?.iter();
+    let standby = running.find(|captain| captain.check.as_ref().is_some_and(is_better))?;
+    Some(&standby.host.name)
 }
 
 /// Records that `server` runs a member of the store, if its last probe found a member's address.
@@ -223,6 +271,17 @@ async fn check(
         check.problems.push(format!(
             "`{file}` is missing, so no notifications would be sent"
         ));
+    }
+    for certificate in super::local_certificates::read(store, options) {
+        if let Some(at) = certificate
+            .expires
+            .filter(|at| at.duration_since(check.at) <= RENEW_BEFORE)
+        {
+            let (path, date) = (certificate.path.display(), at.strftime("%F"));
+            check
+                .problems
+                .push(format!("`{path}` is valid only until {date}"));
+        }
     }
     if let (Some(file), Some(replicated)) = (&options.recovery_key, store.replicated()) {
         let mut active = replicated

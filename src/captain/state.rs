@@ -13,7 +13,7 @@ use super::{
     jobs::{Job, Jobs},
 };
 use crate::{
-    commands::{Work, admit},
+    commands::{Work, admit, admit_next},
     model::{
         Actor, Capacity, Diagnostic, Epoch, MachineId, Maintenance, Note, PendingCleanup, Pool,
         PoolName, RunId, Script, ServerName, control_plane::Inspection, hardware_id::HardwareId,
@@ -207,9 +207,39 @@ impl ControllerState {
         Ok(())
     }
 
-    /// Adds a new run to `commit`, marks its servers busy and increments their generations and the
-    /// pool's.
+    /// Adds a new run to `commit`, and pauses the idle runs that it passes.
     pub fn create_run(
+        &self,
+        commit: &mut Commit,
+        plan: Plan,
+        by: &Actor,
+        now: Timestamp,
+    ) -> Result<RunId, StoreError> {
+        let idle = self
+            .snapshot
+            .fleet
+            .idle_runs
+            .keys()
+            .filter_map(|id| self.snapshot.runs.get(id));
+        let passed: Vec<_> = idle
+            .filter(|run| run.paused.is_none() && run.plan().shares_pool_with(&plan))
+            .collect();
+        let id = self.add_run(commit, plan, by, now)?;
+        for run in passed {
+            append_event(
+                &mut run.clone(),
+                EventKind::Yielded { to: id },
+                now,
+                self.epoch,
+                commit,
+            )?;
+        }
+        Ok(id)
+    }
+
+    /// Adds a run's record to `commit`, marks its servers busy and increments their generations and
+    /// the pool's.
+    fn add_run(
         &self,
         commit: &mut Commit,
         plan: Plan,
@@ -397,6 +427,43 @@ impl ControllerState {
         self.commit(commit)
     }
 
+    /// Ends the alert for notification settings that were lost with the previous store.
+    pub(super) fn confirm_notifications(&mut self) -> Result<(), StoreError> {
+        let recovered = self.snapshot.recovered.as_ref();
+        let Some(mut record) = recovered
+            .filter(|record| record.lost_notifications)
+            .cloned()
+        else {
+            return Ok(());
+        };
+        record.lost_notifications = false;
+        let mut commit = Commit::default();
+        commit.put(
+            &self.snapshot,
+            key::RECOVERED.to_owned(),
+            Some(json(&record)?),
+        );
+        self.commit(commit)
+    }
+
+    /// Records since when a member has needed OS updates or a reboot, so that the time survives a failover.
+    pub(super) fn set_updates_due(
+        &mut self,
+        server: &ServerName,
+        since: Option<Timestamp>,
+    ) -> Result<(), StoreError> {
+        let stored = self.snapshot.records.get(server);
+        let Some(stored) = stored.filter(|record| record.updates_due != since) else {
+            return Ok(());
+        };
+        let record = ServerRecord {
+            updates_due: since,
+            update_failed: stored.update_failed && since.is_some(),
+            ..stored.clone()
+        };
+        self.write_record(server, &record)
+    }
+
     fn write_record(
         &mut self,
         server: &ServerName,
@@ -497,24 +564,32 @@ impl ControllerState {
         if !before.is_open() {
             return Ok(commit);
         }
+        if let Some(event) = run.requested_pause() {
+            append_event(&mut run, event, now, self.epoch, &mut commit)?;
+        }
         let mut next_run = Commit::default();
         if let Some(mut outcome) = run.final_outcome() {
             if run.is_open() {
                 if let (Outcome::Succeeded, Some(next)) = (&outcome, &before.plan().next) {
-                    if let Some(plan) = self.refresh_next_plan(next) {
-                        let next = self.create_run(&mut next_run, plan, &run.record.by, now)?;
-                        append_event(
-                            &mut run,
-                            EventKind::Continued { run: next },
-                            now,
-                            self.epoch,
-                            &mut commit,
-                        )?;
-                    } else {
-                        outcome = Outcome::SucceededWithout(
-                            next.policy.joining.iter().cloned().collect(),
-                        );
-                    }
+                    let event = match admit_next(&self.conditions(), &run.record.by, next, now) {
+                        Ok(plan) => {
+                            let by = &run.record.by;
+                            EventKind::Continued {
+                                run: self.add_run(&mut next_run, plan, by, now)?,
+                            }
+                        }
+                        Err(error) => {
+                            outcome = Outcome::SucceededWithout(
+                                next.policy.joining.iter().cloned().collect(),
+                            );
+                            let text = error.context("the next run did not start");
+                            EventKind::Proposed {
+                                text: text
+                                    .with_hint(format!("to continue, run `{}`", next.request)),
+                            }
+                        }
+                    };
+                    append_event(&mut run, event, now, self.epoch, &mut commit)?;
                 }
 
                 if let Some(event) = self.suggest_replacement(&run, now) {
@@ -539,31 +614,6 @@ impl ControllerState {
             commit.reads.entry(key).or_insert(revision);
         }
         Ok(commit)
-    }
-
-    /// Returns a confirmed next plan with its pool's current settings, or `None` if one of its servers
-    /// has been disabled or restricted. The pool's members cannot have changed, because it was
-    /// reserved.
-    fn refresh_next_plan(&self, next: &Plan) -> Option<Plan> {
-        let planned = next.pool.clone()?;
-        let current = self.snapshot.fleet.pools.get(&planned.name)?.clone();
-        let pool = Pool {
-            desired: planned.desired,
-            version: planned.version,
-            members: planned.members,
-            ..current
-        };
-        let tenancies = &self.snapshot.fleet.tenancies;
-        let mut joining = next.policy.joining.iter();
-        let is_allowed = joining.all(|it| tenancies.get(it).is_none_or(|it| it.allows(&pool.name)));
-        (is_allowed
-            && next
-                .must_be_enabled()
-                .all(|name| self.snapshot.is_enabled(name)))
-        .then(|| Plan {
-            pool: Some(pool),
-            ..next.clone()
-        })
     }
 
     /// Suggests another server to remove after a reverted drain, if the operator asked for one. The
@@ -623,6 +673,7 @@ impl ControllerState {
             };
             let record = records.entry(name).or_insert_with(|| stored(name));
             (record.pending_cleanup, record.released_at) = (cleanup, Some(now));
+            (record.updates_due, record.update_failed) = (None, false);
             if let Some(pool) = self.snapshot.fleet.pool_of(name)
                 && (!run.plan().policy.joining.contains(name) || run.has_joined(name))
             {
@@ -639,9 +690,16 @@ impl ControllerState {
                 let record = records.entry(name).or_insert_with(|| stored(name));
                 // A server that was released early may already belong to another run.
                 if record.busy == Some(run.id()) {
-                    record.busy = None;
+                    record.busy = self
+                        .passed_run(run, name)
+                        .filter(|_| !departed.contains(name));
                     if became_schedulable(run, name) {
                         record.released_at = Some(now);
+                    }
+                    let mut updates = run.steps_on(name).filter(|(step, _)| step.updates_os());
+                    if let Some((_, update)) = updates.find(|(_, update)| update.ended_at.is_some())
+                    {
+                        record.update_failed = update.has_failed;
                     }
                 }
             }
@@ -663,6 +721,20 @@ impl ControllerState {
         }
         finalize_maintenance(run, commit)?;
         self.finalize_pool(run, &departed, commit)
+    }
+
+    /// Returns the open run that had reserved the member `server` before `run` passed it.
+    fn passed_run(&self, run: &Run, server: &ServerName) -> Option<RunId> {
+        let idle = self.snapshot.fleet.idle_runs.range(..run.id()).rev();
+        let mut passed = idle.filter_map(|(id, _)| self.snapshot.runs.get(id));
+        let owner = passed.find(|other| {
+            other.plan().shares_pool_with(run.plan())
+                && other.plan().reserved().contains(server)
+                && !other.left.contains(server)
+        });
+        owner
+            .map(Run::id)
+            .filter(|_| !run.plan().policy.joining.contains(server))
     }
 
     /// Removes departed members, sets the desired size when the run ends, and deletes an empty
@@ -690,6 +762,9 @@ impl ControllerState {
         }
         if pool.members.is_empty() {
             commit.writes.insert(key::pool(&pool.name), None);
+            if self.snapshot.kubeconfigs.contains_key(&pool.name) {
+                commit.writes.insert(key::kubeconfig(&pool.name), None);
+            }
         } else if pool != before {
             commit
                 .writes

@@ -87,6 +87,7 @@ pub struct StepTask {
     /// Set if the step loads a backup that a server keeps.
     pub backup_holder: Option<transfer::Holder>,
     pub downloader: Arc<dyn Downloader>,
+    pub retention: transfer::Retention,
     /// Set if this attempt cuts the target's power.
     pub power_cut: Option<PowerCut>,
     /// Set if the step stops an etcd member: the pool, and the script that inspects its control plane.
@@ -274,7 +275,7 @@ impl StepTask {
         let host = (&server, &mut self.script);
         let moved = transfer::run(
             (&*self.transport, &*self.downloader),
-            (transfer, self.backup_holder.as_ref()),
+            (transfer, self.backup_holder.as_ref(), self.retention),
             host,
             (pool, self.env.now),
         );

@@ -7,19 +7,56 @@ use jiff::Timestamp;
 use super::state::ControllerState;
 use crate::{
     external::{
-        backup::{self, Archive, Source, storage::BackupKind},
+        backup::{
+            self, Archive, Source,
+            storage::{BackupKind, Storage},
+        },
         download::Downloader,
         ssh::{Stream, Transport, fence_env},
     },
     model::{
         BackupLocation, Diagnostic, ErrorKind, PoolName, Script, ScriptVerb, Server, checksum,
-        plural::count,
+        plural::count, token::TokenRole,
     },
-    plan::policy::Transfer,
+    plan::{Step, policy::Transfer},
+    run::Run,
 };
 
 /// A server that keeps a backup on its disk, and the script that prints it.
 pub type Holder = (Server, Script);
+
+/// The kind of a run's backup, and how many of each kind to keep if it goes to the pool's own destination.
+pub type Retention = (BackupKind, Option<u32>);
+
+/// Returns the retention of the backup that `step` of `run` stores.
+pub fn retention(state: &ControllerState, run: &Run, step: &Step) -> Retention {
+    let request = &run.plan().request;
+    let is_admin = run.record.by.token().is_none_or(|name| {
+        let token = state.snapshot.tokens.get(name);
+        token.is_some_and(|token| token.role == TokenRole::Admin)
+    });
+    let kind = match (request.is_backup(), is_admin) {
+        (true, true) => BackupKind::Manual,
+        (true, false) => BackupKind::Token,
+        (false, true) => BackupKind::BeforeChange,
+        (false, false) => BackupKind::TokenChange,
+    };
+    let pool = request
+        .pool()
+        .and_then(|name| state.snapshot.fleet.pools.get(name));
+    let keep = match (
+        step.policy.transfer.as_deref(),
+        pool.and_then(|pool| pool.backups.as_ref()),
+    ) {
+        (Some(Transfer::Store(target)), Some(own))
+            if target.destination == own.target.destination =>
+        {
+            Some(own.keep)
+        }
+        _ => None,
+    };
+    (kind, keep)
+}
 
 /// Returns the server that stores the backup, if `location` is `server:NAME`.
 pub fn holder(state: &ControllerState, location: &BackupLocation) -> Option<Holder> {
@@ -56,7 +93,7 @@ pub async fn open(
 /// finish the step. Returns a line for the step's log.
 pub async fn run(
     (transport, downloader): (&dyn Transport, &dyn Downloader),
-    (transfer, holder): (&Transfer, Option<&Holder>),
+    (transfer, holder, (kind, keep)): (&Transfer, Option<&Holder>, Retention),
     (server, script): (&Server, &mut Script),
     (pool, now): (&PoolName, Timestamp),
 ) -> Result<String, Diagnostic> {
@@ -66,11 +103,22 @@ pub async fn run(
     };
     match transfer {
         Transfer::Store(target) => {
-            let name = (pool, now, BackupKind::Manual);
+            let name = (pool, now, kind);
             let receipt = backup::take(transport, server, &fetch, target, name).await?;
             receipt.attach(script);
-            let (location, size) = (receipt.backup.location, receipt.backup.size_bytes);
-            Ok(format!("stored and verified {location} ({size} bytes)"))
+            let (location, size) = (&receipt.backup.location, receipt.backup.size_bytes);
+            let stored = format!("stored and verified {location} ({size} bytes)");
+            let Some(keep) = keep else { return Ok(stored) };
+            // The backup is good even if this fails. The schedule repeats it and reports the error.
+            Ok(
+                match Storage::open(&target.destination)?
+                    .prune(pool, &receipt.backup, keep)
+                    .await
+                {
+                    Ok(()) => stored,
+                    Err(error) => format!("{stored}; {}", error.summary()),
+                },
+            )
         }
         Transfer::Load(source) => {
             let location = &source.location;

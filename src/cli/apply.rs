@@ -405,7 +405,7 @@ impl Apply<'_> {
         Ok(changes.find(|it| it.kind == planned.change.kind))
     }
 
-    /// Plans a run again, and asks again if the result is worse than the confirmed preview.
+    /// Plans a run again, and asks again or stops if the result is worse than the confirmed preview.
     fn replan(
         &self,
         ctx: &mut CliContext<'_>,
@@ -426,7 +426,13 @@ impl Apply<'_> {
         });
         if !regressions.is_empty() {
             let changed = regressions.join("; ");
-            ctx.warn(format!("changed since the preview: {changed}"))?;
+            let message = format!("changed since the preview: {changed}");
+            // A flag confirms only the plan that was shown.
+            if ctx.flags.yes || !ctx.interactive || !self.confirmed.is_empty() {
+                let hint = "the earlier changes are applied; review the rest with `pooldeck diff`, and apply it again";
+                return Err(CliError::failed(ErrorKind::Conflict, message, hint));
+            }
+            ctx.warn(message)?;
             let style = OutputStyle::detect(&io::stderr());
             ctx.note_styled(&plan_lines(ctx, reader.snapshot(), &plan, style))?;
             self.confirm(ctx, std::slice::from_ref(planned))?;

@@ -275,6 +275,11 @@ pub enum FleetCommand {
     /// whether the spares suffice. Changes nothing.
     #[command(args = [flags::output(), flags::verbose()], after_help = example("what-if --zone r1"))]
     WhatIf(crate::status::what_if::Failure),
+    /// List the certificates, keys, tokens and releases that expire
+    ///
+    /// Each raises an alert when its notice period begins.
+    #[command(arg = flags::output(), after_help = example("deadlines -o json"))]
+    Deadlines,
     /// Show past runs, commands, automatic decisions, outages, reboots and alerts
     ///
     /// Lists them newest first. Outages, reboots and alerts are recorded only while a captain runs.

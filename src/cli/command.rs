@@ -67,6 +67,7 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
         CommandKind::Power { server, action } => power::power(ctx, &opened, server, *action),
         CommandKind::Vm(command) => vm::change(ctx, &opened, command),
         CommandKind::Pause(id)
+        | CommandKind::PauseAfterServer(id)
         | CommandKind::Resume(id)
         | CommandKind::Cancel(id)
         | CommandKind::Rollback(id) => run::control(ctx, &opened, *id, &kind),

@@ -13,7 +13,7 @@ use crate::plan::command::PROGRAM;
 #[rustfmt::skip]
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "init", "inventory"]),
-    ("Monitor", &["status", "alert", "timeline", "top", "what-if", "wall"]),
+    ("Monitor", &["status", "alert", "deadlines", "timeline", "top", "what-if", "wall"]),
     ("Manage pools", &["pool", "addon", "apply", "diff", "run"]),
     ("Manage servers", &["server", "vm"]),
     ("Troubleshoot", &["doctor", "support-bundle", "stop", "resume", "recover"]),

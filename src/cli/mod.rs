@@ -9,6 +9,7 @@ mod backup;
 mod command;
 mod confirm;
 mod context;
+mod deadlines;
 mod diff;
 mod doctor;
 mod filter;
@@ -82,6 +83,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Top(args) => top::top(ctx, args),
         FleetCommand::WhatIf(failure) => what_if::what_if(ctx, failure),
         FleetCommand::Timeline(args) => timeline::timeline(ctx, args),
+        FleetCommand::Deadlines => deadlines::list(ctx),
         FleetCommand::Doctor => doctor::doctor(ctx),
         FleetCommand::SupportBundle(args) => support_bundle::support_bundle(ctx, args),
     }

@@ -94,11 +94,6 @@ pub fn explain_settings(
     if !settings.upper_limit().covers(pool.capacity()) {
         ctx.warn("the pool is above its maximum; autoscaling removes only underused workers")?;
     }
-    if snapshot.captain.as_ref().is_none_or(|it| it.until_idle) {
-        ctx.hint(
-            "the captain now keeps running; run it as a service so that it also survives a reboot",
-        )?;
-    }
     session::ensure_captain(ctx, opened).map(drop)
 }
 

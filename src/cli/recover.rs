@@ -60,7 +60,10 @@ pub fn recover(
     // VMs are not in the inventory, so they can be queried only after a backup has named them.
     let (evidence, saved) = loop {
         let evidence = collect(&servers, fleet_prefix)?;
-        let saved = SavedConfiguration::newest(&evidence, &keys);
+        // The key of this host may be newer, from a recovery that lacked the named one.
+        let (named, local) = keys.split_at(args.keys.len());
+        let saved = SavedConfiguration::newest(&evidence, named)
+            .or_else(|| SavedConfiguration::newest(&evidence, local));
         if let (Some((saved, _)), Some(proxmox)) = (&saved, &inventory.proxmox) {
             for vm in saved.configuration.vm_servers(proxmox) {
                 servers.entry(vm.name.clone()).or_insert(vm);
@@ -80,7 +83,7 @@ pub fn recover(
             return Err(CliError::failed(
                 ErrorKind::FailedPrecondition,
                 "the recovery key decrypts no state backup; nothing was written",
-                "pass the key of the last active captain, or omit `--key` to lose the settings permanently",
+                "pass the key of the last active captain, or omit `--key` to recover without the settings",
             ));
         }
     }
@@ -257,6 +260,14 @@ fn restored(recovery: &Recovery) -> Vec<NamedDetail> {
     items.extend(details(&saved.addons.custom, |it| {
         format!("add-on {}", it.version)
     }));
+    items.extend(details(saved.tokens.iter().flatten(), |token| {
+        format!(
+            "API token, {} of {}, quota {}; revoke it again if you did so after the backup",
+            token.role,
+            token.scope(),
+            token.limit()
+        )
+    }));
     items.extend(details(saved.ready_vms(), |vm| format!("VM {}", vm.vmid)));
     items.extend(
         saved
@@ -274,6 +285,15 @@ fn not_restored(evidence: &Evidence, recovery: &Recovery) -> Vec<NamedDetail> {
         &"fleet",
         RecordKind::lost_in_recovery(saved.is_some()).join(", "),
     )];
+    if saved.is_none_or(|saved| saved.notifies) {
+        items.push(detail(
+            &"notifications.yaml",
+            "copy it next to the store; nobody is notified of alerts without it",
+        ));
+    }
+    if saved.is_some_and(|saved| saved.tokens.is_none()) {
+        items.push(detail(&"tokens", "this backup has no usable ones, so automatic autoscaling changes to `propose` until you set the quotas again"));
+    }
     for name in recovery.pools.keys() {
         if saved.is_none_or(|it| !it.pools.contains_key(name)) {
             let described = evidence
@@ -307,7 +327,7 @@ fn not_restored(evidence: &Evidence, recovery: &Recovery) -> Vec<NamedDetail> {
         }
         None => items.push(detail(
             &"servers",
-            "which ones a scoped token had root on; disable such spares until they are reinstalled",
+            "the hardware identity of those that are down, their last pool, power change and update, and which ones a scoped token had root on; disable such spares until they are reinstalled",
         )),
     }
     items
@@ -353,7 +373,7 @@ impl RecoverOutput {
             ));
         }
         if recovery.saved.is_none() && !recovery.pools.is_empty() {
-            warnings.push("backup schedules and other settings need the lost store's recovery key; pass it with `--key FILE` now, because the next captain overwrites them".to_owned());
+            warnings.push("backup schedules and other settings need the lost store's recovery key; pass it with `--key FILE`; the state backups keep them for a later `recover` into another store".to_owned());
         }
         if let Some(saved) = &recovery.saved
             && evidence

@@ -289,6 +289,10 @@ pub fn control(
     command::submit(ctx, opened, kind)?;
     let (status, follows) = match kind {
         CommandKind::Pause(_) => ("paused; steps in progress will finish".to_owned(), false),
+        CommandKind::PauseAfterServer(_) => (
+            "pauses once its current servers are finished".to_owned(),
+            false,
+        ),
         CommandKind::Resume(_) => ("resumed".to_owned(), ctx.flags.wait == Some(true)),
         CommandKind::Decide(it) => (
             format!("resolved for {} ({})", it.server, it.reply.describe()),

@@ -418,6 +418,7 @@ pub(super) fn submit_for_result(
         CommandKind::Check(_)
             | CommandKind::CheckSources(_)
             | CommandKind::Pause(_)
+            | CommandKind::PauseAfterServer(_)
             | CommandKind::Stop { .. }
     ) {
         wrong_fleet::refuse(ctx, opened)?;

@@ -21,14 +21,12 @@ use crate::{
         format::{amount, exact_age},
     },
     store::{
-        Commit, LEASE_TTL, NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, Store, StoreError,
+        LEASE_TTL, NOTIFICATIONS_FILE, RECOVERY_KEY_FILE, Store, StoreError,
         actor::actor,
-        audit::AuditEntry,
+        command::CommandKind,
         failover::EndpointStatus,
-        json,
         location::{DefaultLocations, OpenMode, StoreLocation},
         migrate,
-        record::{key, unique_name},
         snapshot::Snapshot,
         upgrade::{FORMAT, Upgrade},
     },
@@ -380,17 +378,7 @@ fn upgrade(ctx: &mut CliContext<'_>) -> CliResult {
 
 fn forget(ctx: &mut CliContext<'_>, host: &str) -> CliResult {
     let opened = session::open_writable(ctx)?;
-    let snapshot = opened.snapshot()?;
-    let mut record = snapshot.failover.clone();
-    record.captains.retain(|it| it.name != host);
-    record.member_hosts.retain(|it| it.as_str() != host);
-    if record == snapshot.failover {
-        return Err(CliError::failed(
-            ErrorKind::NotFound,
-            format!("no captain or etcd member is recorded on \"{host}\""),
-            "list them with `pooldeck store status`",
-        ));
-    }
+    let mut members = None;
     if let Some(replicated) = opened.store.replicated() {
         if replicated.captains()?.iter().any(|it| it.host.name == host) {
             let message = format!("a captain is running on {host}");
@@ -400,14 +388,10 @@ fn forget(ctx: &mut CliContext<'_>, host: &str) -> CliResult {
                 "stop it first",
             ));
         }
-        // If it is still a member, its next probe reserves it again.
-        record.member_addresses = replicated.member_addresses()?;
+        members = Some(replicated.member_addresses()?);
     }
-    confirm::yes(ctx, &format!("forget {host}, which allows pools to use it"))?;
-    let mut commit = Commit::default();
-    commit.put(&snapshot, key::FAILOVER.to_owned(), Some(json(&record)?));
-    let (action, now) = (format!("store forget {host}"), ctx.now());
-    AuditEntry::new(&actor(), now, action, None).add_to(&mut commit, &unique_name(now))?;
-    opened.store.commit(&commit)?;
-    ctx.done(format!("forgot {host}"))
+    let host = host.to_owned();
+    let accepted =
+        super::command::submit(ctx, &opened, &CommandKind::ForgetHost { host, members })?;
+    ctx.done(accepted.to_string())
 }

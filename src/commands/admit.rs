@@ -5,9 +5,11 @@ use jiff::Timestamp;
 use super::{
     Authorizer, Preview, Work,
     prepare::{Context, prepare},
+    runs,
 };
 use crate::{
-    model::{Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
+    model::{Actor, Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
+    ops::Plan,
     plan::{Confirmation, Site},
     rules::hold::{Conditions, JobKind},
     store::{
@@ -53,13 +55,32 @@ pub fn admit(
             "review the change again, and confirm it with `{name}`"
         )));
     }
-    // The captain admits one plan at a time, so two of them cannot both use the same room.
-    if let (Work::Run(plan), Some(token)) =
-        (&work, by.token().and_then(|it| snapshot.tokens.get(it)))
-    {
-        token.check_quota(&snapshot.fleet, plan.pools())?;
+    if let Work::Run(plan) = &work {
+        check_quota(snapshot, by, plan)?;
     }
     Ok(work)
+}
+
+/// Admits the `next` plan of a run by `by` that has just succeeded, and returns it with the current
+/// record of its pool. It was confirmed with that run, but the holds, the token and its quota apply again.
+pub fn admit_next(
+    conditions: &Conditions<'_>,
+    by: &Actor,
+    next: &Plan,
+    now: Timestamp,
+) -> Result<Plan, Diagnostic> {
+    let plan = runs::rebase(conditions.snapshot, next)?;
+    let confirm = CommandKind::Confirm(Box::new(plan.clone()));
+    permit(conditions, &Command::new(by.clone(), now, confirm))?;
+    check_quota(conditions.snapshot, by, &plan).map(|()| plan)
+}
+
+/// Checks a token's quota. The captain admits one plan at a time, so two cannot both use the same room.
+fn check_quota(snapshot: &Snapshot, by: &Actor, plan: &Plan) -> Result<(), Diagnostic> {
+    let token = by.token().and_then(|name| snapshot.tokens.get(name));
+    token.map_or(Ok(()), |token| {
+        token.check_quota(&snapshot.fleet, plan.pools())
+    })
 }
 
 /// Checks only the authorization and the holds, before any slow preparation for [`admit`] starts.
@@ -142,16 +163,43 @@ fn read_state(store: &dyn Store, command: &Command) -> Result<Snapshot, StoreErr
     Ok(snapshot)
 }
 
+/// Fails if a hold applies to the command. There is no default, so that a new command needs a rule.
 fn gate(conditions: &Conditions<'_>, kind: &CommandKind) -> Result<(), Diagnostic> {
+    use CommandKind as Kind;
     conditions.gate(match kind {
-        CommandKind::Confirm(_) => JobKind::NewRun,
-        CommandKind::Power { action, .. } if *action != PowerAction::Status => JobKind::PowerChange,
-        CommandKind::Vm(VmCommand::Create(_) | VmCommand::Delete { .. }) => JobKind::VmChange,
-        CommandKind::ReadBackups(BackupQuery::Inspect(_)) => JobKind::BackupInspection,
-        CommandKind::CollectLogs(_) => JobKind::LogCollection,
-        CommandKind::CheckPackages(_) => JobKind::PackageCheck,
-        // The others only read, or change records. Some are needed to end a hold.
-        _ => return Ok(()),
+        Kind::Confirm(_) => JobKind::NewRun,
+        Kind::Power { action: PowerAction::Status, .. } => JobKind::BmcQuery,
+        Kind::Power { action: PowerAction::On | PowerAction::Off | PowerAction::Cycle, .. } => JobKind::PowerChange,
+        Kind::Vm(VmCommand::Create(_) | VmCommand::Delete { .. }) => JobKind::VmChange,
+        Kind::Vm(VmCommand::Refresh | VmCommand::Reconnect(_)) => JobKind::ProxmoxQuery,
+        Kind::ReadBackups(BackupQuery::Inspect(_)) => JobKind::BackupInspection,
+        Kind::ReadBackups(BackupQuery::List { .. }) => JobKind::BackupListing,
+        Kind::CollectLogs(_) => JobKind::LogCollection,
+        Kind::CheckPackages(_) => JobKind::PackageCheck,
+        Kind::CheckSources(_) | Kind::RetrySudo(_) => JobKind::SourceCheck,
+        // A run's steps have holds of their own.
+        Kind::Pause(_)
+        | Kind::PauseAfterServer(_)
+        | Kind::Resume(_)
+        | Kind::Cancel(_)
+        | Kind::Rollback(_)
+        | Kind::Decide(_)
+        // These only probe or change records. Some are needed to end a hold.
+        | Kind::Check(_)
+        | Kind::Trust(_)
+        | Kind::Forget(_)
+        | Kind::ForgetHost { .. }
+        | Kind::Release(_)
+        | Kind::UpdateMetadata(_)
+        | Kind::SetFleet(_)
+        | Kind::SetPool(_)
+        | Kind::Stop { .. }
+        | Kind::ClearStop
+        | Kind::SetDefaultAddons(..)
+        | Kind::DefineAddon(_)
+        | Kind::RemoveAddon(_)
+        | Kind::CreateToken(_)
+        | Kind::RevokeToken(_) => return Ok(()),
     })
 }
 

@@ -485,6 +485,27 @@ impl Arguments for DeleteVm {
     }
 }
 
+#[derive(Debug, Args)]
+pub struct Pause {
+    /// Run ID
+    #[arg(value_name = "ID")]
+    run: u64,
+    /// First finish and uncordon the servers that are being changed
+    #[arg(long)]
+    after_server: bool,
+}
+
+impl Arguments for Pause {
+    fn resolve(&self, _: &State<'_>) -> Resolved {
+        let pause = if self.after_server {
+            CommandKind::PauseAfterServer
+        } else {
+            CommandKind::Pause
+        };
+        command(pause(RunId(self.run)))
+    }
+}
+
 /// Defines commands that have one positional argument, from which `$kind` builds the command.
 macro_rules! simple_commands {
     ($($name:ident($field:ident: $type:ty, $value:literal, $help:literal) => $kind:expr,)*) => {$(
@@ -503,7 +524,6 @@ macro_rules! simple_commands {
 }
 
 simple_commands! {
-    Pause(run: u64, "ID", "Run ID") => |id| CommandKind::Pause(RunId(id)),
     Resume(run: u64, "ID", "Run ID") => |id| CommandKind::Resume(RunId(id)),
     Cancel(run: u64, "ID", "Run ID") => |id| CommandKind::Cancel(RunId(id)),
     Rollback(run: u64, "ID", "Run ID") => |id| CommandKind::Rollback(RunId(id)),

@@ -108,6 +108,7 @@ impl Authorizer<'_> {
         match command {
             CommandKind::Confirm(plan) => self.request(&plan.request),
             CommandKind::Pause(run)
+            | CommandKind::PauseAfterServer(run)
             | CommandKind::Resume(run)
             | CommandKind::Cancel(run)
             | CommandKind::Rollback(run)

@@ -19,7 +19,7 @@ use std::fmt;
 use jiff::{Timestamp, tz::TimeZone};
 
 pub use self::{
-    admit::{admit, execute, permit, preview},
+    admit::{admit, admit_next, execute, permit, preview},
     authorize::Authorizer,
     prepare::{Preview, Work},
     registry::{find, registry},

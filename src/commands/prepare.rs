@@ -90,7 +90,8 @@ pub(super) fn prepare(
     };
     let message = match kind {
         CommandKind::Confirm(previewed) => return runs::start(context, previewed),
-        CommandKind::Pause(run) => return runs::pause(context, *run),
+        CommandKind::Pause(run) => return runs::pause(context, *run, false),
+        CommandKind::PauseAfterServer(run) => return runs::pause(context, *run, true),
         CommandKind::Resume(run) => return runs::resume(context, *run),
         CommandKind::Cancel(run) => return runs::roll_back(context, *run, true),
         CommandKind::Rollback(run) => return runs::roll_back(context, *run, false),
@@ -112,6 +113,9 @@ pub(super) fn prepare(
             let risks = update.automation_risks(pool);
             preview.confirm = (!risks.is_empty()).then_some(Confirmation::Yes);
             preview.warnings.extend(risks);
+            preview
+                .warnings
+                .extend(temporary_captain(snapshot, pool, update));
             let removes_safeguard = update.unprotected && pool.protected
                 || update.backups.no_backups && pool.backups.is_some();
             if let Some(risk) = update.risk().filter(|_| removes_safeguard) {
@@ -168,6 +172,11 @@ pub(super) fn prepare(
         CommandKind::RemoveAddon(it) => {
             writer.change_addons(|catalog, fleet| records::remove_addon(catalog, fleet, it))?
         }
+        CommandKind::ForgetHost { host, members } => {
+            preview.explain(&format!("Pools can then use {host}."));
+            preview.confirm = Some(Confirmation::Yes);
+            writer.forget_host(host, members.as_ref())?
+        }
         CommandKind::CreateToken(token) => writer.create_token(token)?,
         CommandKind::RevokeToken(name) => {
             let token = snapshot.tokens.get(name);
@@ -184,6 +193,28 @@ pub(super) fn prepare(
         }
     };
     Ok((preview, Work::Write(writer.commit, message)))
+}
+
+/// Warns if the update changes settings that work only while a captain runs, and no service starts one.
+fn temporary_captain(snapshot: &Snapshot, pool: &Pool, update: &PoolUpdate) -> Option<String> {
+    let new = update
+        .applied_to(pool.clone())
+        .ok()
+        .filter(Pool::needs_captain)?;
+    let settings = |pool: &Pool| {
+        (
+            pool.automation,
+            pool.patching.auto_patch,
+            pool.backups.clone(),
+        )
+    };
+    let is_temporary = snapshot
+        .captain
+        .as_ref()
+        .is_none_or(|captain| captain.autostarted);
+    (is_temporary && settings(&new) != settings(pool)).then(|| {
+        "no permanent captain is running, so automation and backups stop when this host reboots; run `systemctl enable --now pooldeck`".to_owned()
+    })
 }
 
 /// Fails if a new selector matches no server, and returns a warning for each that members do not match.

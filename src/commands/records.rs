@@ -1,6 +1,8 @@
 //! The commands that change only the store. Each method adds to one commit, and returns the message
 //! for the operator.
 
+use std::{collections::BTreeSet, net::IpAddr};
+
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -48,6 +50,16 @@ impl Writer<'_> {
     }
 
     pub fn set_fleet(&mut self, update: FleetSettingsUpdate) -> Message {
+        let servers = self.snapshot.fleet.servers.len();
+        if update
+            .reserve_spares
+            .is_some_and(|count| count as usize > servers.max(1))
+        {
+            return Err(Diagnostic::invalid_input(
+                format!("cannot reserve more spares than the fleet has servers ({servers})"),
+                "to keep a pool from growing, run `pooldeck pool set POOL --autoscale off`",
+            ));
+        }
         let settings = update.applied_to(self.snapshot.fleet.settings);
         self.put(key::SETTINGS.to_owned(), &settings)?;
         Ok(format!("set {update}"))
@@ -92,6 +104,24 @@ impl Writer<'_> {
             token.limit(),
             token.expires.strftime("%F %R UTC")
         ))
+    }
+
+    /// Forgets a retired captain or etcd member. If it still has one of the `members` addresses, its next
+    /// probe reserves it again.
+    pub fn forget_host(&mut self, host: &str, members: Option<&BTreeSet<IpAddr>>) -> Message {
+        let mut record = self.snapshot.failover.clone();
+        record.captains.retain(|captain| captain.name != host);
+        record.member_hosts.retain(|name| name.as_str() != host);
+        if record == self.snapshot.failover {
+            let message = format!("no captain or etcd member is recorded on \"{host}\"");
+            return Err(Diagnostic::new(ErrorKind::NotFound, message)
+                .with_hint("list them with `pooldeck store status`"));
+        }
+        if let Some(members) = members {
+            record.member_addresses.clone_from(members);
+        }
+        self.put(key::FAILOVER.to_owned(), &record)?;
+        Ok(format!("forgot {host}"))
     }
 
     /// Deletes the token, and switches autoscaling from `auto` to `propose` in each pool that no

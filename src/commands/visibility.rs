@@ -211,6 +211,8 @@ impl<'a> Visibility<'a> {
                 (captain.proxmox, captain.captains) = (None, None);
                 captain.backups.retain(|it, _| self.pool(it.as_str()));
                 captain.store_files.clear();
+                captain.store_members.clear();
+                captain.certificates.clear();
                 json(&captain)?
             }
             "addons" => {

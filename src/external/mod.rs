@@ -1,6 +1,7 @@
 //! Clients for everything outside pooldeck: servers, clusters, BMCs, Proxmox and storage.
 
 pub mod backup;
+pub mod certificate;
 pub mod download;
 pub(crate) mod http;
 pub mod k8s;

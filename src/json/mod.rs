@@ -7,6 +7,7 @@
 mod access;
 mod addon;
 mod automation;
+mod deadline;
 mod declarative;
 mod health;
 mod inventory;
@@ -30,6 +31,7 @@ use serde::Serialize;
 pub use self::{
     access::AccessPreviewJson,
     addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
+    deadline::DeadlineListJson,
     declarative::{AppliedChangeJson, ApplyJson, DiffJson, SettingsPreviewJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},
     inventory::{CandidateListJson, InventoryJson},

@@ -259,6 +259,9 @@ pub struct ScheduleStatus {
     /// When the attempt in progress started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
+    /// Free space of a directory after the latest backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_bytes: Option<u64>,
     /// Set if the latest attempt failed.
     pub failure: Option<BackupFailure>,
 }

@@ -113,7 +113,7 @@ pub const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
 /// A control-plane certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// Path relative to `/etc/kubernetes/pki`, such as `apiserver.crt`.
+    /// Path relative to `/etc/kubernetes/pki`, such as `apiserver.crt`, or the name of a kubeconfig.
     pub file: String,
     pub expires: Timestamp,
 }
@@ -130,7 +130,12 @@ impl Certificate {
     /// Returns whether `pool renew-certs` replaces this certificate.
     pub fn is_renewable(&self, external_etcd: bool) -> bool {
         match self.file.as_str() {
-            "apiserver.crt" | "apiserver-kubelet-client.crt" | "front-proxy-client.crt" => true,
+            "apiserver.crt"
+            | "apiserver-kubelet-client.crt"
+            | "front-proxy-client.crt"
+            | "admin.conf"
+            | "controller-manager.conf"
+            | "scheduler.conf" => true,
             "apiserver-etcd-client.crt"
             | "etcd/server.crt"
             | "etcd/peer.crt"

@@ -37,6 +37,9 @@ pub struct DiscoveredCluster {
     /// As `NAMESPACE/NAME`.
     pub daemon_sets: Vec<String>,
     pub has_coredns: bool,
+    /// The nodes that run pods without tolerations.
+    #[serde(default)]
+    pub untainted: Vec<String>,
     /// File names in `/etc/kubernetes/manifests` of the control plane that reported.
     pub manifests: Vec<String>,
 }
@@ -89,6 +92,7 @@ impl DiscoveredCluster {
                     let invalid = || format!("invalid node entry `{}`", clean(line));
                     cluster.nodes.push(parse_node(rest).ok_or_else(invalid)?);
                 }
+                ["untainted", node] => cluster.untainted.push(clean(node)),
                 ["kube-apiserver", node, address] => {
                     cluster.api_servers.insert(clean(node), clean(address));
                 }

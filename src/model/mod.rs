@@ -29,6 +29,7 @@ pub mod gate;
 pub mod hardware_id;
 pub mod health;
 pub mod id;
+pub mod idle_run;
 pub mod json_bytes;
 pub mod labels;
 pub mod logs;
@@ -134,8 +135,14 @@ pub struct Fleet {
     pub machines: BTreeMap<ServerName, MachineId>,
     /// Incremented by every accepted run that affects the server.
     pub generations: BTreeMap<ServerName, u64>,
-    /// Servers that an open run is changing.
+    /// The latest open run that has reserved each server.
     pub busy: BTreeMap<ServerName, RunId>,
+    /// The open runs that urgent work can pass.
+    pub idle_runs: BTreeMap<RunId, idle_run::IdleRun>,
+    /// Since when each member has needed OS updates or a reboot.
+    pub updates_due: BTreeMap<ServerName, Timestamp>,
+    /// The members whose last OS update failed.
+    pub failed_updates: BTreeSet<ServerName>,
     /// Maps each duplicate name to the primary name with the same machine ID. Duplicates are never
     /// acted on.
     pub duplicates: BTreeMap<ServerName, ServerName>,
@@ -184,6 +191,9 @@ impl Fleet {
             machines: BTreeMap::new(),
             generations: BTreeMap::new(),
             busy: BTreeMap::new(),
+            idle_runs: BTreeMap::new(),
+            updates_due: BTreeMap::new(),
+            failed_updates: BTreeSet::new(),
             duplicates: BTreeMap::new(),
             released_at: BTreeMap::new(),
             maintenance_windows: BTreeMap::new(),

@@ -335,7 +335,10 @@ pub struct Facts {
     pub external_ca: bool,
     /// Only reported by control planes.
     pub backup: BackupStatus,
-    /// Only reported by claimed servers, and not if the kubeconfig embeds the certificate.
+    /// When the kubelet last wrote its rotating client certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubelet_certificate_issued: Option<Timestamp>,
+    /// Only reported by claimed servers.
     #[serde(skip_serializing_if = "is_default")]
     pub kubelet_certificate: Option<KubeletCertificate>,
     /// When `server repair` last restarted the kubelet without success during this boot.

@@ -29,8 +29,6 @@ pub struct PackageReport {
     pub at: Timestamp,
     /// The updates that `pool reboot --update-os` would install, or why they are unknown.
     pub updates: Result<OsUpdates, String>,
-    /// When the server was first found to need updates or a reboot. Cleared once a check finds neither.
-    pub needed_since: Option<Timestamp>,
     /// The versions of the installed [`DISTRIBUTION_PACKAGES`], by package name.
     pub installed: BTreeMap<String, InstalledPackage>,
     /// The versions of kubeadm in the pool's repositories. Only control planes report them.
@@ -42,6 +40,9 @@ pub struct PackageReport {
     /// The signing keys of the pool's two repositories that were replaced or expire soon.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub signing_keys: Vec<PreflightFinding>,
+    /// When those keys expire, by the name of their repository's setting.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub key_expiries: BTreeMap<String, Timestamp>,
 }
 
 /// Pending updates from a server's own package sources.
@@ -65,12 +66,12 @@ impl PackageReport {
         Self {
             at,
             updates: Err(short(reason)),
-            needed_since: None,
             installed: BTreeMap::new(),
             kubernetes: BTreeSet::new(),
             containerd: BTreeSet::new(),
             repository_error: Some(short(reason)),
             signing_keys: Vec::new(),
+            key_expiries: BTreeMap::new(),
         }
     }
 
@@ -95,6 +96,13 @@ impl PackageReport {
                     let (message, remedy) = value.split_once('\t').unwrap_or((value, ""));
                     let finding = PreflightFinding::warning(SIGNING_KEY, message, remedy);
                     report.signing_keys.push(finding);
+                }
+                ("key-expires", [name @ ("packages" | "containerd_packages"), second]) => {
+                    let second = second.parse().ok().filter(|second| *second > 0);
+                    let at = second.and_then(|second| Timestamp::from_second(second).ok());
+                    report
+                        .key_expiries
+                        .extend(at.map(|at| ((*name).to_owned(), at)));
                 }
                 ("installed", [name, version, candidate])
                     if DISTRIBUTION_PACKAGES.contains(name) =>
@@ -126,15 +134,18 @@ impl PackageReport {
         self.updates.as_ref().is_ok_and(|it| it.count > 0)
     }
 
-    /// Sets [`Self::needed_since`], keeping the value of the `previous` report if the server still needs
-    /// patching or this check failed.
-    pub fn continue_from(&mut self, previous: Option<&Self>, reboot_required: bool) {
-        let since = previous.and_then(|it| it.needed_since);
-        self.needed_since = if self.has_updates() || reboot_required {
-            since.or(Some(self.at))
+    /// Returns since when the server has needed updates or a reboot. That is still `previous` if it needs
+    /// them now, or if this check failed.
+    pub fn due_since(
+        &self,
+        previous: Option<Timestamp>,
+        reboot_required: bool,
+    ) -> Option<Timestamp> {
+        if self.has_updates() || reboot_required {
+            previous.or(Some(self.at))
         } else {
-            since.filter(|_| self.updates.is_err())
-        };
+            previous.filter(|_| self.updates.is_err())
+        }
     }
 }
 
@@ -253,10 +264,9 @@ mod tests {
             "updates 0",
         ];
         for (second, output) in (0..).zip(outputs) {
-            let mut report = PackageReport::parse(output, Timestamp::from_second(second).unwrap());
-            report.continue_from(previous.as_ref(), false);
-            periods.push(report.needed_since.map(Timestamp::as_second));
-            previous = Some(report);
+            let report = PackageReport::parse(output, Timestamp::from_second(second).unwrap());
+            previous = report.due_since(previous, false);
+            periods.push(previous.map(Timestamp::as_second));
         }
         assert_eq!(periods, [None, Some(1), Some(1), Some(1), None]);
     }

@@ -111,6 +111,25 @@ impl PatchingSettings {
         }
         Ok(())
     }
+
+    /// Fails if one awaited pod could use up every maintenance window.
+    fn validate_wait_limit(&self) -> Result<(), Diagnostic> {
+        let is_unattended = self.auto_patch == AutomationMode::Auto && !self.wait_for.is_empty();
+        let window = self.window.as_ref().filter(|_| is_unattended);
+        if let Some(length) = window
+            .map(Window::length)
+            .filter(|length| *length <= self.wait_limit)
+        {
+            return Err(Diagnostic::invalid_input(
+                format!(
+                    "wait-limit {:#} is not shorter than the window of {length:#}, so one pod could prevent all patching",
+                    self.wait_limit
+                ),
+                "lower `--wait-limit`, or widen `--window`",
+            ));
+        }
+        Ok(())
+    }
 }
 
 fn with_limit(items: impl Iterator<Item = String>, limit: SignedDuration) -> String {
@@ -198,6 +217,10 @@ impl PatchingUpdate {
             if let Some(window) = &new.window {
                 window.next(Timestamp::UNIX_EPOCH)?;
             }
+        }
+        // Settings that predate this rule must not block other changes.
+        if old.validate_wait_limit().is_ok() {
+            new.validate_wait_limit()?;
         }
         new.validate().map(|()| new)
     }

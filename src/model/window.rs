@@ -3,7 +3,7 @@
 use std::{fmt, ops::Range, str::FromStr};
 
 use jiff::{
-    Timestamp, ToSpan,
+    SignedDuration, Timestamp, ToSpan,
     civil::{Date, Time},
     tz::{AmbiguousOffset, TimeZone},
 };
@@ -47,6 +47,12 @@ impl Window {
         days.filter_map(|day| self.on(day, &zone))
             .find(|it| now < it.end && !it.is_empty())
             .ok_or_else(|| invalid(&self.text, "it never opens"))
+    }
+
+    /// Returns how long the window is open, apart from changes of daylight saving.
+    pub fn length(&self) -> SignedDuration {
+        let days = i64::from(self.end <= self.start);
+        self.end.duration_since(self.start) + SignedDuration::from_hours(24 * days)
     }
 
     /// Returns the occurrence that starts on `day`, if there is one.

@@ -259,6 +259,12 @@ impl Adopt {
             generation: 0,
             members,
         };
+        let is_untainted =
+            |name: &ServerName| cluster.untainted.iter().any(|node| node == name.as_str());
+        let runs_workloads = pool
+            .with_role(Role::ControlPlane)
+            .all(|(name, _)| is_untainted(name));
+        pool.scheduling.schedule_on_control_planes = runs_workloads;
         pool.desired = pool.capacity();
         let (pods, services) = (pool.pod_cidr, pool.service_cidr);
         if pods.contains(&services) || services.contains(&pods) {

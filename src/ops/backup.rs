@@ -6,6 +6,7 @@ use super::{Draft, Operation};
 use crate::{
     model::{
         BackupLocation, BackupSettings, BackupTarget, Pool, PoolName, Recipient, Role, ServerName,
+        idle_run::UrgentWork,
     },
     plan::{
         OnFailure, PlanContext, PlanError, backup,
@@ -54,7 +55,7 @@ impl Backup {
 
 impl Operation for Backup {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool(&self.pool)?;
+        let pool = context.pool_for(&self.pool, Some(UrgentWork::Backup))?;
         pool.require_stacked_etcd()?;
         let source = source(context, pool)?;
         let with_target = Pool {

@@ -1,7 +1,8 @@
-//! `server maintain` and `server return`: drain a worker that stays in its pool, and uncordon it
+//! `server maintain` and `server return`: drain a member that stays in its pool, and uncordon it
 //! afterwards.
 //!
-//! Only one worker per pool can be in maintenance, and another must be schedulable.
+//! Only one worker per pool can be in maintenance, and another must be schedulable. A control plane
+//! can be if etcd keeps quorum without it.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -10,20 +11,21 @@ use super::{Draft, Operation, Request};
 use crate::{
     model::{Capacity, Maintenance, Pool, PoolName, Role, ServerName},
     plan::{
-        IfBlocked, OnFailure, PlanError, StateChange, Step, builder,
+        IfBlocked, OnFailure, PlanError, StateChange, Step, WarningKind, builder,
         command::{CommandLine, quoted},
         context::PlanContext,
+        health,
         pods::{self, PodImpact},
         removal,
     },
 };
 
-/// Drains a worker for maintenance.
+/// Drains a member for maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Maintain {
     pub pool: PoolName,
     pub server: ServerName,
-    /// When the maintenance is expected to end. The worker is not uncordoned automatically.
+    /// When the maintenance is expected to end. The member is not uncordoned automatically.
     pub until: Timestamp,
     pub reason: String,
 }
@@ -48,7 +50,7 @@ impl Operation for Maintain {
     }
 }
 
-/// Ends the maintenance of a worker.
+/// Ends the maintenance of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Return {
     pub pool: PoolName,
@@ -99,12 +101,25 @@ fn maintain(context: &PlanContext<'_>, request: &Maintain) -> Result<Draft, Plan
     removal::note_if_blocked(summary, IfBlocked::Revert);
     let reason = removal::confirmation_reason(pool, 1, capacity);
     removal::require_name_if_risky(&mut draft, pool, reason);
+    if pool.is_control_plane(name) {
+        let summary = &mut draft.summary;
+        let (ready, total) = summary.quorum.before;
+        (summary.keeps_quorum, summary.quorum.lowest) = (true, (ready.saturating_sub(1), total));
+        let message = format!(
+            "while {name} is off, etcd tolerates one failure less, and auto-heal does not replace it"
+        );
+        summary.warn(WarningKind::Disruption, name, message);
+        draft.require_name(
+            &pool.name,
+            format!("the control plane {name} is taken out of service"),
+        );
+    }
     Ok(draft)
 }
 
 fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft, PlanError> {
     let (pool, name) = (context.pool(&request.pool)?, &request.server);
-    let capacity = worker_capacity(pool, name, "return")?;
+    let capacity = workload_capacity(pool, name, "return")?;
     let cluster = context.cluster(pool)?;
     let reject = |reason: String, hint: String| PlanError::cannot("return", name, reason, hint);
     let record = context.fleet.maintenance_windows.get(name);
@@ -147,13 +162,13 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
     Ok(draft)
 }
 
-/// Checks that the worker can be drained now and returns its capacity.
+/// Checks that the member can be drained now and returns its capacity.
 fn check_drainable(
     context: &PlanContext<'_>,
     pool: &Pool,
     name: &ServerName,
 ) -> Result<Capacity, PlanError> {
-    let capacity = worker_capacity(pool, name, "drain")?;
+    let capacity = workload_capacity(pool, name, "drain")?;
     context.cluster(pool)?;
     let reject = |reason: &str, hint: String| PlanError::cannot("drain", name, reason, hint);
     let fleet = context.fleet;
@@ -168,6 +183,12 @@ fn check_drainable(
                 "end it with `pooldeck server return {name}`, or extend it with `pooldeck server maintain {name}`"
             ),
         ));
+    }
+    if pool.is_control_plane(name) {
+        require_quorum_without(context, pool, name)?;
+        if capacity == Capacity::default() {
+            return Ok(capacity);
+        }
     }
     let others = pool.workload_nodes().map(|(other, _)| other);
     let others: Vec<&ServerName> = others.filter(|other| *other != name).collect();
@@ -216,23 +237,53 @@ fn check_drainable(
     Ok(capacity)
 }
 
-/// Returns the capacity of `name`, which must be a worker of the pool.
-fn worker_capacity(pool: &Pool, name: &ServerName, verb: &str) -> Result<Capacity, PlanError> {
-    let relation = match pool.members.get(name) {
-        Some(member) if member.role == Role::Worker => return Ok(member.capacity),
-        Some(_) if pool.with_role(Role::ControlPlane).count() == 1 => "the only control plane",
-        Some(_) => "a control plane",
-        None => "not a member",
-    };
-    let pool = &pool.name;
-    let reason = format!("it is {relation} of pool \"{pool}\"");
-    let hint = format!(
-        "maintenance applies to workers only; to reboot a control plane, run `pooldeck pool reboot {pool} --server NAME`"
-    );
-    Err(PlanError::cannot(verb, name, reason, hint))
+/// Returns the capacity that the member `name` offers to workloads.
+fn workload_capacity(pool: &Pool, name: &ServerName, verb: &str) -> Result<Capacity, PlanError> {
+    if !pool.members.contains_key(name) {
+        let pool = &pool.name;
+        let reason = format!("it is not a member of pool \"{pool}\"");
+        return Err(PlanError::cannot(
+            verb,
+            name,
+            reason,
+            format!("see `pooldeck pool show {pool}`"),
+        ));
+    }
+    let own = pool.workload_nodes().filter(|(node, _)| *node == name);
+    Ok(own.map(|(_, capacity)| capacity).sum())
 }
 
-/// Returns the steps that drain a worker and put it into maintenance.
+/// Fails unless etcd reports that it keeps quorum while the control plane `name` is off.
+fn require_quorum_without(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    name: &ServerName,
+) -> Result<(), PlanError> {
+    let reject = |reason: String, hint: String| Err(PlanError::cannot("drain", name, reason, hint));
+    let pool_name = &pool.name;
+    if pool.with_role(Role::ControlPlane).count() < 3 {
+        return reject(
+            format!("pool \"{pool_name}\" has no API server without this control plane"),
+            format!(
+                "use three control planes, or reboot it with `pooldeck pool reboot {pool_name} --server {name}`"
+            ),
+        );
+    }
+    let etcd = context
+        .health(pool)
+        .etcd()
+        .and_then(|etcd| etcd.ok_or("it is external"));
+    match etcd.map(|etcd| (etcd, health::voters_without(context, pool, etcd, name))) {
+        Ok((_, voters)) if voters.has_quorum() => Ok(()),
+        Ok((etcd, voters)) => Err(health::quorum_error(pool, etcd, name, voters).into()),
+        Err(cause) => reject(
+            format!("the state of etcd is unknown: {cause}"),
+            format!("see `pooldeck pool show {pool_name}`"),
+        ),
+    }
+}
+
+/// Returns the steps that drain a member and put it into maintenance.
 fn maintenance_steps(pool: &Pool, request: &Maintain, accepted_losses: &str) -> Vec<Step> {
     let mut builder = builder::StepBuilder::new(OnFailure::RollBack);
     let drained = builder::drain(&mut builder, pool, &request.server, &[], accepted_losses);

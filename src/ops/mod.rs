@@ -194,7 +194,17 @@ impl Request {
         }
     }
 
-    /// Returns the worker that enters or leaves maintenance.
+    /// Returns whether a repair must not start while this request's run is open, even if it is paused.
+    pub const fn excludes_repairs(&self) -> bool {
+        matches!(self, Self::SetEndpoint(_) | Self::Drill(_))
+    }
+
+    /// Returns whether the request only takes a backup.
+    pub const fn is_backup(&self) -> bool {
+        matches!(self, Self::Backup(_))
+    }
+
+    /// Returns the member that enters or leaves maintenance.
     pub fn maintenance_target(&self) -> Option<&ServerName> {
         self.server()
             .filter(|_| matches!(self, Self::Maintain(_) | Self::Return(_)))

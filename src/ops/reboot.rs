@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, Request};
 use crate::{
-    model::{Pool, PoolName, Role, ServerName},
+    model::{Pool, PoolName, Role, ServerName, idle_run::UrgentWork},
     plan::{
         IfBlocked, OnFailure, PlanContext, PlanError, builder,
         command::CommandLine,
@@ -17,6 +17,7 @@ use crate::{
         format, gates,
         pods::{self, PodImpact},
         removal,
+        skip::{self, Skipped},
     },
     steps::Action,
 };
@@ -46,7 +47,8 @@ pub struct Reboot {
 
 impl Operation for Reboot {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool(&self.pool)?;
+        // Otherwise a forgotten run would keep the pool from being patched.
+        let pool = context.pool_for(&self.pool, self.in_window.then_some(UrgentWork::Repair))?;
         let until = self.window_end(context, pool)?;
         let (mut targets, skipped) = self.select(context, pool)?;
         if targets.is_empty() {
@@ -58,14 +60,13 @@ impl Operation for Reboot {
         }
         if self.if_needed {
             // Otherwise a short window would never reach the last servers.
-            let report = |name: &ServerName| context.observed.servers.get(name)?.packages.as_ref();
-            targets.sort_by_key(|it| {
-                report(it)
-                    .and_then(|it| it.needed_since)
-                    .unwrap_or(Timestamp::MAX)
-            });
+            let due = |name: &ServerName| context.fleet.updates_due.get(name).copied();
+            targets.sort_by_key(|name| due(name).unwrap_or(Timestamp::MAX));
         }
         gates::idle_first(context, pool, &mut targets);
+        let has_failed =
+            |name: &ServerName| self.update_os && context.fleet.failed_updates.contains(name);
+        targets.sort_by_key(has_failed);
         let (control_planes, workers): (Vec<_>, Vec<_>) = targets
             .iter()
             .cloned()
@@ -89,8 +90,14 @@ impl Operation for Reboot {
 
         let mut draft = Draft::for_pool(Request::Reboot(self.clone()), pool.clone(), builder.steps);
         draft.policy.must_be_enabled = targets.iter().cloned().collect();
+        draft.policy.failed_before = targets
+            .iter()
+            .filter(|name| has_failed(name))
+            .cloned()
+            .collect();
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.baseline(context, pool);
+        skip::describe(&mut draft, &skipped);
         match until {
             Some(until) => confine_to_window(&mut draft, until),
             None => draft.note_rollback("the run pauses at the first failure"),
@@ -109,12 +116,6 @@ impl Operation for Reboot {
         summary.unknown = pods::unknown(context, pool, &targets);
         summary.unknown.extend(self.unchecked(context, pool));
         summary.notes = self.notes(&control_planes, &workers);
-        if !skipped.is_empty() {
-            let names = format::list(&skipped, LISTED_SERVERS);
-            summary.cautions.push(format!(
-                "not rebooted (cordoned or in maintenance): {names}"
-            ));
-        }
         if self.update_os {
             let caution =
                 "OS packages are upgraded, except Kubernetes and containerd; this cannot be undone";
@@ -193,12 +194,15 @@ impl Reboot {
         Ok(Some(next.end))
     }
 
-    /// Returns the members to reboot, and those skipped because an operator took them out of service.
+    /// Returns the members to reboot, and those that are skipped.
+    ///
+    /// # Errors
+    /// If a named server cannot be rebooted, or every selected member is skipped.
     pub(super) fn select(
         &self,
         context: &PlanContext<'_>,
         pool: &Pool,
-    ) -> Result<(Vec<ServerName>, Vec<ServerName>), PlanError> {
+    ) -> Result<(Vec<ServerName>, Skipped), PlanError> {
         let show_pool = format!("see `pooldeck pool show {}`", pool.name);
         if let Some(name) = self
             .servers
@@ -208,53 +212,37 @@ impl Reboot {
             let reason = format!("it is not a member of pool \"{}\"", pool.name);
             return Err(PlanError::cannot("reboot", name, reason, show_pool));
         }
-        let nodes = &context.cluster(pool)?.nodes;
-        let (mut targets, mut skipped) = (Vec::new(), Vec::new());
-        for (name, member) in &pool.members {
-            let named = self.servers.contains(name);
+        context.cluster(pool)?;
+        let is_selected = |name: &ServerName| {
             let is_needed = || match context.observed.facts(name) {
                 _ if self.update_os => context.needs_patching(name) == Some(true),
-                facts => facts.is_some_and(|it| it.reboot_required),
+                facts => facts.is_some_and(|facts| facts.reboot_required),
             };
-            if !named && !self.servers.is_empty() || self.if_needed && !is_needed() {
-                continue;
-            }
-            let reject = |reason: &str, fix: &str| {
-                let hint = format!("{fix}, or select other servers with --server");
-                Err(PlanError::cannot("reboot", name, reason, hint))
+            (self.servers.is_empty() || self.servers.contains(name))
+                && (!self.if_needed || is_needed())
+        };
+        let mut targets: Vec<_> = pool
+            .members
+            .keys()
+            .filter(|name| is_selected(name))
+            .cloned()
+            .collect();
+        if !self.servers.is_empty() {
+            let mut obstacles = targets
+                .iter()
+                .filter_map(|name| Some((name, skip::reboot_obstacle(context, pool, name)?)));
+            return match obstacles.next() {
+                Some((name, obstacle)) => Err(obstacle.reject("reboot", name)),
+                None => Ok((targets, Skipped::new())),
             };
-            let node = nodes.get(name.as_str());
-            let status = context.observed.servers.get(name);
-            if context.fleet.maintenance_windows.contains_key(name)
-                || node.is_some_and(|node| node.cordoned)
-            {
-                if named {
-                    return reject("it is cordoned or in maintenance", "return it to service");
-                }
-                skipped.push(name.clone());
-            } else if context.site.machine.as_ref() == Some(&member.machine) {
-                return reject("the captain runs on it", "run the captain on another host");
-            } else if !context.server(name)?.enabled {
-                return reject(
-                    "it is not enabled in the inventory",
-                    "set `pooldeck_use: true` for it",
-                );
-            } else if let Some(error) = status.and_then(|status| status.error.as_ref()) {
-                return reject(error.kind.label(), "restore SSH access");
-            } else if !node.is_some_and(|node| node.ready) {
-                return reject(
-                    "the node is NotReady, so it cannot be drained",
-                    "repair its kubelet",
-                );
-            } else {
-                targets.push(name.clone());
-            }
         }
-        if targets.is_empty() && !self.if_needed {
-            let message = "nothing to reboot: every server is cordoned or in maintenance";
-            return Err(PlanError::precondition(message, show_pool));
+        let mut skipped = skip::members(context, pool, skip::reboot_obstacle);
+        skipped.retain(|name, _| is_selected(name));
+        targets.retain(|name| !skipped.contains_key(name));
+        match skipped.first_key_value() {
+            Some((name, obstacle)) if targets.is_empty() => Err(obstacle.reject("reboot", name)),
+            _ => Ok((targets, skipped)),
         }
-        Ok((targets, skipped))
     }
 
     /// Names the members that `--if-needed` skips because their updates are unknown.
@@ -313,10 +301,18 @@ fn confine_to_window(draft: &mut Draft, until: Timestamp) {
             // A node that fails its test stays cordoned, so that no pod moves to it.
             Action::Gate | Action::RetestNode => OnFailure::RollBack,
             Action::Drain => OnFailure::RevertServer,
+            Action::UpdateOs => OnFailure::Continue,
             _ => OnFailure::Abort,
         };
     }
-    draft.note_rollback("a failure ends the run, and uncordons the node unless it failed its test");
+    if draft.steps.iter().any(crate::plan::Step::updates_os) {
+        draft.note_rollback(
+            "a server whose update fails is uncordoned and skipped, and a second one ends the run",
+        );
+    }
+    draft.note_rollback(
+        "any other failure ends the run, and uncordons the node unless it failed its test",
+    );
     draft.summary.cautions.push(format!(
         "the window closes on {}; servers that are not drained by then are uncordoned and skipped",
         until.strftime(TIME_FORMAT)

@@ -65,6 +65,7 @@ impl Operation for Reconfigure {
         let rollout = Rollout::new(context, &pool, "reconfigure", self.max_unavailable, |_| {
             true
         })?;
+        rollout.require_control_planes("reconfigure")?;
         let (old, wanted) = (&pool.repos, &context.server(&rollout.coordinator)?.repos);
         let new = Repos {
             cluster_configuration: wanted.cluster_configuration.clone(),
@@ -93,7 +94,7 @@ impl Operation for Reconfigure {
             "cancelling reverts nothing else; restore the inventory and repeat this command",
         );
         let summary = &mut draft.summary;
-        let servers = format::count(pool.members.len(), "server");
+        let servers = format::count(rollout.batches().concat().len(), "server");
         summary.title = format!("reconfigure {}: {servers}", pool.name);
         summary.notes.push(format!(
             "settings are those of {} in the inventory",

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::{Draft, Operation};
 use crate::{
-    model::{Member, Pool, PoolName, Role, ServerName, observed::NodeStatus},
+    model::{Member, Pool, PoolName, Role, ServerName, idle_run::UrgentWork, observed::NodeStatus},
     plan::{
         Action, OnFailure, PlanContext, PlanError, Step, WarningKind,
         builder::StepBuilder,
@@ -40,7 +40,7 @@ struct Targets<'a> {
 
 impl Operation for RenewCerts {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool(&self.pool)?;
+        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
         require_usable_cas(context, pool)?;
         let targets = Targets::of(context, pool);
         let control_planes = targets.control_planes();
@@ -63,7 +63,7 @@ impl Operation for RenewCerts {
         draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
         draft.policy.works_without_api = true;
         draft.baseline(context, pool);
-        draft.note_rollback("the run pauses at the first failure");
+        draft.note_rollback("the run pauses at the first failure, or ends if it is automatic");
         draft.note_rollback("cancelling keeps the certificates that are already renewed");
         draft.summary.title = format!(
             "renew certificates of {}: {}",

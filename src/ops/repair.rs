@@ -8,6 +8,7 @@ use crate::{
         ConnectErrorKind, Pool, PoolName, ServerName,
         evidence::HostChange,
         health::{Explanation, Fault, FaultKind, NodeRemedy},
+        idle_run::UrgentWork,
     },
     plan::{
         Action, PlanContext, PlanError, StepId, UndoRule, WarningKind,
@@ -29,7 +30,10 @@ pub struct Repair {
 
 impl Operation for Repair {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let (pool, name) = (context.pool(&self.pool)?, &self.server);
+        let (pool, name) = (
+            context.pool_for(&self.pool, Some(UrgentWork::Repair))?,
+            &self.server,
+        );
         self.require_access(context, pool)?;
         if has_new_machine(context, name) {
             return self.rejoin(context, pool);

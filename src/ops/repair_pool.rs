@@ -8,6 +8,7 @@ use crate::{
         Pool, PoolName, Role, ServerName,
         etcd::{EtcdMember, EtcdStatus},
         health::{ETCD_SIZE_WARNING_PERCENT, Fault, FaultKind, Remedy},
+        idle_run::UrgentWork,
     },
     plan::{
         Action, OnFailure, PlanContext, PlanError, StepId, UndoRule, WarningKind, backup,
@@ -32,7 +33,7 @@ pub struct RepairPool {
 
 impl Operation for RepairPool {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let pool = context.pool(&self.pool)?;
+        let pool = context.pool_for(&self.pool, Some(UrgentWork::Repair))?;
         let mut faults = context.health(pool).pool_faults();
         faults.retain(|it| matches!(it.remedy, Remedy::Pool(_)));
         let has = |kind| faults.iter().any(|it| it.kind == kind);

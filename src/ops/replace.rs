@@ -11,6 +11,7 @@ use super::{Draft, Operation};
 use crate::{
     model::{
         Bytes, Capacity, Pool, PoolName, Role, ServerName,
+        idle_run::UrgentWork,
         power::{Fencing, fencing},
     },
     plan::{
@@ -45,7 +46,10 @@ pub struct Replace {
 
 impl Operation for Replace {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let (pool, name) = (context.pool(&self.pool)?, &self.server);
+        let (pool, name) = (
+            context.pool_for(&self.pool, Some(UrgentWork::Repair))?,
+            &self.server,
+        );
         if pool.is_control_plane(name) {
             return self.plan_control_plane(context, pool);
         }

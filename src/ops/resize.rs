@@ -286,6 +286,17 @@ fn resolve<'a>(
             last_worker_hint(pool),
         ));
     }
+    let gpus = pool.capacity().gpus;
+    if matches!(request.gpus, Some(SizeChange::Less(count)) if count > gpus) {
+        return Err(PlanError::invalid(
+            format!(
+                "pool \"{}\" has only {}",
+                pool.name,
+                format::count(gpus as usize, "GPU")
+            ),
+            "to remove all of them, use `--gpus 0 --shrink`",
+        ));
+    }
     let leaving = |name: &&ServerName| !workers.iter().any(|it| it.name == *name);
     let members = pool.with_role(Role::Worker).map(|(name, _)| name);
     let outgoing: Vec<ServerName> = members.filter(leaving).cloned().collect();

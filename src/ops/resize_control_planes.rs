@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
 use crate::{
-    model::{PoolName, ServerName},
+    model::{PoolName, ServerName, idle_run::UrgentWork},
     plan::{
         PlanContext, PlanError,
         command::CommandLine,
@@ -28,6 +28,13 @@ pub struct ResizeControlPlanes {
 }
 
 impl ResizeControlPlanes {
+    /// Returns the urgency of a request that only completes a failed replacement.
+    fn urgency(&self, context: &PlanContext<'_>) -> Option<UrgentWork> {
+        let pool = context.fleet.pools.get(&self.pool)?;
+        (self.count == pool.intended_control_planes() && self.remove.is_empty())
+            .then_some(UrgentWork::Repair)
+    }
+
     /// Returns a request that leaves the choice of servers to the planner.
     pub const fn new(pool: PoolName, count: u8) -> Self {
         Self {
@@ -43,7 +50,7 @@ impl Operation for ResizeControlPlanes {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         control_planes::require_valid_count(self.count)?;
         let change = ControlPlaneChange {
-            pool: context.pool(&self.pool)?,
+            pool: context.pool_for(&self.pool, self.urgency(context))?,
             count: self.count.into(),
             add: &self.add,
             remove: &self.remove,

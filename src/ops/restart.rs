@@ -52,7 +52,7 @@ impl Operation for Restart {
         }
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         rollout.describe(&mut draft, context, None);
-        let servers = format::count(pool.members.len(), "server");
+        let servers = format::count(rollout.batches().concat().len(), "server");
         draft.summary.title = format!(
             "restart {}: containerd and the kubelet on {servers}",
             pool.name

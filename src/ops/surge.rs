@@ -99,6 +99,7 @@ impl Surge {
     ) -> Result<Draft, PlanError> {
         let (pool, spares) = (&self.pool, format::list(&self.spares, 3));
         let repos = ResolvedRepos::of(&pool.repos, &parse_version(&pool.version)?)?;
+        let unavailable = context.unavailable(pool, &self.spares);
         let membership = MembershipChange {
             pool,
             context,
@@ -106,7 +107,7 @@ impl Surge {
             incoming: &[],
             outgoing: &[],
             lost: &[],
-            unavailable: &[],
+            unavailable: &unavailable,
             accepted_losses: "",
             awaits_cni: false,
             cni: None,

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation, reboot::parse_batch_size, surge::Surge};
 use crate::{
     model::{
-        Cni, FlannelRelease, Pool, PoolName, Repos, Role, ServerName, packages::ContainerdVersion,
-        release,
+        Cni, FlannelRelease, Observed, Pool, PoolName, Repos, Role, ServerName,
+        packages::ContainerdVersion, release,
     },
     plan::{
         OnFailure, PlanContext, PlanError, StateChange, StepId, StepScope,
@@ -102,9 +102,15 @@ impl Operation for Upgrade {
         pool.repos.releases = context.fleet.inventory_repos(stored).releases.clone();
         let pool = &pool;
         let versions = kubelet_versions(context, pool)?;
-        let targets = self.targets(context, pool, &versions)?;
+        let mut targets = self.targets(context, pool, &versions)?;
         let is_drained = |name: &ServerName| targets.nodes.contains_key(name);
         let rollout = Rollout::new(context, pool, "upgrade", self.max_unavailable, is_drained)?;
+        if targets.from.is_some() || self.flannel || self.load_balancer {
+            rollout.require_control_planes("upgrade")?;
+        }
+        targets
+            .nodes
+            .retain(|name, _| !rollout.skipped.contains_key(*name));
         if !self.surge || rollout.workers.is_empty() {
             let mut draft = self.draft(&rollout, &targets, None);
             if self.surge && !draft.steps.is_empty() {
@@ -184,6 +190,24 @@ impl Upgrade {
             || self.runc
             || self.flannel
             || self.load_balancer
+    }
+
+    /// Returns whether a member still lacks a component that this request upgrades. Flannel's
+    /// `DaemonSet` replaces a skipped pod by itself.
+    pub fn is_pending_on(&self, observed: &Observed, pool: &Pool, name: &ServerName) -> bool {
+        let lacks_kubernetes = self.version.as_ref().is_some_and(|wanted| {
+            let node = observed
+                .pools
+                .get(&pool.name)
+                .and_then(|cluster| cluster.nodes.get(name.as_str()));
+            let installed = node.and_then(|node| parse_version(&node.version).ok());
+            installed < pool.repos.releases.parse(wanted).ok()
+        });
+        let status = observed.servers.get(name);
+        let runc = status.and_then(|status| status.packages.as_ref()?.installed.get("runc"));
+        lacks_kubernetes
+            || observed.containerd(pool, name) < self.containerd
+            || self.runc && runc.is_some_and(|runc| runc.candidate != runc.version)
     }
 
     fn targets<'a>(
@@ -454,6 +478,8 @@ impl Upgrade {
             .members
             .keys()
             .filter(|it| self.flannel && !targets.nodes.contains_key(*it));
+        let skipped = rollout.select(self.max_unavailable, |_| true).skipped;
+        let others = others.filter(|name| !skipped.contains_key(*name));
         names.extend(others.cloned());
         let images = targets
             .flannel

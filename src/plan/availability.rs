@@ -6,6 +6,23 @@
 use super::{Action, PlanError, RunsOn, Step, context::PlanContext, draft::Draft, env};
 use crate::model::{ConnectErrorKind, Role, ServerName, ServerStatus};
 
+/// Fails if a step would change a server that an idle run is adding or removing.
+pub(crate) fn check_idle_runs<R>(
+    draft: &Draft<R>,
+    context: &PlanContext<'_>,
+) -> Result<(), PlanError> {
+    let mut targets = draft.steps.iter().map(|step| &step.target);
+    match targets.find_map(|name| Some((name, context.fleet.moved_by(name)?))) {
+        Some((name, run)) => Err(PlanError::cannot(
+            "change",
+            name,
+            format!("run {run} is adding or removing it"),
+            format!("resume or cancel that run; see `pooldeck run show {run}`"),
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Fails if a step must connect to a server whose host key is unknown or has changed.
 pub(crate) fn check_host_keys<R>(
     draft: &Draft<R>,

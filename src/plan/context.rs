@@ -15,6 +15,7 @@ use crate::model::{
     PreflightFinding, Role, Server, ServerName, ServerState, ServerStatus,
     error::{Diagnostic, ErrorKind},
     health::PoolHealth,
+    idle_run::UrgentWork,
 };
 
 /// Everything an operation may read while planning.
@@ -89,7 +90,8 @@ impl<'a> PlanContext<'a> {
         status.needs_patching().filter(|_| is_current)
     }
 
-    /// Returns whether the server is enabled, reachable and not in maintenance.
+    /// Returns whether the server is enabled, reachable, not in maintenance, and not joining or leaving
+    /// in an idle run.
     pub fn can_change(&self, name: &ServerName) -> bool {
         self.fleet.servers.get(name).is_some_and(|it| it.enabled)
             && self
@@ -98,6 +100,7 @@ impl<'a> PlanContext<'a> {
                 .get(name)
                 .is_some_and(|it| it.error.is_none())
             && !self.fleet.maintenance_windows.contains_key(name)
+            && self.fleet.moved_by(name).is_none()
     }
 
     /// Looks up a server of the inventory.
@@ -110,23 +113,42 @@ impl<'a> PlanContext<'a> {
 
     /// Looks up a pool. Fails if it does not exist or has an open run.
     pub fn pool(&self, name: &PoolName) -> Result<&'a Pool, PlanError> {
-        let pool = self.fleet.pools.get(name).ok_or_else(|| {
+        self.pool_for(name, None)
+    }
+
+    /// Like [`Self::pool`], but accepts the idle runs that admit `work`.
+    pub fn pool_for(
+        &self,
+        name: &PoolName,
+        work: Option<UrgentWork>,
+    ) -> Result<&'a Pool, PlanError> {
+        let fleet = self.fleet;
+        let pool = fleet.pools.get(name).ok_or_else(|| {
             let message = format!("pool \"{name}\" not found");
             PlanError::new(ErrorKind::NotFound, message, "run `pooldeck pool list`")
         })?;
-        let run = pool
+        let conflict = |run, state: &str, action: &str| {
+            Err(PlanError::new(
+                ErrorKind::Conflict,
+                format!("run {run} is {state} on pool \"{name}\""),
+                format!(
+                    "{action} (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
+                ),
+            ))
+        };
+        let mut reserved = pool
             .members
             .keys()
-            .find_map(|member| self.fleet.busy.get(member));
-        match run {
+            .filter_map(|member| fleet.busy.get(member));
+        if let Some(run) = reserved.find(|run| !fleet.idle_runs.contains_key(*run)) {
+            return conflict(*run, "in progress", "wait for it");
+        }
+        let blocking = fleet
+            .idle_runs_of(name)
+            .filter(|(_, run)| work.is_none_or(|work| run.admits < work));
+        match blocking.last() {
+            Some((run, _)) => conflict(run, "paused or waiting", "finish it"),
             None => Ok(pool),
-            Some(run) => Err(PlanError::new(
-                ErrorKind::Conflict,
-                format!("run {run} is in progress on pool \"{name}\""),
-                format!(
-                    "wait for it (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
-                ),
-            )),
         }
     }
 
@@ -230,7 +252,8 @@ impl<'a> PlanContext<'a> {
         Ok(!node.is_some_and(|it| it.ready || it.lacks_cni && self.observed.awaits_cni(pool)))
     }
 
-    /// Returns the members, other than `outgoing`, that are in maintenance or lost.
+    /// Returns the members, other than `outgoing`, that are in maintenance or lost, or that an idle run
+    /// is adding or removing.
     pub fn unavailable(&self, pool: &Pool, outgoing: &[ServerName]) -> Vec<ServerName> {
         pool.members
             .keys()
@@ -238,6 +261,7 @@ impl<'a> PlanContext<'a> {
             .filter(|name| {
                 self.fleet.maintenance(name, self.now).is_some()
                     || self.observed.is_lost(&pool.name, name)
+                    || self.fleet.moved_by(name).is_some()
             })
             .cloned()
             .collect()
@@ -319,7 +343,8 @@ impl<'a> PlanContext<'a> {
 }
 
 /// Returns the version that the nodes report, which differs from the record after a manual `kubeadm
-/// upgrade`. Ignores nodes that are leaving, lost or in maintenance.
+/// upgrade`. Ignores nodes that are leaving, lost or in maintenance, and workers that an upgrade would
+/// skip.
 ///
 /// # Errors
 /// If the nodes report different versions.
@@ -333,6 +358,7 @@ pub(crate) fn current_version(
         !outgoing.contains(name)
             && !context.fleet.maintenance_windows.contains_key(*name)
             && !context.observed.is_lost(&pool.name, name)
+            && (pool.is_control_plane(name) || super::skip::obstacle(context, pool, name).is_none())
     });
     let nodes = relevant.filter_map(|name| observed?.get(name.as_str()));
     let versions: BTreeSet<&str> = nodes.map(|node| node.version.as_str()).collect();

@@ -380,7 +380,17 @@ impl ControlPlaneChange<'_> {
         })?;
         let (mut failed, mut leaving, mut staying) = (Vec::new(), Vec::new(), Vec::new());
         for name in builder::control_planes(pool) {
-            if context.is_down(pool, &name)? {
+            let is_down = context.is_down(pool, &name)?;
+            if context.fleet.maintenance_windows.contains_key(&name)
+                && !(is_down && self.remove.contains(&name))
+            {
+                return Err(PlanError::precondition(
+                    format!("cannot change the control planes while {name} is in maintenance"),
+                    format!(
+                        "run `pooldeck server return {name}`, or power it off and run `pooldeck server replace {name}`"
+                    ),
+                ));
+            } else if is_down {
                 failed.push(name);
             } else if !context.can_change(&name) {
                 let hint = context.hint(&name, "enable it and restore SSH access");

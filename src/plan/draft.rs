@@ -319,12 +319,24 @@ impl<R> Draft<R> {
         }
     }
 
+    fn note_idle_runs(&mut self, fleet: &Fleet) {
+        let Some(pool) = &self.pool else { return };
+        let note = |(run, _)| {
+            format!("run {run} is paused or waiting, and cannot continue until this run has ended")
+        };
+        self.summary
+            .cautions
+            .extend(fleet.idle_runs_of(&pool.name).map(note));
+    }
+
     /// Applies the fleet's settings, records the current generations and computes the plan ID.
     pub fn finish(mut self, fleet: &Fleet) -> Plan<R>
     where
         R: PlanRequest,
     {
         gates::add_final_check(&mut self);
+        gates::separate_state(&mut self, fleet);
+        self.note_idle_runs(fleet);
         self.apply_ready_timeout(fleet.settings.ready_timeout);
         self.note_previous_pools(fleet);
         self.summary.fleet = fleet.label();

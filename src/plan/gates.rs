@@ -13,7 +13,7 @@ use super::{
     format,
 };
 use crate::model::{
-    Pool, ServerName,
+    Fleet, Pool, ServerName,
     gate::{Gate, GateState},
 };
 
@@ -82,6 +82,24 @@ pub(super) fn add_final_check<R>(draft: &mut Draft<R>) {
     builder.policy(id).on_failure = OnFailure::Stop;
     builder.steps[id.0 as usize].timeout_s = timeout(pool.patching.gate_timeout);
     draft.steps = builder.steps;
+}
+
+/// Gives a run that passes others its own record of the workloads, so that it does not overwrite theirs.
+pub(super) fn separate_state<R>(draft: &mut Draft<R>, fleet: &Fleet) {
+    let passed = draft
+        .pool
+        .as_ref()
+        .map_or(0, |pool| fleet.idle_runs_of(&pool.name).count());
+    let reporters = draft
+        .steps
+        .iter_mut()
+        .filter(|step| WORKLOAD_REPORTERS.contains(&step.action));
+    for step in reporters.filter(|_| passed > 0) {
+        step.env.extend(env::env([(
+            "GATE_STATE",
+            format!("pooldeck-gate-{passed}"),
+        )]));
+    }
 }
 
 /// Adds the wait for the pods that may finish on a cordoned node, if the pool names any. Returns the

@@ -67,7 +67,7 @@ pub(super) fn check_quorum<R>(
     let is_unusable = etcd.has_alarm(EtcdAlarm::NoSpace);
     let remaining = stopped
         .iter()
-        .map(|name| (etcd.voters_without(pool, &[name]), name));
+        .map(|name| (voters_without(context, pool, &etcd, name), name));
     let Some((voters, name)) = remaining.min_by_key(|(voters, _)| voters.healthy) else {
         return Ok(());
     };
@@ -84,6 +84,18 @@ pub(super) fn check_quorum<R>(
         return Err(quorum_error(pool, &etcd, name, voters).into());
     }
     Ok(())
+}
+
+/// Counts the voters without `server` and the control planes in maintenance, which may stop at any time.
+pub(crate) fn voters_without(
+    context: &PlanContext<'_>,
+    pool: &Pool,
+    etcd: &EtcdStatus,
+    server: &ServerName,
+) -> Voters {
+    let maintained = context.fleet.maintenance_windows.keys();
+    let maintained = maintained.filter(|name| pool.is_control_plane(name));
+    etcd.voters_without(pool, &maintained.chain([server]).collect::<Vec<_>>())
 }
 
 /// Explains why `server` must not be stopped: only `remaining` would be healthy without it.

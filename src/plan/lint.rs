@@ -302,7 +302,7 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
     }
 
     /// Protects etcd quorum: control planes are taken out of service one at a time, and only through
-    /// a checked removal from etcd.
+    /// a checked removal from etcd or after a check of its quorum.
     fn check_control_planes(&mut self, pool: &Pool) {
         let names: Vec<_> = pool
             .with_role(Role::ControlPlane)
@@ -319,7 +319,11 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
             self.report(format!("even control-plane count {remaining}"));
         }
         let removed = self.targets(Action::RemoveEtcdMember);
-        for server in &(&self.leaving | &self.left_cordoned()) - &removed {
+        let mut out_of_service = self.leaving.clone();
+        if !self.plan.summary.keeps_quorum {
+            out_of_service.extend(self.left_cordoned());
+        }
+        for server in &out_of_service - &removed {
             if names.contains(&server) {
                 self.report(format!("control plane {server} does not stay in service"));
             }

@@ -39,6 +39,7 @@ pub mod scheduler;
 pub mod script;
 pub mod select;
 pub mod site;
+pub(crate) mod skip;
 pub mod step;
 pub mod summary;
 pub(crate) mod warm;
@@ -66,7 +67,7 @@ pub use self::{
         WarningKind,
     },
 };
-use crate::model::{PlanId, Pool, ServerName};
+use crate::model::{Member, PlanId, Pool, Role, ServerName};
 pub use crate::steps::{Action, Phase, RunsOn, Undo};
 
 /// What plans need to know about the request that they fulfil. The text is its command line.
@@ -82,6 +83,7 @@ pub(crate) fn complete<R: PlanRequest>(
     mut draft: Draft<R>,
     context: &PlanContext<'_>,
 ) -> Result<Plan<R>, PlanError> {
+    availability::check_idle_runs(&draft, context)?;
     availability::check_host_keys(&draft, context)?;
     gpus::require_device_plugin(&draft, context)?;
     health::check_quorum(&mut draft, context)?;
@@ -184,6 +186,45 @@ impl<R: PlanRequest> Plan<R> {
         self.pool.iter().chain(next)
     }
 
+    /// Returns whether both plans reserve one pool.
+    pub fn shares_pool_with(&self, other: &Self) -> bool {
+        let is_shared = |pool: &Pool| other.pools().any(|theirs| theirs.name == pool.name);
+        self.pools().any(is_shared)
+    }
+
+    /// Makes the plan describe its pool after other runs have removed and added members.
+    pub fn follow_members(
+        &mut self,
+        left: &BTreeSet<ServerName>,
+        joined: &BTreeMap<ServerName, Member>,
+    ) {
+        let Some(pool) = &mut self.pool else { return };
+        let etcd = |pool: &Pool| {
+            let members = pool.with_role(Role::ControlPlane);
+            env::space_separated(members.map(|(_, member)| member.address))
+        };
+        let before = etcd(pool);
+        pool.members.retain(|name, _| !left.contains(name));
+        pool.members.extend(joined.clone());
+        self.policy
+            .must_be_enabled
+            .retain(|name| !left.contains(name));
+        self.control_planes.retain(|name| !left.contains(name));
+        self.control_planes.extend(
+            joined
+                .keys()
+                .filter(|name| pool.is_control_plane(name))
+                .cloned(),
+        );
+        let lists = self
+            .steps
+            .iter_mut()
+            .filter_map(|step| step.env.get_mut(env::ETCD));
+        for list in lists.filter(|list| **list == before) {
+            *list = etcd(pool);
+        }
+    }
+
     /// Returns the phases of the steps, in the order in which a server passes through them.
     pub fn phases(&self) -> Vec<Phase> {
         let phases: BTreeSet<_> = self.steps.iter().map(|step| step.action.phase()).collect();
@@ -221,6 +262,8 @@ impl<R: PlanRequest> Plan<R> {
             policy: RunPolicy {
                 joining: self.policy.joining.clone(),
                 awaits_cni: self.policy.awaits_cni,
+                rolling: self.policy.rolling,
+                omitted: self.policy.omitted.clone(),
                 ..RunPolicy::default()
             },
             next: None,

@@ -3,7 +3,10 @@
 //! Operations set these values. The engine only interprets them, so it does not need to know which
 //! operation created a plan.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
@@ -35,6 +38,15 @@ pub struct RunPolicy {
     pub rejoins: Option<ServerName>,
     /// Servers besides `joining` whose steps stop if they are disabled in the inventory.
     pub must_be_enabled: BTreeSet<ServerName>,
+    /// The run changes the members in turn, and can continue without any worker.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rolling: bool,
+    /// The members that a rolling run leaves out from the start, each with the reason.
+    #[serde(skip_serializing_if = "is_default")]
+    pub omitted: BTreeMap<ServerName, String>,
+    /// Servers whose failure is expected. See [`OnFailure::Continue`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub failed_before: BTreeSet<ServerName>,
     /// The run rolls back when one of these groups can no longer reach its minimum.
     pub groups: Vec<ServerGroup>,
     /// Once one of these servers is past its point of no return, all servers are.
@@ -211,7 +223,11 @@ pub enum OnFailure {
     RollBack,
     /// Roll back the whole run, and revert the server even if it is past its point of no return.
     Abort,
+    /// Revert the server even if it is past its point of no return, and continue. The second server
+    /// that fails unexpectedly aborts the run, because the cause is probably not in the servers.
+    Continue,
     /// Pause the whole run. Resuming retries the step, and cancelling reverts the server.
+    /// A run that automation started aborts instead.
     Pause,
     /// Undo nothing. The run ends as stuck once the steps that do not depend on this one are done.
     Stop,

@@ -10,6 +10,7 @@ use super::{
     format, gates,
     pods::{self, PodImpact},
     removal,
+    skip::{self, Skipped},
 };
 use crate::model::{Pool, Role, ServerName};
 
@@ -26,13 +27,15 @@ pub(crate) struct Rollout<'a> {
     pub workers: Vec<Vec<ServerName>>,
     /// The control plane under which the steps for the whole pool are listed.
     pub coordinator: ServerName,
+    /// The selected members that are in neither list.
+    pub skipped: Skipped,
 }
 
 impl<'a> Rollout<'a> {
     /// Orders the members for which `is_target` holds. `verb` names the operation.
     ///
     /// # Errors
-    /// If etcd is external, or any member is out of service. Skipping one would leave the pool in a mixed state.
+    /// If etcd is external, the API is unreachable, or every selected member is skipped.
     pub fn new(
         context: &'a PlanContext<'a>,
         pool: &'a Pool,
@@ -49,9 +52,7 @@ impl<'a> Rollout<'a> {
                 "pooldeck cannot check or back up that etcd; use kubeadm directly",
             ));
         }
-        for name in pool.members.keys() {
-            require_in_service(context, pool, verb, name)?;
-        }
+        context.cluster(pool)?;
         let Some((coordinator, _)) = pool.with_role(Role::ControlPlane).next() else {
             let message = format!("pool \"{}\" has no control plane", pool.name);
             return Err(PlanError::precondition(message, "restore it from a backup"));
@@ -62,8 +63,30 @@ impl<'a> Rollout<'a> {
             control_planes: Vec::new(),
             workers: Vec::new(),
             coordinator: coordinator.clone(),
+            skipped: Skipped::new(),
         };
-        Ok(empty.select(max_unavailable, is_target))
+        let rollout = empty.select(max_unavailable, is_target);
+        match rollout.skipped.first_key_value() {
+            Some((name, obstacle)) if rollout.batches().is_empty() => {
+                Err(obstacle.reject(verb, name))
+            }
+            _ => Ok(rollout),
+        }
+    }
+
+    /// Fails if a control plane is out of service. Use it for a change that all of them must get.
+    pub fn require_control_planes(&self, verb: &str) -> Result<(), PlanError> {
+        let names = || {
+            self.pool
+                .with_role(Role::ControlPlane)
+                .map(|(name, _)| name)
+        };
+        let own =
+            names().find_map(|name| Some((name, skip::obstacle(self.context, self.pool, name)?)));
+        let mut skipped = skip::members(self.context, self.pool, skip::obstacle);
+        let shared = || names().find_map(|name| Some((name, skipped.remove(name)?)));
+        own.or_else(shared)
+            .map_or(Ok(()), |(name, obstacle)| Err(obstacle.reject(verb, name)))
     }
 
     /// Returns a rollout of the selected members. Those with `--wait-for` pods come last.
@@ -72,8 +95,13 @@ impl<'a> Rollout<'a> {
         max_unavailable: NonZeroUsize,
         is_target: impl Fn(&ServerName) -> bool,
     ) -> Self {
+        // A borrowed spare is not in the stored pool, and has no Node yet.
+        let stored = self.context.fleet.pools.get(&self.pool.name);
+        let mut skipped = skip::members(self.context, stored.unwrap_or(self.pool), skip::obstacle);
+        skipped.retain(|name, _| is_target(name));
         let targets = |role| {
             let names = self.pool.with_role(role).map(|(name, _)| name);
+            let names = names.filter(|name| !skipped.contains_key(*name));
             let mut names: Vec<_> = names.filter(|name| is_target(name)).cloned().collect();
             gates::idle_first(self.context, self.pool, &mut names);
             names
@@ -85,6 +113,7 @@ impl<'a> Rollout<'a> {
             control_planes: control_planes.chunks(1).map(<[_]>::to_vec).collect(),
             workers: workers.map(<[_]>::to_vec).collect(),
             coordinator: self.coordinator.clone(),
+            skipped,
             ..*self
         }
     }
@@ -161,6 +190,7 @@ impl<'a> Rollout<'a> {
         draft.policy.must_be_enabled = draft.steps.iter().map(|it| it.target.clone()).collect();
         draft.policy.if_blocked = IfBlocked::Wait;
         draft.baseline(context, pool);
+        skip::describe(draft, &self.skipped);
         draft.note_rollback("the run pauses at the first failure");
         let summary = &mut draft.summary;
         if draft.steps.iter().any(|it| it.action == Action::Backup) {
@@ -195,38 +225,5 @@ impl<'a> Rollout<'a> {
                 .then(|| format!("{} is protected", pool.name));
             removal::require_name_if_risky(draft, pool, protected);
         }
-    }
-}
-
-fn require_in_service(
-    context: &PlanContext<'_>,
-    pool: &Pool,
-    verb: &str,
-    name: &ServerName,
-) -> Result<(), PlanError> {
-    let reject = |reason: &str, hint: &str| Err(PlanError::cannot(verb, name, reason, hint));
-    let node = context.cluster(pool)?.nodes.get(name.as_str());
-    let status = context.observed.servers.get(name);
-    if !context.server(name)?.enabled {
-        reject(
-            "it is not enabled in the inventory",
-            "set `pooldeck_use: true` for it",
-        )
-    } else if context.fleet.maintenance_windows.contains_key(name)
-        || node.is_some_and(|node| node.cordoned)
-    {
-        reject(
-            "it is cordoned or in maintenance",
-            "return it to service, or remove it from the pool",
-        )
-    } else if let Some(error) = status.and_then(|status| status.error.as_ref()) {
-        reject(
-            error.kind.label(),
-            &context.hint(name, "restore SSH access"),
-        )
-    } else if node.is_some_and(|node| node.ready) {
-        Ok(())
-    } else {
-        reject("the node is NotReady", "repair or replace it first")
     }
 }

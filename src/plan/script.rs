@@ -26,7 +26,7 @@ pub struct RunEnv {
     pub now: Timestamp,
     /// Servers that the run continues without.
     pub skipped: BTreeSet<ServerName>,
-    /// Servers whose removal was reverted.
+    /// Servers whose removal was reverted, and the members that a rolling run has skipped.
     pub reverted: BTreeSet<ServerName>,
     /// What the operator has forced, by drained server.
     pub overridden: BTreeMap<ServerName, BTreeSet<String>>,
@@ -97,6 +97,22 @@ pub fn script<R: PlanRequest>(
         .with("POOLDECK_LIMIT", &step.timeout_s);
     script.env.extend(step.env.clone());
     add_pool_env(&mut script.env, step, plan, env);
+    if matches!(
+        step.action,
+        Action::Gate | Action::VerifyWorkloads | Action::VerifyRollout
+    ) {
+        let skipped = space_separated(plan.policy.omitted.keys().chain(&env.reverted));
+        script
+            .env
+            .extend((!skipped.is_empty()).then(|| ("POOLDECK_SKIPPED".to_owned(), skipped)));
+    }
+    if let Some(pool) = pool.filter(|_| step.policy.requires_quorum) {
+        let others = pool
+            .with_role(Role::ControlPlane)
+            .filter(|(name, _)| **name != step.target);
+        let addresses = space_separated(others.map(|(_, member)| member.address));
+        script = script.with("POOLDECK_QUORUM_PEERS", &addresses);
+    }
     let overridden = env.overridden.get(&step.target);
     if let (Action::Drain, Some(keys)) = (step.action, overridden) {
         let names: Vec<&str> = keys.iter().map(String::as_str).collect();

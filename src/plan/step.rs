@@ -59,6 +59,11 @@ impl Step {
         matches!(self.action, Action::RetestNode | Action::VerifyNode)
     }
 
+    /// Returns whether the step installs OS updates.
+    pub fn updates_os(&self) -> bool {
+        self.action == Action::UpdateOs
+    }
+
     /// Returns whether the step drains its node.
     pub fn evicts(&self) -> bool {
         self.effect() == NodeEffect::Evicts

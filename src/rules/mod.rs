@@ -5,4 +5,5 @@
 pub mod heal;
 pub mod hold;
 mod power;
+pub mod resume;
 mod vms;

@@ -1,11 +1,13 @@
 //! Events in a run's journal. An event takes effect only after it is stored.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{BlockedPod, Reply};
 use crate::{
-    model::{Diagnostic, Epoch, RunId, ServerName},
+    model::{Diagnostic, Epoch, Member, RunId, ServerName},
     plan::{StepId, pods::ActualPods},
 };
 
@@ -84,6 +86,19 @@ pub enum EventKind {
         /// The operator or automatic rule responsible.
         by: String,
         reason: String,
+    },
+    /// The run pauses once its current servers are back in service.
+    PauseRequested {
+        by: String,
+    },
+    /// The run is paused for an urgent one. The captain resumes it afterwards, unless it has become worse.
+    Yielded {
+        to: RunId,
+    },
+    /// Other runs have changed the pool while this one was paused. No step runs on a member that left.
+    MembersChanged {
+        left: BTreeSet<ServerName>,
+        joined: BTreeMap<ServerName, Member>,
     },
     Resumed {
         by: String,

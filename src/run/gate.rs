@@ -78,7 +78,10 @@ impl Run {
             .get(BATCH)
             .map_or(step.target.as_str(), String::as_str);
         // A skipped server may have lost some of its pods before it was skipped.
-        step.action != FINAL_CHECK && batch.split(' ').all(|it| self.reverted.contains_key(it))
+        step.action != FINAL_CHECK
+            && batch
+                .split(' ')
+                .all(|name| self.reverted.contains_key(name) || self.left.contains(name))
     }
 
     /// Returns whether the running attempt of a gate or a wait for pods should end now.

@@ -152,7 +152,10 @@ impl<'a> ManualProcedure<'a> {
     /// includes steps that are running, failed or were skipped.
     fn remaining_steps(&self, run: &Run) -> Vec<ManualStep> {
         let (mut to_undo, mut to_apply) = (Vec::new(), Vec::new());
-        for (step, progress) in run.progress() {
+        for (step, progress) in run
+            .progress()
+            .filter(|(step, _)| !run.left.contains(&step.target))
+        {
             if run.step_direction(step) != Direction::Back {
                 if progress.state != StepState::Verified {
                     to_apply.push(step);
@@ -371,6 +374,7 @@ pub fn claimed_servers(run: &Run) -> BTreeSet<ServerName> {
         .targets()
         .into_iter()
         .chain(&plan.control_planes)
+        .filter(|name| !run.left.contains(*name))
         .cloned()
         .collect();
     for (step, progress) in run.progress() {

@@ -8,6 +8,7 @@ pub mod event;
 mod gate;
 pub mod manual;
 pub mod operator;
+mod pause;
 mod policy;
 mod result;
 mod schedule;
@@ -28,7 +29,7 @@ pub use self::{
     event::{Event, EventKind, Outcome, RollbackCause},
     gate::HeldStep,
     operator::{AnswerRequest, RecordedAnswer, Reply, ResumePreview},
-    policy::{Departure, Direction},
+    policy::{AUTOMATIC, Departure, Direction},
     result::StepResult,
     schedule::{Job, MAX_RETRY_DELAY},
 };
@@ -81,6 +82,13 @@ pub struct Run {
     /// Who paused the run, and the reason.
     pub paused: Option<(String, String)>,
     pub paused_at: Option<Timestamp>,
+    /// The urgent run for which this one is paused, if nothing else has paused it.
+    pub yielded_to: Option<RunId>,
+    /// Who has asked for a pause after the current servers.
+    pub pause_requested: Option<String>,
+    /// The members that other runs have removed, and added, since this one started.
+    pub left: BTreeSet<ServerName>,
+    pub added: BTreeSet<ServerName>,
     /// The cause of the rollback, and who started it.
     pub rollback: Option<(RollbackCause, String)>,
     /// The first permanent step failure. Kept after that step is undone, cleared if it is retried.
@@ -179,6 +187,7 @@ impl Intervention {
     fn from_event(kind: &EventKind, at: Timestamp) -> Option<Self> {
         let (by, description) = match kind {
             EventKind::Paused { by, .. } => (by, "paused".to_owned()),
+            EventKind::PauseRequested { by } => (by, "pause requested".to_owned()),
             EventKind::Resumed { by } => (by, "resumed".to_owned()),
             EventKind::Answered { server, by, reply } => {
                 (by, format!("resolved {server}: {}", reply.describe()))
@@ -217,7 +226,10 @@ impl Run {
         let pool = self.plan().pool.as_ref().map(|pool| pool.name.clone());
         RunEnv {
             skipped: self.failed_to_join().cloned().collect(),
-            reverted: self.reverted.keys().cloned().collect(),
+            reverted: (self.reverted.keys())
+                .chain(self.skipped.keys().filter(|_| self.plan().policy.rolling))
+                .cloned()
+                .collect(),
             overridden: self.overrides(),
             ..RunEnv::new(fleet.clone(), self.id(), pool)
         }
@@ -307,6 +319,10 @@ impl Run {
             next: None,
             paused: None,
             paused_at: None,
+            yielded_to: None,
+            pause_requested: None,
+            left: BTreeSet::new(),
+            added: BTreeSet::new(),
             rollback: None,
             failure: None,
             interventions: Vec::new(),
@@ -544,9 +560,16 @@ impl Run {
             EventKind::Paused { by, reason } => {
                 self.paused = Some((by.clone(), reason.clone()));
                 self.paused_at = Some(at);
+                (self.yielded_to, self.pause_requested) = (None, None);
             }
+            EventKind::PauseRequested { by } => self.pause_requested = Some(by.clone()),
+            EventKind::Yielded { to } => {
+                self.paused = Some((AUTOMATIC.to_owned(), format!("waiting for run {to}")));
+                (self.paused_at, self.yielded_to) = (Some(at), Some(*to));
+            }
+            EventKind::MembersChanged { left, joined } => self.follow_members(left, joined),
             EventKind::Resumed { .. } => {
-                self.paused = None;
+                (self.paused, self.yielded_to) = (None, None);
                 self.retry_paused_failures(at);
                 self.repeat_gate(at);
                 self.restart_timeouts(None, at);
@@ -555,8 +578,9 @@ impl Run {
                 self.rollback = Some((*cause, by.clone()));
                 // An automatic rollback must not override an operator's pause.
                 if *cause != RollbackCause::Failure {
-                    self.paused = None;
+                    (self.paused, self.yielded_to) = (None, None);
                 }
+                self.pause_requested = None;
             }
             EventKind::Waiting { server, reason } => {
                 self.waiting.insert(server.clone(), reason.clone());
@@ -933,6 +957,7 @@ impl Event {
             EventKind::Skipped { .. }
                 | EventKind::RemovalReverted { .. }
                 | EventKind::Paused { .. }
+                | EventKind::MembersChanged { .. }
                 | EventKind::Resumed { .. }
                 | EventKind::RollingBack { .. }
                 | EventKind::Answered { .. }

@@ -7,11 +7,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BlockedDrain, BlockedPod, Direction, EventKind, RollbackCause, Run, StepState, policy::revert,
+    AUTOMATIC, BlockedDrain, BlockedPod, Direction, EventKind, RollbackCause, Run, StepProgress,
+    StepState, policy::revert,
 };
 use crate::{
     model::{Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName, ServerState, server_state},
-    plan::format,
+    plan::{Step, format},
+    steps::NodeEffect,
 };
 
 /// The choices an operator has.
@@ -117,6 +119,9 @@ impl Run {
                 Vec::new()
             }
             Reply::Skip if self.is_joining(server) => self.skip_joining(server, by)?,
+            Reply::Skip if self.can_skip_member(server) => {
+                vec![self.skip_member(server, &format!("skipped by {by}"))]
+            }
             Reply::Skip => self.revert_removal(server, by)?,
         };
         let answered = EventKind::Answered {
@@ -151,6 +156,76 @@ impl Run {
     /// Returns whether the run can continue without this new server.
     pub fn can_skip(&self, server: &ServerName) -> bool {
         self.rollback.is_none() && self.skip_joining(server, "").is_ok()
+    }
+
+    /// Returns whether `server` is a worker that a rolling run has yet to finish, and can do without.
+    pub fn can_skip_member(&self, server: &ServerName) -> bool {
+        let is_unfinished = |(step, progress): (&Step, &StepProgress)| {
+            step.effect() != NodeEffect::Holds && progress.state != StepState::Verified
+        };
+        self.plan().policy.rolling
+            && self.is_advancing(server)
+            && !self.plan().control_planes.contains(server)
+            && self.steps_on(server).any(is_unfinished)
+    }
+
+    /// Returns whether the run has not begun to change a member that it can skip.
+    pub fn is_ahead(&self, server: &ServerName) -> bool {
+        let is_at_rest = |(step, progress): (&Step, &StepProgress)| {
+            step.effect() == NodeEffect::Holds
+                || matches!(progress.state, StepState::Pending | StepState::Verified)
+        };
+        self.can_skip_member(server)
+            && self.steps_on(server).all(is_at_rest)
+            && !self.cordoned().contains(server)
+    }
+
+    /// Returns whether the node has failed the test that precedes its uncordon.
+    pub fn has_failed_test(&self, server: &ServerName) -> bool {
+        self.cordoned().contains(server)
+            && self
+                .steps_on(server)
+                .any(|(step, progress)| step.is_node_test() && progress.has_failed)
+    }
+
+    /// Returns the event that makes a rolling run continue without a member. The member is uncordoned,
+    /// unless it has failed its test.
+    pub fn skip_member(&self, server: &ServerName, reason: &str) -> EventKind {
+        if !self.has_failed_test(server) {
+            return revert(server, reason);
+        }
+        let (server, reason) = (
+            server.clone(),
+            Diagnostic::new(ErrorKind::Cancelled, reason),
+        );
+        EventKind::Skipped { server, reason }
+    }
+
+    /// Returns whether the run is paused only because steps on `server` have failed.
+    pub fn is_paused_for(&self, server: &ServerName) -> bool {
+        let failed: BTreeSet<_> = self
+            .paused_failures()
+            .map(|(step, _)| &step.target)
+            .collect();
+        self.paused.as_ref().is_some_and(|(by, _)| by == AUTOMATIC) && failed == [server].into()
+    }
+
+    /// Returns the batches of servers that the run has yet to drain.
+    pub fn undrained_batches(&self) -> Vec<Vec<ServerName>> {
+        let is_undrained = |name| {
+            self.is_advancing(name)
+                && self
+                    .steps_on(name)
+                    .any(|(step, progress)| step.evicts() && progress.state != StepState::Verified)
+        };
+        let steps = self.plan().steps.iter();
+        let cordons: Vec<_> = steps
+            .filter(|step| step.effect() == NodeEffect::Cordons && is_undrained(&step.target))
+            .collect();
+        let batches = cordons.chunk_by(|first, second| first.needs == second.needs);
+        batches
+            .map(|batch| batch.iter().map(|step| step.target.clone()).collect())
+            .collect()
     }
 
     /// Returns whether another server could be removed instead of a blocked one.
@@ -229,7 +304,11 @@ impl Run {
         Ok(events)
     }
 
-    fn skip_joining(&self, server: &ServerName, by: &str) -> Result<Vec<EventKind>, Diagnostic> {
+    pub(super) fn skip_joining(
+        &self,
+        server: &ServerName,
+        by: &str,
+    ) -> Result<Vec<EventKind>, Diagnostic> {
         let id = self.id();
         if !self.is_joining(server) || self.has_joined(server) || self.is_excluded(server) {
             return Err(self.rejection(format!("{server} is not waiting to join in run {id}")));

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Recorded as the author of automatic pauses and rollbacks.
-const AUTOMATIC: &str = "captain";
+pub const AUTOMATIC: &str = "captain";
 
 impl Run {
     /// Returns the events to store for `event`: usually the event itself and its consequences.
@@ -113,8 +113,10 @@ impl Run {
         let on_failure = if self.pauses_for_timeout(step, reason) {
             OnFailure::Pause
         } else if step.is_gate() && self.automation().is_some() {
-            // A paused run would keep auto-heal from repairing the node that closed the gate.
             OnFailure::RollBack
+        } else if step.policy.on_failure == OnFailure::Pause && self.automation().is_some() {
+            // Nobody would resume the run.
+            OnFailure::Abort
         } else {
             step.policy.on_failure
         };
@@ -131,8 +133,11 @@ impl Run {
         match on_failure {
             OnFailure::Stop => Vec::new(),
             OnFailure::Pause | OnFailure::Abort if rolling_back => vec![revert()],
-            OnFailure::Abort => vec![revert(), roll_back()],
-            OnFailure::Pause if self.paused.is_some() => Vec::new(),
+            OnFailure::Continue if rolling_back || !self.is_second_failure(server) => {
+                vec![revert()]
+            }
+            OnFailure::Abort | OnFailure::Continue => vec![revert(), roll_back()],
+            OnFailure::Pause if self.paused.is_some() && self.yielded_to.is_none() => Vec::new(),
             OnFailure::Pause => vec![EventKind::Paused {
                 by: AUTOMATIC.to_owned(),
                 reason: message,
@@ -149,6 +154,17 @@ impl Run {
             _ if breaks_group && !self.is_irreversible(server) => vec![roll_back()],
             _ => self.skip(server, reason),
         }
+    }
+
+    /// Returns whether both `server` and another one have failed unexpectedly. See [`OnFailure::Continue`].
+    fn is_second_failure(&self, server: &ServerName) -> bool {
+        let is_unexpected = |name| !self.plan().policy.failed_before.contains(name);
+        is_unexpected(server)
+            && self.progress().any(|(step, progress)| {
+                progress.has_failed
+                    && step.policy.on_failure == OnFailure::Continue
+                    && is_unexpected(&step.target)
+            })
     }
 
     /// See [`StepPolicy::pauses_on_timeout`](crate::plan::StepPolicy::pauses_on_timeout).
@@ -169,7 +185,9 @@ impl Run {
     /// Lists the operator's choices for a paused run.
     pub fn resume_hint(&self) -> String {
         let id = self.id();
-        if let Some(gate) = self
+        if let Some(run) = self.yielded_to {
+            format!("it continues after run {run}, unless its remaining steps have become worse")
+        } else if let Some(gate) = self
             .held_steps()
             .find(|it| it.step.is_gate())
             .filter(|_| self.has_timed_out())
@@ -189,6 +207,14 @@ impl Run {
             )
         } else if self.rollback.is_some() {
             format!("continue the rollback with `pooldeck run resume {id}`")
+        } else if let Some((step, _)) = self
+            .paused_failures()
+            .find(|(step, _)| self.can_skip_member(&step.target))
+        {
+            format!(
+                "run `pooldeck run resume {id}` or `pooldeck run cancel {id}`, or continue without {0} with `pooldeck run resolve {id} {0} skip`",
+                step.target
+            )
         } else {
             format!("run `pooldeck run resume {id}` or `pooldeck run cancel {id}`")
         }
@@ -210,9 +236,11 @@ impl Run {
             })
     }
 
-    /// Returns whether the server was skipped or reverted.
+    /// Returns whether the server was skipped or reverted, or another run has removed it.
     pub(super) fn is_excluded(&self, server: &ServerName) -> bool {
-        self.skipped.contains_key(server) || self.reverted.contains_key(server)
+        self.skipped.contains_key(server)
+            || self.reverted.contains_key(server)
+            || self.left.contains(server)
     }
 
     /// Returns whether one of the plan's groups would miss its minimum without this server.
@@ -261,7 +289,7 @@ impl Run {
     pub fn direction(&self, server: &ServerName) -> Direction {
         // Lazy, because this function runs for every step and rarely needs the scan.
         let exempt = || self.rollback.is_none() || self.survives_rollback(server);
-        if self.is_halted() {
+        if self.is_halted() || self.left.contains(server) {
             Direction::Halted
         } else if self.reverted.contains_key(server) {
             Direction::Back
@@ -288,10 +316,19 @@ impl Run {
     }
 
     pub(super) fn step_direction(&self, step: &Step) -> Direction {
-        if step.policy.scope == StepScope::Pool && self.rollback.is_none() {
-            return Direction::Forward;
+        if step.policy.scope == StepScope::Server || self.rollback.is_some() {
+            return self.direction(&step.target);
         }
-        self.direction(&step.target)
+        // A pool-wide step that is listed under a worker changes that worker, unless it is a gate.
+        let is_skipped = self.plan().policy.rolling
+            && self.is_excluded(&step.target)
+            && step.effect() != NodeEffect::Holds
+            && !self.plan().control_planes.contains(&step.target);
+        if is_skipped {
+            Direction::Halted
+        } else {
+            Direction::Forward
+        }
     }
 
     fn irreversible_steps(&self) -> impl Iterator<Item = &Step> {
@@ -491,6 +528,7 @@ impl Run {
             let server = &step.target;
             if step.effect() == NodeEffect::Cordons
                 && !self.is_leaving(server)
+                && !self.left.contains(server)
                 && self.has_needs_met(step)
                 && self.is_revertible(server)
                 && failures.iter().all(|(failed, _)| failed.target != *server)
@@ -799,7 +837,7 @@ impl Run {
 pub enum Direction {
     Forward,
     Back,
-    /// Neither. The server was skipped after its point of no return, or after it became a Ready
+    /// Neither. Another run has removed the server, or it was skipped after its point of no return, or after it became a Ready
     /// node that may run pods.
     Halted,
 }

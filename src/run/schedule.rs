@@ -177,15 +177,36 @@ impl Run {
             && (step.policy.scope == StepScope::Server || self.no_undo_pending())
     }
 
-    /// A dependency is met when it is verified or no longer moves forward.
+    /// Returns whether each dependency is verified or no longer moves forward.
+    ///
+    /// A member can be excluded before its turn. Its steps then pass on their own dependencies, so that
+    /// the batches before and after it keep their order.
     pub(super) fn has_needs_met(&self, step: &Step) -> bool {
-        step.needs.iter().all(|id| {
-            let need = self.plan().step(*id).zip(self.progress_of(*id));
-            need.is_some_and(|(need, progress)| {
-                progress.state == StepState::Verified
-                    || self.step_direction(need) != Direction::Forward
-            })
-        })
+        let keeps_order =
+            self.rollback.is_none() && (self.plan().policy.rolling || !self.left.is_empty());
+        let (mut inherited, mut visited) = (Vec::new(), BTreeSet::new());
+        let mut needs = &step.needs;
+        loop {
+            for id in needs {
+                let Some((need, progress)) = self.plan().step(*id).zip(self.progress_of(*id))
+                else {
+                    return false;
+                };
+                if progress.state == StepState::Verified {
+                    continue;
+                }
+                if self.step_direction(need) == Direction::Forward {
+                    return false;
+                }
+                if keeps_order && visited.insert(*id) {
+                    inherited.push(&need.needs);
+                }
+            }
+            let Some(next) = inherited.pop() else {
+                return true;
+            };
+            needs = next;
+        }
     }
 
     pub fn is_undoing(&self, server: &ServerName) -> bool {

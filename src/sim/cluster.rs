@@ -24,6 +24,8 @@ use crate::{
 /// Kubernetes' `node-monitor-grace-period`: a node without heartbeats for this long becomes
 /// NotReady.
 const NODE_MONITOR_GRACE: SignedDuration = SignedDuration::from_secs(40);
+/// How long a pod stays on a dead node before Kubernetes replaces it.
+const NOT_READY_TOLERATION: SignedDuration = SignedDuration::from_mins(5);
 /// A running kubelet recreates its deleted Node after this long (measured on kubeadm 1.33).
 const REREGISTER_DELAY: SignedDuration = SignedDuration::from_secs(8);
 
@@ -154,7 +156,7 @@ pub struct SimCluster {
     pub budgets: BTreeMap<String, usize>,
     /// Fault injection: what holds the pods of a workload until an operator forces them.
     pub holds: BTreeMap<String, BlockCause>,
-    pub gate: Option<SimGate>,
+    pub gates: BTreeMap<String, SimGate>,
     /// The names of the objects and Jobs that keep a pool's gate closed, and since when.
     pub closed_gates: BTreeMap<String, Timestamp>,
     /// The names of objects that a pool's gate selects, but that do not exist.
@@ -203,7 +205,7 @@ impl SimCluster {
             pods: Vec::new(),
             budgets: BTreeMap::new(),
             holds: BTreeMap::new(),
-            gate: None,
+            gates: BTreeMap::new(),
             closed_gates: BTreeMap::new(),
             missing_objects: Vec::new(),
             missing_images: BTreeMap::new(),
@@ -347,6 +349,13 @@ impl SimCluster {
                 node.ready = self.cni.is_some() && machine.faults.cni_at(now).is_none();
             } else if now.duration_since(node.last_heartbeat) > NODE_MONITOR_GRACE {
                 node.ready = false;
+            }
+            // Other pods stay, so that tests can observe what a dead node held.
+            if now.duration_since(node.last_heartbeat) > NOT_READY_TOLERATION {
+                let dns = self.pods.iter_mut().filter(|pod| {
+                    pod.node.as_ref() == Some(name) && pod.workload == "kube-system/coredns"
+                });
+                dns.for_each(|pod| pod.terminates_at = Some(now));
             }
         }
         self.reap_pods(now);

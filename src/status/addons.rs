@@ -90,7 +90,7 @@ pub fn rows<'a>(snapshot: &'a Snapshot, pool: &'a Pool, now: Timestamp) -> Vec<A
         return Vec::new();
     }
     let observed = observations(snapshot, pool, now);
-    let is_busy = snapshot.open_run_of(&pool.name).is_some();
+    let is_busy = snapshot.active_run_of(&pool.name).is_some();
     let mut runs = snapshot.runs.values();
     let last_run = runs.rfind(|run| run.plan().request.pool() == Some(&pool.name));
     let predates_run =

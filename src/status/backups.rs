@@ -47,7 +47,9 @@ pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(Stri
     let failure = failure.filter(|it| it.count > 1 || status.last.is_none() || overdue.is_some());
     let Some(error) = failure.map(|it| &it.error) else {
         let hint = "check that a captain is running, and the pool's open runs";
-        return overdue.map(|message| (message, hint.to_owned()));
+        return overdue
+            .map(|message| (message, hint.to_owned()))
+            .or_else(|| low_space(status));
     };
     let state = overdue.as_deref().unwrap_or("scheduled backup failed");
     let retry = || format!("run `pooldeck pool backup {}` for details", pool.name);
@@ -55,4 +57,17 @@ pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(Stri
         format!("{state}: {}", error.summary()),
         error.hint.clone().unwrap_or_else(retry),
     ))
+}
+
+/// Describes a destination that has room for only a few more backups.
+fn low_space(status: &ScheduleStatus) -> Option<(String, String)> {
+    const SPARE_BACKUPS: u64 = 10;
+    let (free, size) = (status.free_bytes?, status.last.as_ref()?.size_bytes);
+    (free < size.saturating_mul(SPARE_BACKUPS)).then(|| {
+        let (megabytes, destination) = (free / 1_000_000, &status.target.destination);
+        (
+            format!("only {megabytes} MB free at {destination}, which is less than {SPARE_BACKUPS} backups"),
+            "free up space or lower `--backup-keep`; the backups of an earlier pool with this name are never deleted".to_owned(),
+        )
+    })
 }

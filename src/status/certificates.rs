@@ -1,8 +1,11 @@
 //! Expiry of control-plane certificates.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
-use super::Health;
+use super::{
+    Health,
+    deadlines::{CRITICAL_BEFORE, describe_expiry},
+};
 use crate::{
     model::{
         Pool, Role, ServerName,
@@ -10,8 +13,6 @@ use crate::{
     },
     store::snapshot::Snapshot,
 };
-
-const CRITICAL_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
 /// The certificate that expires first on one control-plane node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,21 +38,11 @@ impl CertificateExpiry {
 
     /// Formats the time to or since expiry; `-` if unknown.
     pub fn describe(&self, now: Timestamp) -> String {
-        let Some(earliest) = &self.earliest else {
-            return "-".to_owned();
-        };
-        let remaining = earliest.expires.duration_since(now);
-        let days = remaining.abs().as_hours() / 24;
-        let span = match days {
-            0 => format!("{} h", remaining.abs().as_hours()),
-            1 => "1 day".to_owned(),
-            days => format!("{days} days"),
-        };
-        if remaining.is_negative() {
-            format!("expired {span} ago")
-        } else {
-            format!("expires in {span}")
-        }
+        let earliest = self.earliest.as_ref();
+        earliest.map_or_else(
+            || "-".to_owned(),
+            |earliest| describe_expiry(earliest.expires, now),
+        )
     }
 }
 
@@ -79,6 +70,8 @@ pub fn certificate_expiries(snapshot: &Snapshot, pool: &Pool) -> Vec<Certificate
 
 #[cfg(test)]
 mod tests {
+    use jiff::SignedDuration;
+
     use super::*;
 
     #[test]

@@ -54,6 +54,20 @@ pub fn describe(run: &Run, event: &Event) -> Option<String> {
             step_line(step, &format!("rollback failed: {reason}"))
         }
         EventKind::Paused { by, reason } => format!("paused by {by}: {reason}"),
+        EventKind::PauseRequested { by } => {
+            format!("{by} requested a pause after the current servers")
+        }
+        EventKind::Yielded { to } => format!("paused until run {to} has ended"),
+        EventKind::MembersChanged { left, joined } => {
+            let changes = left
+                .iter()
+                .map(|name| format!("{name} left"))
+                .chain(joined.keys().map(|name| format!("{name} joined")));
+            format!(
+                "the pool has changed: {}",
+                crate::plan::format::list(changes, 8)
+            )
+        }
         EventKind::Resumed { by } => format!("resumed by {by}"),
         EventKind::RollingBack { by, cause } => match cause {
             RollbackCause::Cancel => format!("cancelled by {by}"),

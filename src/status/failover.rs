@@ -64,9 +64,13 @@ pub fn captains(snapshot: &Snapshot, running: &[CaptainProcess]) -> Vec<CaptainR
     rows
 }
 
-/// Summarizes the [`findings`] about the `running` captains as one alert, if there are any.
-pub fn alert(snapshot: &Snapshot, running: &[CaptainProcess]) -> Option<Alert> {
-    let mut found = findings(snapshot, &captains(snapshot, running), &[]).into_iter();
+/// Summarizes the [`findings`] about the `running` captains and the store's `members` as one alert, if there are any.
+pub fn alert(
+    snapshot: &Snapshot,
+    running: &[CaptainProcess],
+    members: &[EndpointStatus],
+) -> Option<Alert> {
+    let mut found = findings(snapshot, &captains(snapshot, running), members).into_iter();
     let mut first = found.next()?;
     if found.len() > 0 {
         let more = found.len();

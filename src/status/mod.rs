@@ -7,6 +7,7 @@ mod alerts;
 pub mod automation;
 pub mod backups;
 mod certificates;
+pub mod deadlines;
 pub mod doctor;
 mod downtime;
 pub mod drill;

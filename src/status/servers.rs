@@ -393,7 +393,9 @@ fn without_failed_remedy(
     let mut runs = snapshot.runs.values().rev();
     let last = runs.find(|run| run.plan().request.heal_target() == Some(name));
     let failed = last.filter(|run| {
-        let has_outlasted = fault.since.is_some_and(|since| since < run.record.accepted)
+        // A complete repair has verified the files, so they were changed again since.
+        let has_outlasted = fault.changed_files.is_empty()
+            && fault.since.is_some_and(|since| since < run.record.accepted)
             && now.duration_since(run.last_event_at) > SETTLE_TIME;
         repair::applies(run.plan(), name, remedy)
             && now.duration_since(run.last_event_at) < FAILED_REMEDY_MEMORY
@@ -439,12 +441,16 @@ fn is_planned(
 
 /// Returns whether an open run holds the node's cordon or has only just removed it.
 fn is_cordoned_by_run(snapshot: &Snapshot, name: &ServerName, now: Timestamp) -> bool {
-    let Some(run) = snapshot
+    let runs = &snapshot.runs;
+    let mut idle = snapshot
         .fleet
-        .busy
-        .get(name)
-        .and_then(|id| snapshot.runs.get(id))
-    else {
+        .idle_runs
+        .keys()
+        .filter_map(|id| runs.get(id));
+    if idle.any(|run| run.cordoned().contains(name)) {
+        return true;
+    }
+    let Some(run) = snapshot.fleet.busy.get(name).and_then(|id| runs.get(id)) else {
         return false;
     };
     let mut held = false;

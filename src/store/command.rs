@@ -1,6 +1,9 @@
 //! The command queue from clients to the controller.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -118,6 +121,8 @@ pub enum CommandKind {
     Confirm(Box<Plan>),
     /// Start no further steps in this run.
     Pause(RunId),
+    /// Pause this run once its current servers are back in service.
+    PauseAfterServer(RunId),
     /// Continue a paused run.
     Resume(RunId),
     /// Roll back each server, or finish it if it is past the point of no return.
@@ -169,6 +174,12 @@ pub enum CommandKind {
     RemoveAddon(AddonName),
     CreateToken(Token),
     RevokeToken(TokenName),
+    /// Forget a retired captain or member of the store's etcd.
+    ForgetHost {
+        host: String,
+        /// The current addresses of the store's members, if the store is in etcd.
+        members: Option<BTreeSet<IpAddr>>,
+    },
 }
 
 impl CommandKind {
@@ -189,6 +200,7 @@ impl CommandKind {
                 | Self::RemoveAddon(_)
                 | Self::CreateToken(_)
                 | Self::RevokeToken(_)
+                | Self::ForgetHost { .. }
         )
     }
 
@@ -230,7 +242,8 @@ impl CommandKind {
                 format!("{} VM {name}", if *forget { "forget" } else { "delete" })
             }
             Self::Confirm(plan) => plan.summary.title.clone(),
-            Self::Pause(run) => format!("pause run {run}"),
+            Self::ForgetHost { host, .. } => format!("store forget {host}"),
+            Self::Pause(run) | Self::PauseAfterServer(run) => format!("pause run {run}"),
             Self::Resume(run) => format!("resume run {run}"),
             Self::Cancel(run) => format!("cancel run {run}"),
             Self::Rollback(run) => format!("roll back run {run}"),

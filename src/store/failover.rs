@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Commit, Store, StoreError, json, record::key, snapshot::decode};
+use super::{Commit, Store, StoreError, etcd_url::TlsFiles, json, record::key, snapshot::decode};
 use crate::model::{Epoch, MachineId, ServerName};
 
 /// The additional operations of a store that captains on several hosts use.
@@ -18,6 +18,8 @@ pub trait Replicated {
     fn announce(&self, captain: Option<CaptainProcess>);
     /// Returns the captains that are running and connected.
     fn captains(&self) -> Result<Vec<CaptainProcess>, StoreError>;
+    /// Returns the files of the TLS connection, if it has one.
+    fn tls_files(&self) -> Option<TlsFiles>;
     /// Checks each configured endpoint.
     fn endpoints(&self) -> Vec<EndpointStatus>;
     /// Returns the addresses of the store's members, except loopback addresses and names that do
@@ -57,7 +59,7 @@ pub struct StandbyCheck {
 }
 
 /// The health of one member of the store.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointStatus {
     /// `HOST:PORT`.
     pub endpoint: String,

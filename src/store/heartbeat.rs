@@ -3,12 +3,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    path::PathBuf,
 };
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Revision, Store, StoreError, disk::StoreFile, failover::CaptainProcess, snapshot};
+use super::{
+    Revision, Store, StoreError,
+    disk::StoreFile,
+    failover::{CaptainProcess, EndpointStatus},
+    snapshot,
+};
 use crate::{
     model::{
         Bytes, ConnectError, MachineId, PoolName, ScheduleStatus, ServerName,
@@ -19,6 +25,10 @@ use crate::{
 
 /// The controller's heartbeat, written once per second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent properties of a captain"
+)]
 pub struct ControllerStatus {
     /// Display name, such as `ops1 on jump1`.
     pub holder: String,
@@ -30,6 +40,18 @@ pub struct ControllerStatus {
     pub started_at: Option<Timestamp>,
     /// The controller was started automatically and exits when idle.
     pub until_idle: bool,
+    /// A command started the controller, so it does not return after a reboot of its host.
+    #[serde(default)]
+    pub autostarted: bool,
+    /// `notifications.yaml` has a receiver or a heartbeat.
+    #[serde(default)]
+    pub notifies: bool,
+    /// The certificates of the HTTP API and of the store's etcd.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<LocalCertificate>,
+    /// The health of the members of the store's etcd.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub store_members: Vec<EndpointStatus>,
     /// SSH authentication depends on a forwarded agent; runs wait if it disconnects.
     pub forwarded_agent: bool,
     /// CIDRs routed from the controller's host. Pool CIDRs must not overlap them.
@@ -76,6 +98,24 @@ impl ControllerStatus {
         site.forwarded_agent = self.forwarded_agent;
         site
     }
+}
+
+/// A certificate file on the captain's host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalCertificate {
+    pub purpose: CertificatePurpose,
+    pub path: PathBuf,
+    /// `None` if the file is unreadable.
+    pub expires: Option<Timestamp>,
+}
+
+/// What the captain uses a certificate for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CertificatePurpose {
+    Api,
+    StoreClient,
+    StoreCa,
 }
 
 /// Many servers or the gateway became unreachable at once, which suggests that the controller

@@ -25,6 +25,7 @@ pub enum RecordKind {
     Audit,
     Incident,
     Token,
+    Kubeconfig,
     Captain,
     Reader,
     Bmc,
@@ -105,7 +106,11 @@ impl RecordKind {
             Self::Command | Self::Logs => (Audience::Submitter, Regenerated),
             Self::Audit => (Audience::Actor, Lost("the audit log")),
             Self::Incident => (Audience::Incident, Lost("past outages and alerts")),
-            Self::Token => (Audience::Owner, Lost("API tokens")),
+            Self::Token => (Audience::Owner, WithKey("API tokens and their quotas")),
+            Self::Kubeconfig => (
+                Audience::Pool,
+                WithKey("the expiry of downloaded kubeconfigs"),
+            ),
             Self::Usage => (Audience::Subject, Lost("usage history")),
         }
     }

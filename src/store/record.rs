@@ -57,6 +57,11 @@ pub mod key {
         format!("{TOKENS}{name}")
     }
 
+    /// Key of the time at which the pool's last downloaded admin kubeconfig expires.
+    pub fn kubeconfig(pool: &PoolName) -> String {
+        format!("kubeconfig/{pool}")
+    }
+
     /// Prefix of [`crate::model::vm::Vm`] records.
     pub const VMS: &str = "vm/";
 
@@ -219,7 +224,7 @@ pub struct ServerRecord {
     pub hardware: HardwareId,
     /// Incremented by every accepted run that involves the server.
     pub generation: u64,
-    /// The open run that has reserved the server.
+    /// The latest open run that has reserved the server.
     pub busy: Option<RunId>,
     pub pending_cleanup: Option<PendingCleanup>,
     /// When a run last released the server.
@@ -235,6 +240,12 @@ pub struct ServerRecord {
     /// The last change of its power that a command started, and when.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_power_change: Option<(crate::model::power::PowerAction, Timestamp)>,
+    /// When a package check first found that the member needs OS updates or a reboot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub updates_due: Option<Timestamp>,
+    /// Whether the member's last OS update failed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub update_failed: bool,
 }
 
 /// Blocks new work until cleared, including across controller restarts.
@@ -255,6 +266,12 @@ pub struct RecoveryRecord {
     pub run: RunId,
     /// Servers that may still obey the previous controller and must be fenced before use.
     pub unfenced: BTreeSet<ServerName>,
+    /// The previous captain had notification settings, and no captain has had any since.
+    #[serde(default)]
+    pub lost_notifications: bool,
+    /// The newest encrypted settings, if the recovery key was missing. State backups keep them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undecrypted: Option<String>,
 }
 
 /// One line of a step's output.

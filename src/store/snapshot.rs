@@ -63,6 +63,8 @@ pub struct Snapshot {
     pub incidents: BTreeMap<String, Incident>,
     /// API tokens, including expired ones.
     pub tokens: BTreeMap<TokenName, Token>,
+    /// When each pool's last downloaded admin kubeconfig expires.
+    pub kubeconfigs: BTreeMap<PoolName, Timestamp>,
     /// The store's location, for display.
     pub location: String,
     /// The latest commit included.
@@ -138,8 +140,17 @@ impl Snapshot {
         };
         if writes.keys().any(affects_fleet) {
             self.rebuild_fleet();
+        } else if writes.keys().any(|name| name.starts_with(key::RUNS)) {
+            self.find_idle_runs();
         }
         Ok(())
+    }
+
+    fn find_idle_runs(&mut self) {
+        let runs = self.runs.iter();
+        self.fleet.idle_runs = runs
+            .filter_map(|(id, run)| Some((*id, run.idle()?)))
+            .collect();
     }
 
     /// Applies one durable key; `None` deletes it.
@@ -180,6 +191,7 @@ impl Snapshot {
             RecordKind::Audit => apply(&mut self.audit_log, name, rest, value)?,
             RecordKind::Incident => apply(&mut self.incidents, name, rest, value)?,
             RecordKind::Token => apply(&mut self.tokens, name, rest, value)?,
+            RecordKind::Kubeconfig => apply(&mut self.kubeconfigs, name, rest, value)?,
             RecordKind::Run => self.apply_run_record(name, rest, value)?,
             // The others are read where they are used, or are in the cache.
             _ => (),
@@ -238,6 +250,8 @@ impl Snapshot {
         fleet.machines.clear();
         fleet.pending_cleanups.clear();
         fleet.busy.clear();
+        fleet.updates_due.clear();
+        fleet.failed_updates.clear();
         fleet.released_at.clear();
         fleet.previous_pools.clear();
         fleet.tenancies.clear();
@@ -270,6 +284,12 @@ impl Snapshot {
             if let Some(run) = record.busy {
                 self.fleet.busy.insert(name.clone(), run);
             }
+            if let Some(since) = record.updates_due {
+                self.fleet.updates_due.insert(name.clone(), since);
+            }
+            if record.update_failed {
+                self.fleet.failed_updates.insert(name.clone());
+            }
             if let Some(released_at) = record.released_at {
                 self.fleet.released_at.insert(name.clone(), released_at);
             }
@@ -292,6 +312,7 @@ impl Snapshot {
             }
         }
         self.fleet.find_duplicates();
+        self.find_idle_runs();
     }
 
     /// Yields the ready VMs as servers. An inventory host with the same name takes precedence,
@@ -342,9 +363,21 @@ impl Snapshot {
             && enabled(&self.fleet.servers)
     }
 
+    /// Returns the pool's latest open run. Any earlier one is paused.
     pub fn open_run_of(&self, pool: &PoolName) -> Option<&Run> {
         let mut runs = self.runs.values();
-        runs.find(|run| run.is_open() && run.plan().request.pool() == Some(pool))
+        runs.rfind(|run| run.is_open() && run.plan().request.pool() == Some(pool))
+    }
+
+    /// Like [`Self::open_run_of`], but ignores a run that needs an operator, which may take weeks.
+    pub fn active_run_of(&self, pool: &PoolName) -> Option<&Run> {
+        self.open_run_of(pool).filter(|run| !run.needs_operator())
+    }
+
+    /// Returns the open run that has passed `run`. It must end before `run` can continue.
+    pub fn passing_run(&self, run: &Run) -> Option<&Run> {
+        let mut later = self.runs.range(run.id()..).skip(1).map(|(_, later)| later);
+        later.find(|later| later.is_open() && later.plan().shares_pool_with(run.plan()))
     }
 
     /// Returns the pool's runs in which a step has reported a result, newest first.
@@ -407,6 +440,7 @@ impl Snapshot {
             audit_log: BTreeMap::new(),
             incidents: BTreeMap::new(),
             tokens: BTreeMap::new(),
+            kubeconfigs: BTreeMap::new(),
             location: store.location(),
             revision: 0,
             revisions: BTreeMap::new(),

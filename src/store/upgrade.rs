@@ -29,7 +29,7 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 /// The oldest format that can be upgraded.
 pub(super) const OLDEST_FORMAT: u32 = 12;
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 15;
+pub const FORMAT: u32 = 16;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
 const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
@@ -39,6 +39,8 @@ const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
     |_| Ok(()),
     // Format 15 only adds operations, steps, the outcome `degraded`, two events and a
     // server's last power change.
+    |_| Ok(()),
+    // Format 16 only adds records, commands, three events, and fields of plans and servers.
     |_| Ok(()),
 ];
 
@@ -50,6 +52,23 @@ fn add_incident_cleared(records: &mut BTreeMap<String, String>) -> Result<(), St
             let has_ended = incident.get("ended_at").is_some_and(|it| !it.is_null());
             incident.insert("cleared".to_owned(), has_ended.into());
             *text = json(&incident)?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies each server's overdue-patch clock into its record. Before format 16, only the cache had it.
+fn keep_updates_due(
+    cache: &BTreeMap<String, String>,
+    records: &mut BTreeMap<String, String>,
+) -> Result<(), StoreError> {
+    for (key, status) in cache {
+        let status: Value = serde_json::from_str(status).unwrap_or_default();
+        let since = &status["packages"]["needed_since"];
+        if let Some(text) = records.get_mut(key).filter(|_| since.is_string()) {
+            let mut record: Map<String, Value> = decode(key, text)?;
+            record.insert("updates_due".to_owned(), since.clone());
+            *text = json(&record)?;
         }
     }
     Ok(())
@@ -112,6 +131,9 @@ impl Upgrade {
         let mut new = old.clone();
         for migration in pending {
             migration(&mut new.records)?;
+        }
+        if !pending.is_empty() {
+            keep_updates_due(&store.read_cache(cache_key::SERVERS)?, &mut new.records)?;
         }
         let trial = MemoryStore::new()?;
         trial.restore(0, &new)?;

@@ -265,6 +265,7 @@ impl Target {
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
             let settings = forms::named(ctx, "Fleet settings".to_owned(), "fleet set", &[], &[]);
             actions.extend(Group::Fleet.of(settings));
+            actions.push(super::deadlines::action().group(Group::Fleet));
             actions.extend(Group::Fleet.of(super::tokens::actions(ctx)));
         }
         if matches!(self, Self::Fleet | Self::Pool(_, None) | Self::Run(..)) {
@@ -534,7 +535,7 @@ fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
     actions
 }
 
-/// Returns the actions that start, extend and end maintenance. Workers need a plan to enter
+/// Returns the actions that start, extend and end maintenance. Members need a plan to enter
 /// and leave maintenance; servers outside pools do not.
 fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
     let name = &row.name;
@@ -548,7 +549,7 @@ fn maintenance(ctx: &Context, row: &ServerRow) -> Vec<Action> {
             &[],
         )
     };
-    if row.active_run().is_some() || !(row.is_free() || row.role == Some(Role::Worker)) {
+    if row.active_run().is_some() || !(row.is_free() || row.role.is_some()) {
         return Vec::new();
     }
     if row.maintenance.is_none() {
@@ -668,13 +669,23 @@ pub fn for_run(ctx: &Context, run: &Run, server: Option<&ServerName>) -> Vec<Act
         actions
             .push(action(format!("{verb} run {id}"), CommandKind::Resume(id)).key(Command::Retry));
     }
-    if let Some(server) = server.filter(|it| run.can_skip(it)) {
+    if let Some(server) = server.filter(|name| {
+        run.can_skip(name) || run.can_skip_member(name) && run.blocked_drain(name).is_none()
+    }) {
         actions.push(
             answer(ctx, run, server, format!("Skip {server}"), Reply::Skip).key(Command::Skip),
         );
     }
     if run.paused.is_none() {
         actions.push(action(format!("Pause run {id}"), CommandKind::Pause(id)).key(Command::Pause));
+    }
+    let current = run.current_servers();
+    if run.rollback.is_none() && run.pause_requested.is_none() && !current.is_empty() {
+        let label = format!(
+            "Finish {}, then pause",
+            crate::plan::format::list(current, 2)
+        );
+        actions.push(action(label, CommandKind::PauseAfterServer(id)));
     }
     if run.rollback.is_none() {
         actions

@@ -12,6 +12,7 @@ mod automation;
 mod chrome;
 pub mod config;
 mod context;
+mod deadlines;
 mod effect;
 mod forms;
 pub mod keymap;

@@ -176,8 +176,25 @@ impl InvariantChecker {
         let mut busy: BTreeSet<&ServerName> = BTreeSet::new();
         for run in view.snapshot.runs.values().filter(|run| run.is_open()) {
             let mut control_planes = 0;
+            let is_passed = view.snapshot.passing_run(run).is_some();
             for (step, progress) in run.progress() {
-                if matches!(progress.state, StepState::Running | StepState::Undoing) {
+                if is_passed && progress.is_active() {
+                    let only_waits = step.is_gate()
+                        || step.precedes_drain()
+                        || run.waiting.contains_key(&step.target)
+                        || run.needs_operator();
+                    require(
+                        Invariant::OneStep,
+                        run.paused.is_some() && only_waits,
+                        &|| {
+                            format!(
+                                "run {} changes {} while a later run of its pool is open",
+                                run.id(),
+                                step.target
+                            )
+                        },
+                    );
+                } else if progress.is_active() {
                     require(Invariant::OneStep, busy.insert(&step.target), &|| {
                         format!("two steps change {} at once", step.target)
                     });

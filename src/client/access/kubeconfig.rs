@@ -2,12 +2,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use jiff::Timestamp;
 use kube::config::Kubeconfig;
 use secrecy::ExposeSecret;
 
 use super::capture::run_as_root;
 use crate::{
-    external::ssh,
+    external::{certificate, ssh},
     model::{
         Diagnostic, Endpoint, ErrorKind, Fleet, HostPort, Member, Pool, PoolName, Role, Server,
         script_output,
@@ -25,6 +27,16 @@ pub fn admin(fleet: &Fleet, pool: &Pool) -> Result<String, Diagnostic> {
         )
     };
     from_control_plane(fleet, pool, "download the kubeconfig of", fetch)
+}
+
+/// Returns when the client certificate of a kubeconfig expires, if it has one.
+pub fn expiry(kubeconfig: &str) -> Option<Timestamp> {
+    let user = Kubeconfig::from_yaml(kubeconfig)
+        .ok()?
+        .auth_infos
+        .pop()?
+        .auth_info?;
+    certificate::expiry(&STANDARD.decode(user.client_certificate_data?).ok()?)
 }
 
 /// Builds a kubeconfig for a bearer token. Returns `None` if the base64 CA certificate or the

@@ -20,7 +20,7 @@ use crate::{
         script_output,
     },
     plan::{RunsOn, script::RunEnv},
-    store::{Store, audit::AuditEntry, snapshot::Snapshot},
+    store::{Commit, Store, audit::AuditEntry, json, record::key, snapshot::Snapshot},
 };
 
 /// Output of `pool kubeconfig`. It contains a secret.
@@ -66,11 +66,24 @@ impl PoolAccess<'_> {
     fn admin_kubeconfig(&self) -> Result<KubeconfigJson, Diagnostic> {
         let kubeconfig = kubeconfig::admin(&self.snapshot.fleet, self.pool)?;
         let audited = self.audit(format!("download the kubeconfig of {}", self.pool.name));
+        let recorded = audited.and_then(|()| self.record_expiry(&kubeconfig));
         Ok(KubeconfigJson {
             kubeconfig,
             grant: None,
-            warnings: audited.err().into_iter().collect(),
+            warnings: recorded.err().into_iter().collect(),
         })
+    }
+
+    /// Records when the admin kubeconfig expires, so that an alert announces it.
+    fn record_expiry(&self, kubeconfig: &str) -> Result<(), Diagnostic> {
+        let Some(expires) = kubeconfig::expiry(kubeconfig) else {
+            return Ok(());
+        };
+        let mut commit = Commit::default();
+        commit
+            .writes
+            .insert(key::kubeconfig(&self.pool.name), Some(json(&expires)?));
+        Ok(self.store.commit(&commit)?)
     }
 
     /// Issues limited, expiring access.

@@ -20,6 +20,7 @@ use object_store::{
     path::Path,
 };
 use sha2::{Digest, Sha256};
+use strum::IntoEnumIterator;
 use tokio::io::AsyncWriteExt;
 
 use super::{
@@ -29,9 +30,8 @@ use super::{
 };
 use crate::model::{BackupLocation, Diagnostic, ErrorKind, PoolName, StoredBackup};
 
-/// Backups are named `POOL-TIME-CLUSTER.tar.gz.age`, or `POOL-TIME-CLUSTER.manual.tar.gz.age`.
+/// Backups are named `POOL-TIME-CLUSTER.tar.gz.age` or `POOL-TIME-CLUSTER.KIND.tar.gz.age`.
 const SUFFIX: &str = ".tar.gz.age";
-const MANUAL_SUFFIX: &str = ".manual.tar.gz.age";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const CLUSTER_DIGITS: usize = 12;
 
@@ -41,27 +41,35 @@ const PART_BYTES: usize = 8 << 20;
 /// How far ahead of this captain's clock another captain's may be.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
-/// What started a backup. Retention counts each kind separately, because an operator who may not
-/// change the schedule can take manual backups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What started a backup. Retention counts each kind separately, so that none can displace another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumIter)]
 pub enum BackupKind {
-    Scheduled,
+    /// `pool backup`, by an administrator.
     Manual,
+    /// The backup that precedes an upgrade, a reconfiguration or a repair.
+    BeforeChange,
+    /// `pool backup`, by an API token that is not an admin's.
+    Token,
+    /// The backup before a change by such a token.
+    TokenChange,
+    Scheduled,
 }
 
 impl BackupKind {
     fn of(name: &str) -> Self {
-        if name.ends_with(MANUAL_SUFFIX) {
-            Self::Manual
-        } else {
-            Self::Scheduled
-        }
+        let mut kinds = Self::iter();
+        kinds
+            .find(|kind| name.ends_with(kind.suffix()))
+            .unwrap_or(Self::Scheduled)
     }
 
     const fn suffix(self) -> &'static str {
         match self {
+            Self::Manual => ".manual.tar.gz.age",
+            Self::BeforeChange => ".before-change.tar.gz.age",
+            Self::Token => ".token.tar.gz.age",
+            Self::TokenChange => ".token-change.tar.gz.age",
             Self::Scheduled => SUFFIX,
-            Self::Manual => MANUAL_SUFFIX,
         }
     }
 }
@@ -174,7 +182,7 @@ impl Storage {
     ) -> Result<(), Diagnostic> {
         let mut backups = self.list(pool).await?;
         backups.retain(|it| it.cluster == latest.cluster && it.at <= latest.at);
-        for kind in [BackupKind::Scheduled, BackupKind::Manual] {
+        for kind in BackupKind::iter() {
             let is_of_kind = |it: &&StoredBackup| BackupKind::of(&it.location.to_string()) == kind;
             for old in backups.iter().filter(is_of_kind).skip(keep.max(1) as usize) {
                 let path = self.path(&file_name(pool, old.at, &old.cluster, kind));
@@ -183,6 +191,15 @@ impl Storage {
             }
         }
         Ok(())
+    }
+
+    /// Returns the free space of a directory in bytes. `None` for S3, or if it is unknown.
+    pub fn free_bytes(&self) -> Option<u64> {
+        let BackupLocation::Path(path) = &self.location else {
+            return None;
+        };
+        let stats = rustix::fs::statvfs(path).ok()?;
+        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     async fn write(

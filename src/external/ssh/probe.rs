@@ -106,6 +106,8 @@ pub fn parse(text: &str, now: Timestamp) -> Result<(Facts, Usage), ProbeError> {
             .collect(),
         external_ca: values.first("external_ca") == "1",
         backup: BackupStatus::parse(values.first("backup")),
+        kubelet_certificate_issued: (values.first("kubelet_certificate_issued").parse().ok())
+            .and_then(|second| Timestamp::from_second(second).ok()),
         kubelet_certificate: KubeletCertificate::parse(values.first("kubelet_certificate")),
         restart_failed: values.first("restart_failed").parse().ok(),
         forwarding_disabled: values.first("ip_forward") == "0",

@@ -4,7 +4,7 @@
 //! It covers the whole process. The rules are in `docs/protocol.md`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -61,6 +61,8 @@ struct History {
     /// The server on which sudo most recently rejected the password. Cleared when any server accepts
     /// it, or when the operator requests a retry.
     rejected_by: Option<ServerName>,
+    /// The servers that the inventory does not enable.
+    disabled: BTreeSet<ServerName>,
     /// Consecutive rejections by servers on which sudo used to work.
     revocations: u32,
 }
@@ -91,6 +93,16 @@ impl Attempts {
         let digest = Sha256::digest(password.expose_secret()).to_vec();
         let login = (user.map(str::to_owned), digest);
         Arc::clone(locked(&BY_LOGIN).entry(login).or_default())
+    }
+
+    /// Records whether the inventory enables `server`.
+    pub(super) fn set_enabled(&self, server: &ServerName, is_enabled: bool) {
+        let disabled = &mut locked(&self.history).disabled;
+        if is_enabled {
+            disabled.remove(server);
+        } else {
+            disabled.insert(server.clone());
+        }
     }
 
     /// Acquires the locks for one sudo call.
@@ -156,7 +168,12 @@ impl History {
     fn needs_turn(&self, server: &ServerName) -> Result<bool, Blocked> {
         match (self.results.get(server), &self.rejected_by) {
             (Some(Outcome::Rejected(cause)), _) => Err(Blocked::Rejected(cause.clone())),
-            (None, Some(other)) => Err(Blocked::RejectedBy(Some(other.clone()))),
+            // A disabled server may have another password, and must not block the enabled ones.
+            (None, Some(other))
+                if !self.disabled.contains(other) || self.disabled.contains(server) =>
+            {
+                Err(Blocked::RejectedBy(Some(other.clone())))
+            }
             (Some(Outcome::NotTried), other) => Err(Blocked::RejectedBy(other.clone())),
             (Some(Outcome::NotNeeded), _) => Ok(false),
             _ => Ok(self
@@ -276,6 +293,17 @@ mod tests {
             attempts.allow_retry(&server.parse().unwrap());
         }
         assert_eq!(send_to_all(&attempts, false).await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rejection_on_a_disabled_server_blocks_only_disabled_ones() {
+        let attempts = Attempts::default();
+        for server in ["s01", "s02"] {
+            attempts.set_enabled(&server.parse().unwrap(), false);
+        }
+        assert!(send(&attempts, "s01", false).await);
+        assert!(!send(&attempts, "s02", true).await);
+        assert!(send(&attempts, "s03", true).await);
     }
 
     #[tokio::test(start_paused = true)]

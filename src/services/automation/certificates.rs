@@ -31,8 +31,9 @@ pub(super) fn decide<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Option<Verdict> {
         return None;
     }
 
-    let busy = &scan.snapshot.fleet.busy;
-    if let Some(run) = pool.members.keys().find_map(|name| busy.get(name)) {
+    let fleet = &scan.snapshot.fleet;
+    let mut reserved = pool.members.keys().filter_map(|name| fleet.busy.get(name));
+    if let Some(run) = reserved.find(|run| !fleet.idle_runs.contains_key(*run)) {
         return Some(Verdict::waiting(format!("run {run} is in progress"), None));
     }
     // Also covers the time until the next probe reports the new certificates.

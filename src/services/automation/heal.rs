@@ -130,7 +130,7 @@ fn failing_hardware(
         let fault = health
             .node_fault(name)
             .filter(|it| it.kind == FaultKind::Hardware)?;
-        let is_handled = fleet.busy.contains_key(name)
+        let is_handled = fleet.changed_by(name).is_some()
             || fleet.quarantined.contains_key(name)
             || fleet.maintenance_windows.contains_key(name);
         cluster
@@ -201,7 +201,7 @@ fn complete_control_planes<'a>(
     if present >= wanted.into() {
         return None;
     }
-    if let Err(wait) = scan.await_run(pool, cluster) {
+    if let Err(wait) = scan.await_repair(pool, cluster, None) {
         return Some(wait);
     }
     let shortage = format!("{} has {present} of {wanted} control planes", pool.name);
@@ -277,7 +277,8 @@ impl<'a> Failure<'_, 'a> {
     /// Returns the next remedy, or as an error what it has to wait for.
     fn decide(&self, spares: Option<BTreeSet<ServerName>>) -> Result<Verdict, Verdict> {
         let (name, settings) = (self.name, &self.pool.automation);
-        self.scan.await_run(self.pool, self.cluster)?;
+        self.scan
+            .await_repair(self.pool, self.cluster, Some(name))?;
         let inhibitor = self.inhibitor();
         let is_auto = settings.auto_heal == AutomationMode::Auto && inhibitor.is_none();
         let since = if is_auto {

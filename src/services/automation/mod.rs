@@ -7,6 +7,7 @@ mod certificates;
 mod heal;
 mod patch;
 mod repair;
+mod restored;
 mod scale;
 mod scan;
 mod timers;
@@ -71,6 +72,7 @@ impl Scanner {
         let mut scan = Scan::new(snapshot, site, halted, self.started_at, now);
         let mut pools: Vec<_> = snapshot.fleet.pools.values().collect();
         pools.sort_by_key(|pool| Reverse(pool.automation.priority));
+        self.decisions.extend(restored::decide(&scan));
         // Healing comes first, so that it gets spares before any scale-up.
         for pool in pools
             .iter()

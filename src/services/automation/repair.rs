@@ -56,7 +56,7 @@ pub(super) fn pool<'a>(
     } else {
         has_tried.or_else(|| scan.cancellation(pool, Automation::AutoHeal))
     };
-    let verdict = scan.await_run(pool, cluster).and_then(|()| {
+    let verdict = scan.await_repair(pool, cluster, None).and_then(|()| {
         let due = fault.since.unwrap_or(scan.now) + pool.automation.heal_after;
         let reason = format!("a repair of {} is considered", pool.name);
         (due <= scan.now)
@@ -80,7 +80,7 @@ pub(super) fn nodes<'a>(
     let names = pool.members.keys().filter(|name| {
         !fleet.maintenance_windows.contains_key(*name)
             && !fleet.quarantined.contains_key(*name)
-            && !fleet.busy.contains_key(*name)
+            && fleet.changed_by(name).is_none()
             && scan.context.can_change(name)
             && cluster.nodes.get(name.as_str()).is_none_or(|it| it.ready)
     });
@@ -108,7 +108,7 @@ pub(super) fn nodes<'a>(
             .or_else(|| has_tried(scan, pool, |it| it.heal_target() == Some(name)))
             .or_else(|| scan.repair_limit(pool, name))
             .or_else(|| scan.cancellation(pool, Automation::AutoHeal));
-        let verdict = match scan.await_run(pool, cluster) {
+        let verdict = match scan.await_repair(pool, cluster, Some(name)) {
             Err(wait) => wait,
             Ok(()) if scan.now < due => {
                 Verdict::waiting(format!("a repair of {name} is considered"), Some(due))

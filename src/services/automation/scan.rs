@@ -10,7 +10,7 @@ use crate::{
         Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName,
         automation::is_mass_failure,
     },
-    ops::plan,
+    ops::{Request, plan},
     plan::{PlanContext, Site, candidates::Candidate, placement},
     run::Run,
     store::{
@@ -30,6 +30,9 @@ const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(2);
 pub(super) const FAILURE_BACKOFF: SignedDuration = SignedDuration::from_mins(3);
 
 const REJECTION_BACKOFF: SignedDuration = SignedDuration::from_mins(1);
+
+/// A worker that failed this long before another is not part of the same outage.
+const OLD_FAILURE: SignedDuration = SignedDuration::from_hours(24);
 
 /// Servers that went down this long before a worker, such as idle spares, are unrelated to it.
 const UNRELATED_OUTAGE: SignedDuration = SignedDuration::from_mins(15);
@@ -118,9 +121,8 @@ impl<'a> Scan<'a> {
             .map(|(name, _)| name)
             .filter(|name| {
                 let run = fleet
-                    .busy
-                    .get(*name)
-                    .and_then(|id| self.snapshot.runs.get(id));
+                    .changed_by(name)
+                    .and_then(|id| self.snapshot.runs.get(&id));
                 cluster
                     .nodes
                     .get(name.as_str())
@@ -147,23 +149,24 @@ impl<'a> Scan<'a> {
                 .not_ready_since
                 .unwrap_or(self.now)
         };
-        let first_failure = failed
+        let mut recent: Vec<_> = failed.iter().copied().filter(counts).collect();
+        let workers = pool.with_role(Role::Worker).map(|(name, _)| name);
+        let mut total = workers.filter(counts).count();
+        // A worker that stays broken must not turn the next single failure into an outage.
+        let latest = recent.iter().map(failed_at).max().unwrap_or(self.now);
+        let is_old = |name: &&ServerName| {
+            !pool.is_control_plane(name) && latest.duration_since(failed_at(name)) >= OLD_FAILURE
+        };
+        let old = recent.iter().copied().filter(is_old).count();
+        if !is_mass_failure(old, total) {
+            recent.retain(|name| !is_old(name));
+            total -= old;
+        }
+        let first_failure =
+            (recent.iter().map(failed_at).min()).or(failed.first().map(|_| self.now))?;
+        let down = recent
             .iter()
-            .filter(|it| counts(it))
-            .map(failed_at)
-            .min()
-            .or(failed.first().map(|_| self.now))?;
-
-        let down = failed
-            .iter()
-            .copied()
-            .filter(counts)
-            .filter(|it| !pool.is_control_plane(it))
-            .count();
-        let total = pool
-            .with_role(Role::Worker)
-            .map(|(name, _)| name)
-            .filter(counts)
+            .filter(|name| !pool.is_control_plane(name))
             .count();
         if is_mass_failure(down, total) {
             return Some(format!("{down} of {total} workers are NotReady"));
@@ -184,7 +187,7 @@ impl<'a> Scan<'a> {
             let since = offline.map(|it| it.since).or(not_ready);
             if since.is_none_or(|since| first_failure.duration_since(since) < UNRELATED_OUTAGE) {
                 total += 1;
-                down.extend((since.is_some() && !fleet.busy.contains_key(name)).then_some(name));
+                down.extend((since.is_some() && fleet.changed_by(name).is_none()).then_some(name));
             }
         }
         // A tenant must not be able to stop the repairs of others by stopping its own servers.
@@ -218,14 +221,46 @@ impl<'a> Scan<'a> {
             .filter(|run| run.is_open() || self.is_within(run.last_event_at, HISTORY))
     }
 
-    /// Waits for the pool's latest run to end, and for the cluster's status to include its changes.
+    /// Waits for the pool's runs to end, and for the cluster's status to include their changes.
     pub fn await_run(&self, pool: &'a Pool, cluster: &ClusterStatus) -> Result<(), Verdict> {
+        self.await_runs(pool, cluster, |_| false)
+    }
+
+    /// Like [`Self::await_run`], for the repair of `server` or else of the pool itself. It passes idle
+    /// runs, except one that is making the same repair.
+    pub fn await_repair(
+        &self,
+        pool: &'a Pool,
+        cluster: &ClusterStatus,
+        server: Option<&ServerName>,
+    ) -> Result<(), Verdict> {
+        self.await_runs(pool, cluster, |run| match &run.plan().request {
+            Request::RepairPool(_) | Request::ResizeControlPlanes(_) => server.is_some(),
+            Request::Replace(replace) if pool.is_control_plane(&replace.server) => false,
+            request => server.is_none() || request.heal_target() != server,
+        })
+    }
+
+    /// Like [`Self::await_run`], but passes the idle runs for which `may_pass` holds.
+    pub fn await_runs(
+        &self,
+        pool: &'a Pool,
+        cluster: &ClusterStatus,
+        may_pass: impl Fn(&Run) -> bool,
+    ) -> Result<(), Verdict> {
+        let (fleet, runs) = (&self.snapshot.fleet, &self.snapshot.runs);
         // A move reserves its second pool while its first run is open.
         let reserved = pool
             .members
             .keys()
-            .find_map(|name| self.snapshot.runs.get(self.snapshot.fleet.busy.get(name)?));
-        let Some(run) = reserved.or_else(|| self.runs(pool).next()) else {
+            .filter_map(|name| runs.get(fleet.busy.get(name)?));
+        let idle = fleet
+            .idle_runs_of(&pool.name)
+            .filter_map(|(id, _)| runs.get(&id));
+        let mut candidates = reserved.chain(idle).chain(self.runs(pool));
+        let Some(run) =
+            candidates.find(|run| !(fleet.idle_runs.contains_key(&run.id()) && may_pass(run)))
+        else {
             return Ok(());
         };
         let id = run.id();

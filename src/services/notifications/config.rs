@@ -13,7 +13,7 @@ use serde::{
     de::{self, MapAccess, Visitor, value::MapAccessDeserializer},
 };
 
-use super::{Message, email::Email, webhook::Webhook};
+use super::{Heartbeat, Message, email::Email, webhook::Webhook};
 use crate::{
     model::{Diagnostic, credentials::PasswordSource},
     store::metadata::Severity,
@@ -26,7 +26,9 @@ const DEFAULT_HOLD_SECONDS: u16 = 30;
 #[serde(deny_unknown_fields)]
 pub struct Config {
     hold_seconds: Option<u16>,
+    #[serde(default)]
     pub receivers: BTreeMap<String, Receiver>,
+    pub heartbeat: Option<Heartbeat>,
 }
 
 impl Config {

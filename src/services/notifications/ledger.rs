@@ -109,7 +109,7 @@ impl<'a> Evaluation<'a> {
         match target {
             AlertTarget::Fleet | AlertTarget::Run(_) => self.is_observed(target),
             AlertTarget::Pool(name) => {
-                self.is_watched(name) && self.snapshot.open_run_of(name).is_none()
+                self.is_watched(name) && self.snapshot.active_run_of(name).is_none()
             }
             AlertTarget::Server(name) => self.server(name).is_some_and(|row| {
                 self.is_observed(target) && self.is_healthy(row) && self.knows_bmc(target, row)

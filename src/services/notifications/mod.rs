@@ -5,6 +5,7 @@
 
 mod config;
 mod email;
+mod heartbeat;
 mod ledger;
 mod message;
 mod notifier;
@@ -13,6 +14,7 @@ mod webhook;
 
 pub use self::{
     config::{Config, Receiver, ReceiverKind},
+    heartbeat::Heartbeat,
     ledger::{Evaluation, Ledger},
     message::{Message, MessageStatus, Notice},
     notifier::Notifier,

@@ -12,10 +12,14 @@ use jiff::Timestamp;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Config, Evaluation, Ledger, Message, Receiver, webhook::RESEND_INTERVAL};
+use super::{
+    Config, Evaluation, Ledger, Message, Receiver, heartbeat::HeartbeatSender,
+    webhook::RESEND_INTERVAL,
+};
 use crate::{
     client::StatusReader,
     model::{Diagnostic, Epoch, ErrorKind},
+    status::HEARTBEAT_TIMEOUT,
     store::{Commit, Store, StoreError, json, record::key, snapshot::decode},
 };
 
@@ -58,6 +62,7 @@ impl Notifier {
             saved: None,
             ledgers: BTreeMap::new(),
             deliveries: BTreeMap::new(),
+            heartbeat: HeartbeatSender::default(),
         };
         let (sender, report) = watch::channel(Report {
             configured: worker.path.exists(),
@@ -108,12 +113,16 @@ struct Worker {
     saved: Option<String>,
     ledgers: BTreeMap<String, Ledger>,
     deliveries: BTreeMap<String, Delivery>,
+    heartbeat: HeartbeatSender,
 }
 
 impl Worker {
     fn tick(&mut self) -> Report {
         let invalid = self.reload().err();
-        let receivers = self.config.as_ref().map(|it| it.receivers.len());
+        let receivers = self
+            .config
+            .as_ref()
+            .map(|config| config.receivers.len() + usize::from(config.heartbeat.is_some()));
         if invalid.is_none() && receivers.is_none() {
             self.reader = StatusReader::default();
             return Report::default();
@@ -132,6 +141,12 @@ impl Worker {
                     .map(|error| format!("{name}: {error}")),
             );
         }
+        errors.extend(
+            self.heartbeat
+                .error
+                .as_ref()
+                .map(|error| format!("heartbeat: {error}")),
+        );
         Report {
             configured: receivers != Some(0),
             error: (!errors.is_empty()).then(|| errors.join("; ")),
@@ -146,6 +161,7 @@ impl Worker {
                 .map(|it| Config::parse(&self.path, it))
                 .transpose()?;
             self.text = text;
+            self.heartbeat = HeartbeatSender::default();
             // The edit may be the fix, so skip the backoff.
             for delivery in self.deliveries.values_mut() {
                 delivery.finished = None;
@@ -176,6 +192,12 @@ impl Worker {
             return Ok(());
         }
         let now = Timestamp::now();
+        // This task can outlive an event loop that hangs.
+        let is_alive = (status.snapshot.captain.as_ref())
+            .is_some_and(|captain| now.duration_since(captain.at) <= HEARTBEAT_TIMEOUT);
+        if let Some(heartbeat) = config.heartbeat.as_ref().filter(|_| is_alive) {
+            self.heartbeat.tick(heartbeat, &status.snapshot.fleet.id);
+        }
         // The clock may have been set back.
         self.started = self.started.min(now);
         let evaluation = Evaluation::new(&status, self.started, now);

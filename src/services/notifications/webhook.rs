@@ -68,14 +68,7 @@ impl Webhook {
         now: Timestamp,
     ) -> Result<(), Diagnostic> {
         let invalid = |reason| Diagnostic::new(ErrorKind::InvalidInput, reason);
-        let secret_url = read_secret(self.url_file.as_ref(), self.url_env.as_ref(), "the URL")?;
-        let mut url = parse_url(
-            secret_url
-                .as_deref()
-                .or(self.url.as_deref())
-                .unwrap_or_default(),
-        )
-        .map_err(invalid)?;
+        let mut url = self.url()?;
         let body = match kind {
             ReceiverKind::Slack => slack_body(message),
             ReceiverKind::Alertmanager => {
@@ -97,12 +90,31 @@ impl Webhook {
             }
             _ => generic_body(message),
         };
+        // A proxy must not drop the repeats that keep an alert alive.
+        let key = (kind != ReceiverKind::Alertmanager).then(|| message.idempotency_key());
+        self.post(url, &body, key).await
+    }
+
+    pub(super) fn url(&self) -> Result<Url, Diagnostic> {
+        let secret = read_secret(self.url_file.as_ref(), self.url_env.as_ref(), "the URL")?;
+        let text = secret
+            .as_deref()
+            .or(self.url.as_deref())
+            .unwrap_or_default();
+        parse_url(text).map_err(|reason| Diagnostic::new(ErrorKind::InvalidInput, reason))
+    }
+
+    pub(super) async fn post(
+        &self,
+        url: Url,
+        body: &Value,
+        idempotency_key: Option<String>,
+    ) -> Result<(), Diagnostic> {
         let ca_file = self.ca_file.as_ref().map(|it| it.0.as_path());
         let client = http::client(&url, ca_file)?.build().map_err(http::error)?;
-        let mut request = client.post(url).json(&body);
-        // A proxy must not drop the repeats that keep an alert alive.
-        if kind != ReceiverKind::Alertmanager {
-            request = request.header("Idempotency-Key", message.idempotency_key());
+        let mut request = client.post(url).json(body);
+        if let Some(key) = idempotency_key {
+            request = request.header("Idempotency-Key", key);
         }
         if let Some(value) = read_secret(
             self.authorization_file.as_ref(),

@@ -11,15 +11,20 @@ use serde::{Deserialize, Serialize};
 use super::{Evidence, RecoveryKey};
 use crate::{
     model::{
-        AutomationSettings, BackupSettings, FleetSettings, Pool, PoolName, Server, ServerName,
+        AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
+        ServerName,
         addon::AddonCatalog,
+        hardware_id::HardwareId,
         json_bytes,
+        name::TokenName,
         patching::PatchingSettings,
+        power::PowerAction,
         proxmox::ProxmoxSettings,
         tenancy::Tenancy,
+        token::Token,
         vm::{Vm, VmPhase},
     },
-    store::{Revision, snapshot::Snapshot},
+    store::{Revision, record::ServerRecord, snapshot::Snapshot},
 };
 
 /// The records that no server or cluster can report.
@@ -30,6 +35,54 @@ pub struct Configuration {
     pub vms: BTreeMap<ServerName, Vm>,
     pub tenancies: BTreeMap<ServerName, Tenancy>,
     pub pools: BTreeMap<PoolName, PoolConfiguration>,
+    /// `None` in a backup from before store format 16.
+    #[serde(default)]
+    pub tokens: Option<BTreeMap<TokenName, Token>>,
+    #[serde(default)]
+    pub servers: BTreeMap<ServerName, ServerHistory>,
+    #[serde(default)]
+    pub kubeconfigs: BTreeMap<PoolName, Timestamp>,
+    /// Whether the captain had notification settings. The file itself has secrets, and is not saved.
+    #[serde(default)]
+    pub notifies: bool,
+}
+
+/// The fields of a [`ServerRecord`] that a server cannot report, at least while it is down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerHistory {
+    machine: Option<MachineId>,
+    hardware: HardwareId,
+    previous_pool: Option<PoolName>,
+    last_power_change: Option<(PowerAction, Timestamp)>,
+    updates_due: Option<Timestamp>,
+    update_failed: bool,
+}
+
+impl ServerHistory {
+    fn of(record: &ServerRecord) -> Self {
+        Self {
+            machine: record.machine.clone(),
+            hardware: record.hardware.clone(),
+            previous_pool: record.previous_pool.clone(),
+            last_power_change: record.last_power_change,
+            updates_due: record.updates_due,
+            update_failed: record.update_failed,
+        }
+    }
+
+    /// Completes a recovered record, unless another machine now has the server's name.
+    pub(super) fn apply_to(self, record: &mut ServerRecord) {
+        if record.machine.is_none() || record.machine == self.machine {
+            Self {
+                machine: record.machine,
+                hardware: record.hardware,
+                previous_pool: record.previous_pool,
+                last_power_change: record.last_power_change,
+                updates_due: record.updates_due,
+                update_failed: record.update_failed,
+            } = self;
+        }
+    }
 }
 
 /// The fields of a [`Pool`] that `pool set` changes.
@@ -60,6 +113,19 @@ impl Configuration {
             addons: fleet.addons.clone(),
             vms: snapshot.vms.clone(),
             tenancies: fleet.tenancies.clone(),
+            tokens: Some(snapshot.tokens.clone()),
+            servers: (snapshot.records.iter())
+                .map(|(name, record)| (name.clone(), ServerHistory::of(record)))
+                .collect(),
+            kubeconfigs: snapshot.kubeconfigs.clone(),
+            notifies: snapshot
+                .captain
+                .as_ref()
+                .is_some_and(|captain| captain.notifies)
+                || snapshot
+                    .recovered
+                    .as_ref()
+                    .is_some_and(|record| record.lost_notifications),
             pools: pools
                 .map(|(name, pool)| (name.clone(), PoolConfiguration::of(pool)))
                 .collect(),
@@ -115,13 +181,21 @@ impl SavedConfiguration {
         keys: &'a [RecoveryKey],
     ) -> Option<(Self, &'a RecoveryKey)> {
         let files = evidence.backups.values().map(|it| &it.file);
-        let texts = files.filter_map(|it| it.configuration.as_ref());
-        let decrypted = texts.filter_map(|text| {
+        let decrypt = |text: &Option<String>| {
             keys.iter().find_map(|key| {
-                let plain = key.decrypt(&evidence.fleet, text)?;
+                let plain = key.decrypt(&evidence.fleet, text.as_ref()?)?;
                 Some((json_bytes::parse::<Self>(&plain).ok()?, key))
             })
-        });
-        decrypted.max_by_key(|(it, _)| it.revision)
+        };
+        let current = files
+            .clone()
+            .filter_map(|file| decrypt(&file.configuration));
+        current.max_by_key(|(saved, _)| saved.revision).or_else(|| {
+            let earlier = files.filter_map(|file| decrypt(&file.undecrypted));
+            let (mut saved, key) = earlier.max_by_key(|(saved, _)| saved.revision)?;
+            // Nobody could revoke these tokens in the store that replaced theirs.
+            saved.configuration.tokens = None;
+            Some((saved, key))
+        })
     }
 }

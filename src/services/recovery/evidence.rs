@@ -127,6 +127,19 @@ pub struct NodeDescription {
 }
 
 impl Evidence {
+    /// Returns the encrypted settings of the newest backup, or those that it keeps from an earlier recovery.
+    pub(super) fn encrypted_configuration(&self) -> Option<String> {
+        let file = &self
+            .backups
+            .values()
+            .max_by_key(|backup| backup.revision)?
+            .file;
+        let text = file.undecrypted.as_ref().or(file.configuration.as_ref());
+        // Later backups contain it, so a forged one must not make them too large.
+        text.filter(|text| text.len() <= super::backup::MAX_BACKUP_BYTES / 4)
+            .cloned()
+    }
+
     pub(super) fn claimed(&self) -> impl Iterator<Item = ClaimedHost<'_>> {
         self.servers.values().filter_map(|host| {
             let claim = host.claim().filter(|claim| claim.belongs_to(&self.fleet))?;

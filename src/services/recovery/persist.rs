@@ -75,6 +75,16 @@ pub fn write(
         for (name, vm) in saved.ready_vms() {
             records.insert(key::vm(name), json(vm)?);
         }
+        for (name, token) in saved.tokens.iter().flatten() {
+            records.insert(key::token(name), json(token)?);
+        }
+        for (pool, expires) in saved
+            .kubeconfigs
+            .iter()
+            .filter(|(pool, _)| recovery.pools.contains_key(*pool))
+        {
+            records.insert(key::kubeconfig(pool), json(expires)?);
+        }
         for (name, tenancy) in &saved.tenancies {
             servers.entry(name).or_default().tenancy = Some(tenancy.clone());
         }
@@ -98,6 +108,10 @@ pub fn write(
         servers.insert(name, record);
         unfenced.insert(name.clone());
     }
+    let saved = recovery.saved.as_ref().map(|saved| &saved.configuration);
+    for (name, history) in saved.into_iter().flat_map(|saved| &saved.servers) {
+        history.clone().apply_to(servers.entry(name).or_default());
+    }
     for (name, record) in servers {
         records.insert(key::server(name), json(&record)?);
     }
@@ -106,6 +120,11 @@ pub fn write(
         by: by.to_owned(),
         run: recovery.run,
         unfenced,
+        lost_notifications: saved.is_some_and(|saved| saved.notifies),
+        undecrypted: saved
+            .is_none()
+            .then(|| evidence.encrypted_configuration())
+            .flatten(),
     };
     records.insert(key::RECOVERED.to_owned(), json(&record)?);
     let state = RestoredState {

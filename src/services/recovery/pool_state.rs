@@ -25,8 +25,11 @@ pub struct BackupFile {
     /// Time of the pool's latest run event.
     pub last_event_at: Option<Timestamp>,
     pub state: PoolState,
-    /// An encrypted [`super::SavedConfiguration`]. Only this field may describe other pools.
+    /// An encrypted [`super::SavedConfiguration`]. Only encrypted fields may describe other pools.
     pub configuration: Option<String>,
+    /// The `configuration` that an earlier recovery could not decrypt, for a later one with the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undecrypted: Option<String>,
 }
 
 /// The records that recovery restores. A backup is due whenever they change.
@@ -79,6 +82,10 @@ impl BackupFile {
             last_event_at: runs.map(|run| run.last_event_at).max(),
             state,
             configuration,
+            undecrypted: snapshot
+                .recovered
+                .as_ref()
+                .and_then(|record| record.undecrypted.clone()),
         }
     }
 }

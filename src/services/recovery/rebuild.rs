@@ -160,6 +160,13 @@ impl Recovery {
             if let Some(settings) = saved.configuration.pools.get(name) {
                 settings.clone().apply_to(&mut recovered.pool);
             }
+            // Without the tokens, a quota that limited the pool would be lost.
+            let autoscale = &mut recovered.pool.automation.autoscale;
+            if saved.configuration.tokens.is_none()
+                && *autoscale == crate::model::AutomationMode::Auto
+            {
+                *autoscale = crate::model::AutomationMode::Propose;
+            }
             recovered.pool.addons =
                 addon::from_untrusted(&recovered.untrusted_addons, &saved.configuration.addons);
         }

@@ -240,6 +240,7 @@ fn forged_backup(members: &[ForgedMember]) -> BTreeMap<PoolName, FetchedBackup> 
             last_run: u64::MAX,
             last_event_at: None,
             configuration: None,
+            undecrypted: None,
             state: PoolState {
                 name: pool_name.clone(),
                 generation: 0,

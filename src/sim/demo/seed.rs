@@ -128,9 +128,7 @@ fn observe(world: &mut SimState, server: &Server, pool: Option<&Pool>) -> Option
         let version = pool
             .is_control_plane(&server.name)
             .then_some(pool.version.as_str());
-        let mut report = PackageReport::parse(&packages::report_text(host, version), last_seen);
-        report.continue_from(None, false);
-        report.into()
+        PackageReport::parse(&packages::report_text(host, version), last_seen).into()
     });
     let output = probe::text(world, &server.name, last_seen);
     let (facts, mut usage) = ssh::probe::parse(&output.text, last_seen).ok()?;

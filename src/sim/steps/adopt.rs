@@ -39,6 +39,9 @@ pub fn discover(world: &SimState, call: &ScriptCall) -> Result<SecretString, Scr
         } else {
             Role::Worker
         };
+        if node.taints.is_empty() && (node.runs_workloads || !node.control_plane) {
+            lines.push(format!("untainted {name}"));
+        }
         let role = role.as_str();
         lines.push(format!(
             "node {name} {machine} {role} {version} containerd://2.3.7 {address}"

@@ -35,12 +35,16 @@ fn workloads(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String, (usize, u
     all
 }
 
+fn stored<'a>(cluster: &'a SimCluster, call: &ScriptCall) -> Option<&'a SimGate> {
+    cluster.gates.get(call.env("POOLDECK_GATE_STATE"))
+}
+
 pub fn is_open(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
     if !call.env("POOLDECK_UNNEEDED").is_empty() {
         return Ok(());
     }
     let now = world.now();
-    let is_open = cluster(world, call)?.gate.as_ref().is_some_and(|it| {
+    let is_open = stored(cluster(world, call)?, call).is_some_and(|it| {
         (&*it.run, &*it.step) == (call.env("POOLDECK_RUN"), call.env("POOLDECK_STEP"))
             && now.duration_since(it.opened_at) < VALIDITY
     });
@@ -49,7 +53,7 @@ pub fn is_open(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit
 
 /// Returns the result record of the gate that has opened last.
 pub fn result_record(world: &mut SimState, call: &ScriptCall) -> Option<String> {
-    let gate = cluster(world, call).ok()?.gate.as_ref()?;
+    let gate = stored(cluster(world, call).ok()?, call)?;
     (call.env("POOLDECK_UNNEEDED").is_empty()).then(|| gate.result.clone())
 }
 
@@ -59,7 +63,7 @@ fn is_final(call: &ScriptCall) -> bool {
 
 /// Returns what the run's earlier gates have recorded for a workload.
 fn recorded(cluster: &SimCluster, call: &ScriptCall, workload: &str) -> (usize, usize) {
-    let gate = (cluster.gate.as_ref()).filter(|gate| gate.run == call.env("POOLDECK_RUN"));
+    let gate = stored(cluster, call).filter(|gate| gate.run == call.env("POOLDECK_RUN"));
     let counts = gate.and_then(|gate| gate.available.get(workload));
     counts.copied().unwrap_or_default()
 }
@@ -171,13 +175,16 @@ pub async fn gate(shell: &Shell) -> Result<(), ScriptExit> {
                 let (_, most) = recorded(cluster, call, &name);
                 (name, (available, most.max(available)))
             });
-        cluster.gate = Some(SimGate {
+        let gate = SimGate {
             run: call.env("POOLDECK_RUN").to_owned(),
             step: call.env("POOLDECK_STEP").to_owned(),
             opened_at: now,
             available: counts.collect(),
             result,
-        });
+        };
+        cluster
+            .gates
+            .insert(call.env("POOLDECK_GATE_STATE").to_owned(), gate);
         Ok(())
     })
 }

@@ -1,10 +1,8 @@
-//! Fleet-wide alerts: emergency stop, inventory errors, signing keys, API tokens, the store and network partitions.
-
-use jiff::{SignedDuration, Timestamp};
+//! Fleet-wide alerts: emergency stop, inventory errors, signing keys, the store and network partitions.
 
 use super::{Alert, AlertKind, AlertTarget::Fleet};
 use crate::{
-    model::preflight::expiring_keys,
+    model::{AutomationMode, ServerName, preflight::expiring_keys},
     plan::format::list,
     status::{Health, ServerRow, failover, format::first_line},
     store::{
@@ -18,11 +16,8 @@ const MB: u64 = 1_000_000;
 const LOW_DISK_BYTES: u64 = 1_000 * MB;
 /// SQLite checkpoints at about 4 MB, so a WAL this large means that a reader blocks checkpoints.
 const MAX_WAL_BYTES: u64 = 64 * MB;
-/// How long before an API token expires the `token-expiry` alert fires. Tokens with a lifetime under
-/// 28 days are treated as temporary and raise no alert.
-const TOKEN_NOTICE: SignedDuration = SignedDuration::from_hours(14 * 24);
 
-pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp) -> Vec<Alert> {
+pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
     let mut alerts = Vec::new();
     if let Some(stop) = &snapshot.stop {
         let message = format!("stopped by {}, no new work starts", stop.by);
@@ -30,17 +25,21 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp)
         let alert = Alert::new(Fleet, AlertKind::Stopped, message, hint);
         alerts.push(alert.with_health(Health::Maintenance));
     }
-    alerts.extend(invalid_inventory(&snapshot.inventory.errors));
+    let heals = (snapshot.fleet.pools.values())
+        .any(|pool| pool.automation.auto_heal == AutomationMode::Auto);
+    let invalid = invalid_inventory(&snapshot.inventory.errors);
+    alerts.extend(invalid.map(|alert| if heals { alert.critical() } else { alert }));
     alerts.extend(kept_disabled(&snapshot.inventory));
     let keys = expiring_keys(&snapshot.fleet, &snapshot.observed);
     alerts.extend(
         keys.first()
             .map(|key| Alert::new(Fleet, AlertKind::SigningKey, &key.message, &key.remedy)),
     );
-    alerts.extend(expiring_tokens(snapshot, now));
+    alerts.extend(lost_notifications(snapshot));
+    alerts.extend(lost_store(snapshot));
     if let Some(captain) = &snapshot.captain {
         let running = captain.captains.as_deref();
-        alerts.extend(running.and_then(|it| failover::alert(snapshot, it)));
+        alerts.extend(running.and_then(|it| failover::alert(snapshot, it, &captain.store_members)));
         if let Some(error) = &captain.notification_error {
             let message = format!("notifications are failing: {error}");
             let hint = "run `pooldeck notify test`; undelivered messages are retried";
@@ -63,23 +62,49 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp)
 }
 
 pub fn invalid_inventory(errors: &[String]) -> Option<Alert> {
-    let message = format!("invalid inventory: {}", first_line(errors.first()?));
-    let hint = "run `pooldeck inventory check`; the last valid inventory stays in effect";
+    let error = first_line(errors.first()?);
+    let message = format!(
+        "invalid inventory, so auto-heal, new runs and power commands are on hold: {error}"
+    );
+    let hint = "run `pooldeck inventory check`; monitoring and scheduled backups continue with the last valid inventory";
     Some(Alert::new(Fleet, AlertKind::Inventory, message, hint))
 }
 
-/// Reports the long-lived API tokens from [`TOKEN_NOTICE`] before their expiry until as long after it.
-fn expiring_tokens(snapshot: &Snapshot, now: Timestamp) -> Option<Alert> {
-    let expiring = snapshot.tokens.values().filter(|it| {
-        it.expires.duration_since(now).abs() <= TOKEN_NOTICE
-            && TOKEN_NOTICE * 2 <= it.expires.duration_since(it.created)
-    });
-    let date = expiring.clone().map(|it| it.expires).min()?;
-    let verb = if now < date { "expire" } else { "expired" };
-    let names = list(expiring.map(|it| &it.name), 3);
-    let message = format!("API tokens {verb} from {}: {names}", date.strftime("%F"));
-    let hint = "replace each with `pooldeck token create`, then revoke the old one";
-    Some(Alert::new(Fleet, AlertKind::TokenExpiry, message, hint))
+/// Reports that the fleet had notifications before `recover`, and has none now.
+fn lost_notifications(snapshot: &Snapshot) -> Option<Alert> {
+    snapshot
+        .recovered
+        .as_ref()
+        .filter(|record| record.lost_notifications)?;
+    let message = "nobody is notified of alerts, because `notifications.yaml` was lost with the previous store";
+    let hint = "write that file again next to the store, then run `pooldeck notify test`";
+    Some(Alert::new(
+        Fleet,
+        AlertKind::NotificationsLost,
+        message,
+        hint,
+    ))
+}
+
+/// Suggests `recover` if the store has never been used, but enabled servers belong to a fleet.
+fn lost_store(snapshot: &Snapshot) -> Option<Alert> {
+    let fleet = &snapshot.fleet;
+    if !fleet.pools.is_empty() || !snapshot.runs.is_empty() {
+        return None;
+    }
+    let is_claimed = |name: &&ServerName| {
+        let claim = snapshot
+            .observed
+            .facts(name)
+            .and_then(|facts| facts.claim.as_ref());
+        snapshot.is_enabled(name) && claim.is_some_and(|claim| !claim.belongs_to(&fleet.id))
+    };
+    let names = list(fleet.servers.keys().filter(is_claimed), 3);
+    (!names.is_empty()).then(|| {
+        let message = format!("this store is empty, but a fleet has claimed {names}");
+        let hint = "if its store was lost, stop the captain and run `pooldeck recover --from-servers`; otherwise check `--store`";
+        Alert::new(Fleet, AlertKind::StoreEmpty, message, hint)
+    })
 }
 
 /// Reports the servers that a takeover would have enabled.
@@ -177,9 +202,7 @@ mod tests {
                 store_free: Some(Bytes(megabytes * MB)),
                 ..ControllerStatus::default()
             });
-            detect(&snapshot, &[], Timestamp::UNIX_EPOCH)
-                .first()
-                .map(|alert| alert.health)
+            detect(&snapshot, &[]).first().map(|alert| alert.health)
         };
         assert_eq!(health(1_500), None);
         assert_eq!(health(900), Some(Health::Degraded));

@@ -5,11 +5,13 @@
 mod addons;
 mod automation;
 mod consistency;
+mod deadlines;
 pub(super) mod fleet;
 pub(super) mod overdue;
 mod pools;
 mod runs;
 mod servers;
+mod skipped;
 mod vms;
 
 use std::cmp::Reverse;
@@ -34,6 +36,7 @@ pub enum AlertKind {
     StoreUnreadable,
     StorePermissions,
     StoreFull,
+    StoreEmpty,
     LargeWal,
     NoCaptain,
     CaptainClock,
@@ -41,7 +44,9 @@ pub enum AlertKind {
     Stopped,
     Partition,
     Notifications,
+    NotificationsLost,
     TokenExpiry,
+    CaptainCertificate,
     StateBackup,
     Inventory,
     InventoryOutdated,
@@ -73,10 +78,14 @@ pub enum AlertKind {
     PatchProposed,
     PatchBlocked,
     PatchOverdue,
+    SkippedMembers,
     Gate,
     MemoryOveruse,
     BelowDesired,
     Certificate,
+    CaExpiry,
+    KubeletCertificate,
+    KubeconfigExpiry,
     VersionSkew,
     EndOfLife,
     Backup,
@@ -108,6 +117,7 @@ impl AlertKind {
             | Self::StoreUnreadable
             | Self::StorePermissions
             | Self::StoreFull
+            | Self::StoreEmpty
             | Self::LargeWal => Area::Store,
             Self::NoCaptain
             | Self::CaptainClock
@@ -115,6 +125,8 @@ impl AlertKind {
             | Self::Stopped
             | Self::Partition
             | Self::TokenExpiry
+            | Self::CaptainCertificate
+            | Self::NotificationsLost
             | Self::Notifications => Area::Captain,
             Self::StateBackup => Area::Backups,
             Self::Inventory | Self::InventoryOutdated | Self::SigningKey | Self::Sources => {
@@ -140,10 +152,14 @@ impl AlertKind {
             | Self::PatchProposed
             | Self::PatchBlocked
             | Self::PatchOverdue
+            | Self::SkippedMembers
             | Self::Gate
             | Self::MemoryOveruse
             | Self::BelowDesired
             | Self::Certificate
+            | Self::CaExpiry
+            | Self::KubeletCertificate
+            | Self::KubeconfigExpiry
             | Self::VersionSkew
             | Self::EndOfLife
             | Self::Backup
@@ -265,7 +281,8 @@ pub(super) fn detect(
     pools: &[PoolRow],
     now: Timestamp,
 ) -> Vec<Alert> {
-    let mut alerts = fleet::detect(snapshot, servers, now);
+    let mut alerts = fleet::detect(snapshot, servers);
+    alerts.extend(deadlines::detect(snapshot, now));
     alerts.extend(automation::detect(snapshot, now));
     alerts.extend(vms::detect(snapshot));
     alerts.extend(overdue::detect(snapshot, servers, now));

@@ -1,11 +1,11 @@
-//! Pool alerts: API availability, quorum, capacity, certificates, end of life and backups.
+//! Pool alerts: API availability, quorum, capacity, patching and backups.
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
-        AutomationMode, BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role,
+        AutomationMode, BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, ServerStatus,
         gate::Gate,
         health::{Explanation, FaultKind, PoolHealth},
         preflight::pool_keys,
@@ -13,14 +13,10 @@ use crate::{
     },
     ops::Request,
     plan::{control_planes, pods::PendingCauses},
-    status::{
-        Health, PoolRow, PoolState, backups, certificate_expiries, downtime, format, resilience,
-    },
+    status::{PoolRow, PoolState, backups, downtime, format, resilience},
     store::snapshot::Snapshot,
 };
 
-/// How long before the end of life of its Kubernetes version a pool gets an alert.
-const END_OF_LIFE_NOTICE_DAYS: i32 = 30;
 /// A new pool is assumed to be in setup, with nothing worth backing up, for this long.
 const FIRST_BACKUP_DUE: SignedDuration = SignedDuration::from_hours(24);
 const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
@@ -28,7 +24,7 @@ const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
 pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Alert> {
     let pool = &snapshot.fleet.pools[&row.name];
     let request = snapshot
-        .open_run_of(&row.name)
+        .active_run_of(&row.name)
         .map(|run| &run.plan().request);
     let mut alerts: Vec<_> = row
         .faults
@@ -45,10 +41,13 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
                 .since(fault.since)
         })
         .collect();
-    if request.is_none() {
+    // An open run, even a paused one, has an alert of its own and explains these.
+    if snapshot.open_run_of(&row.name).is_none() {
         alerts.extend(below_desired(pool));
         alerts.extend(incomplete_control_planes(pool, row));
         alerts.extend(version_skew(pool, row));
+    }
+    if request.is_none() {
         alerts.extend(outdated_sources(snapshot, pool));
         let keys = pool_keys(pool, &snapshot.observed);
         alerts.extend(keys.first().map(|key| {
@@ -78,9 +77,8 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         }
     }
     alerts.extend(super::addons::detect(snapshot, pool, now));
-    alerts.extend(certificate(snapshot, pool, now));
-    alerts.extend(end_of_life(pool, row, now));
     alerts.extend(overdue_patches(snapshot, pool, now));
+    alerts.extend(super::skipped::detect(snapshot, pool));
     alerts.extend(invalid_gate(snapshot, pool, now));
     if pool.backups.is_some() {
         let problem = backups::problem(snapshot, pool, now);
@@ -135,7 +133,9 @@ fn quorum(
 ) -> Option<Alert> {
     let message = row.quorum_warning()?;
     let health = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now);
-    let mut control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+    let control_planes = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
+    let mut control_planes =
+        control_planes.filter(|name| snapshot.fleet.maintenance(name, now).is_none());
     control_planes.find(|name| {
         let is_down = cluster
             .nodes
@@ -239,24 +239,6 @@ fn below_desired(pool: &Pool) -> Option<Alert> {
     })
 }
 
-fn certificate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
-    let expiry = certificate_expiries(snapshot, pool).into_iter().next()?;
-    let health = expiry.health(now);
-    (health >= Health::Degraded).then(|| {
-        let message = format!("certificate on {} {}", expiry.server, expiry.describe(now));
-        let hint = match &expiry.earliest {
-            Some(it) if !it.is_renewable(pool.external_etcd) => {
-                format!(
-                    "replace /etc/kubernetes/pki/{} manually; pooldeck does not renew it",
-                    it.file
-                )
-            }
-            _ => format!("run `pooldeck pool renew-certs {}`", pool.name),
-        };
-        alert(pool, AlertKind::Certificate, message, &hint).with_health(health)
-    })
-}
-
 fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
     let [oldest, .., newest] = &row.versions[..] else {
         return None;
@@ -299,17 +281,24 @@ fn invalid_gate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Aler
 /// those whose updates cannot be listed, because it would never patch them.
 fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Alert> {
     let (name, settings) = (&pool.name, &pool.patching);
-    let reports = pool.members.keys().filter_map(|name| {
-        let status = snapshot.observed.servers.get(name)?;
-        Some((name, status.packages.as_ref()?, status.needs_patching()))
+    let status = |name| snapshot.observed.servers.get(name);
+    let overdue = pool.members.keys().filter(|name| {
+        let age = snapshot
+            .fleet
+            .updates_due
+            .get(*name)
+            .map(|since| now.duration_since(*since));
+        status(*name).and_then(ServerStatus::needs_patching) != Some(false)
+            && age >= Some(settings.patch_within)
     });
-    let overdue = reports.clone().filter(|(_, report, needs)| {
-        let age = report.needed_since.map(|it| now.duration_since(it));
-        *needs != Some(false) && age >= Some(settings.patch_within)
-    });
-    let names = crate::plan::format::list(overdue.map(|it| it.0), 3);
-    let failure = reports
-        .filter_map(|(name, report, _)| Some((name, report.updates.as_ref().err()?)))
+    let names = crate::plan::format::list(overdue, 3);
+    let failure = (pool.members.keys())
+        .filter_map(|name| {
+            Some((
+                name,
+                status(name)?.packages.as_ref()?.updates.as_ref().err()?,
+            ))
+        })
         .map(|(server, error)| format!("cannot list the OS updates of {server}: {error}"))
         .next()
         .filter(|_| settings.auto_patch != AutomationMode::Off);
@@ -324,20 +313,6 @@ fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<A
     let message = failure?;
     let hint = format!("fix its package sources, then run `pooldeck pool upgrade {name} --list`");
     Some(alert(pool, AlertKind::PatchOverdue, message, &hint))
-}
-
-/// Reports a Kubernetes version that is at or near its end of life. It uses the oldest kubelet's
-/// version, because the pool's record does not follow a manual upgrade.
-fn end_of_life(pool: &Pool, row: &PoolRow, now: Timestamp) -> Option<Alert> {
-    let message =
-        pool.repos
-            .releases
-            .end_of_life(row.versions.first()?, now, END_OF_LIFE_NOTICE_DAYS)?;
-    let hint = format!(
-        "it gets no security fixes after that date; run `pooldeck pool upgrade {} --version VERSION`",
-        pool.name
-    );
-    Some(alert(pool, AlertKind::EndOfLife, message, &hint))
 }
 
 /// Describes an overdue backup. An unknown backup status is not treated as overdue.

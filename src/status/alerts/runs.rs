@@ -155,8 +155,11 @@ fn blockers(run: &Run) -> Vec<Alert> {
         let hint = format!("{next}; `pooldeck run cancel {id}` cancels it");
         alerts.push(alert(AlertKind::Waiting(server.clone()), message, hint));
     }
-    if let Some((by, reason)) = &run.paused {
-        let message = format!("paused by {by}: {reason}");
+    if let Some((by, reason)) = run.paused.as_ref().filter(|_| run.yielded_to.is_none()) {
+        let message = match crate::plan::format::list(run.cordoned(), 3) {
+            names if names.is_empty() => format!("paused by {by}: {reason}"),
+            names => format!("paused by {by}: {reason}; still cordoned: {names}"),
+        };
         let paused = alert(AlertKind::Paused, message, run.resume_hint());
         alerts.push(paused.with_health(Health::Maintenance).since(run.paused_at));
     }

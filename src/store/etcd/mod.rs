@@ -256,6 +256,10 @@ impl Replicated for EtcdStore {
             .collect()
     }
 
+    fn tls_files(&self) -> Option<super::etcd_url::TlsFiles> {
+        self.location.url.tls.clone()
+    }
+
     fn endpoints(&self) -> Vec<EndpointStatus> {
         let Replica {
             connection, keys, ..

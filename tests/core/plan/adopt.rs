@@ -41,6 +41,7 @@ pub fn unmanaged(edit: impl FnOnce(&mut DiscoveredCluster)) -> TestFleet {
         etcd_members: [("c1".to_owned(), "https://10.77.0.2:2379".to_owned())].into(),
         daemon_sets: vec!["kube-system/cilium".to_owned()],
         has_coredns: true,
+        untainted: vec!["w2".to_owned()],
         manifests: vec!["etcd.yaml".to_owned(), "kube-vip.yaml".to_owned()],
     };
     edit(&mut cluster);
@@ -226,4 +227,13 @@ fn external_etcd_is_neither_resized_nor_backed_up() {
         let error = fixture.plan(&request).unwrap_err().to_string();
         assert!(error.contains("uses external etcd"), "{error}");
     }
+}
+
+#[test]
+fn untainted_control_plane_counts_toward_the_size() {
+    let adopted = |fixture| adopt(&fixture).unwrap().pool.unwrap();
+    let tainted = adopted(unmanaged(|_| ()));
+    let untainted = adopted(unmanaged(|cluster| cluster.untainted.push("c1".to_owned())));
+    assert!(untainted.scheduling.schedule_on_control_planes);
+    assert!(tainted.desired.cores < untainted.desired.cores);
 }

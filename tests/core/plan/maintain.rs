@@ -111,7 +111,7 @@ fn return_uncordons_even_after_expiry() {
 
 #[test]
 fn rejects_invalid_requests_with_hints() {
-    assert_rejected(&web(), &maintain("s01"), "only control plane");
+    assert_rejected(&web(), &maintain("s01"), "no API server without");
     assert_rejected(&web(), &maintain("s04"), "is not a member");
     assert_rejected(&web(), &end_maintenance("s02"), "is not in maintenance");
     assert_rejected(

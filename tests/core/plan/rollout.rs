@@ -162,11 +162,11 @@ fn unsafe_upgrades_are_rejected() {
             |it| node(it, "w5").version = "v1.33.9".to_owned(),
             "too far behind",
         ),
-        ("1.37", |it| node(it, "w5").ready = false, "NotReady"),
-        ("1.37", |it| node(it, "w5").cordoned = true, "cordoned"),
+        ("1.37", |it| node(it, "c2").ready = false, "NotReady"),
+        ("1.37", |it| node(it, "c2").cordoned = true, "cordoned"),
         (
             "1.37",
-            |it| it.fleet.servers.get_mut("w5").unwrap().enabled = false,
+            |it| it.fleet.servers.get_mut("c2").unwrap().enabled = false,
             "not enabled",
         ),
     ];

@@ -245,3 +245,40 @@ fn final_check_remembers_a_loss_that_a_forced_gate_let_pass() {
         .assert_done();
     assert_eq!(final_result(&mut host, "")[0].needed, 3);
 }
+
+#[test]
+fn daemon_pod_on_a_skipped_node_closes_no_gate() {
+    let set_available = |host: &mut Host, available: u32| {
+        host.system.cluster.add(json!({
+            "kind": "DaemonSet",
+            "metadata": {"namespace": "shop", "name": "agent"},
+            "status": {"desiredNumberScheduled": 3, "numberAvailable": available},
+        }));
+    };
+    let mut host = Host::new();
+    set_available(&mut host, 3);
+    host.execute(&gate(&[])).assert_done();
+    set_available(&mut host, 2);
+    let owners = json!([{"kind": "DaemonSet", "name": "agent"}]);
+    host.system.cluster.add(json!({
+        "kind": "Pod",
+        "metadata": {"namespace": "shop", "name": "agent-1", "ownerReferences": owners},
+        "spec": {"nodeName": "s09"},
+        "status": {"conditions": [{"type": "Ready", "status": "False"}]},
+    }));
+    let second = || gate(&[]).with("STEP", "2");
+    host.execute(&second())
+        .assert_stopped("shop/DaemonSet/agent");
+    let mut misscheduled = Host::new();
+    set_available(&mut misscheduled, 3);
+    misscheduled.execute(&gate(&[])).assert_done();
+    set_available(&mut misscheduled, 2);
+    let cluster = &mut misscheduled.system.cluster;
+    cluster.add(host.system.cluster.get("Pod", "agent-1").unwrap().clone());
+    cluster.get_mut("DaemonSet", "agent").unwrap()["status"]["numberMisscheduled"] = json!(1);
+    let skipping = second().with("SKIPPED", "s09");
+    misscheduled
+        .execute(&skipping)
+        .assert_stopped("shop/DaemonSet/agent");
+    host.execute(&skipping).assert_done();
+}

@@ -2,6 +2,7 @@
 //!
 //! The samples follow the field names of smartmontools 7; they were not captured from real disks.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use pooldeck::{external::ssh::probe, model::Facts};
 
@@ -99,4 +100,42 @@ fn raid_ecc_and_read_only_faults_are_graded() {
         let found = (!devices.faults.is_empty()).then(|| devices.serious_fault().is_some());
         assert_eq!(found, expected, "{line}");
     }
+}
+
+#[test]
+fn nvidia_card_that_shows_the_console_is_not_a_gpu() {
+    let count = |class: &str, boot_vga: &str| {
+        let mut host = Host::new();
+        for (file, value) in [
+            ("class", class),
+            ("vendor", "0x10de"),
+            ("boot_vga", boot_vga),
+        ] {
+            let path = format!("/sys/bus/pci/devices/0000:01:00.0/{file}");
+            host.root().write(&path, &format!("{value}\n"));
+        }
+        let output = host.shell(&Step::new("probe"), "gpus").text;
+        output
+            .lines()
+            .filter(|line| line.starts_with("gpu="))
+            .count()
+    };
+    assert_eq!(count("0x030000", "1"), 0);
+    assert_eq!(count("0x030000", "0"), 1);
+    assert_eq!(count("0x030200", "1"), 1);
+}
+
+#[test]
+fn certificate_in_a_kubeconfig_is_read() {
+    let certificate = STANDARD.encode(include_str!("../../../src/external/testdata/leaf.crt"));
+    let mut host = Host::new();
+    let kubeconfig = format!("users:\n- user:\n    client-certificate-data: {certificate}\n");
+    host.root().write("/etc/kubernetes/admin.conf", &kubeconfig);
+    let output = host.shell(
+        &Step::new("probe"),
+        "expiries certificate /etc/kubernetes/admin.conf",
+    );
+    let certificate = &parse(&output.text).certificates[0];
+    assert_eq!(certificate.file, "admin.conf");
+    assert_eq!(certificate.expires.to_string(), "2027-04-09T08:24:46Z");
 }

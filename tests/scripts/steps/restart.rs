@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::rollout::{PEER, control_plane, control_plane_step, worker_step};
 use crate::{
-    fakes::NODE,
+    fakes::{CONTROL_PLANES, NODE},
     harness::{FaultSearch, Host, Reply, Step},
 };
 
@@ -63,6 +63,20 @@ fn control_plane_is_not_rebooted_while_another_is_down() {
     FaultSearch::new(host, [control_plane_step("reboot")])
         .always(|host| assert_eq!(reboots(host), 0))
         .run_refused();
+}
+
+#[test]
+fn control_plane_is_not_rebooted_beside_stale_etcd_members() {
+    let peers = format!("{PEER} {}", CONTROL_PLANES[2].1);
+    let step = control_plane_step("reboot").with("QUORUM_PEERS", &peers);
+    let mut host = rebootable(control_plane(), true);
+    host.system.etcd.add("10.77.0.99").is_running = false;
+    host.execute(&step)
+        .assert_stopped("2 of 4 voters would be healthy");
+    assert_eq!(reboots(&host), 0);
+
+    host.system.etcd.members.pop();
+    host.execute(&step).assert_done();
 }
 
 /// Returns a node whose services still run a version that is no longer installed.

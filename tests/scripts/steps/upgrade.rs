@@ -202,3 +202,39 @@ fn prepare_reports_that_it_cannot_pull_flannel() {
     let output = host.shell(&step, "pull_flannel");
     assert!(output.text.contains("the kubelet will pull Flannel"));
 }
+
+fn proxy_pod(node: &str, generation: &str, ready: &str) -> Value {
+    let labels = json!({"k8s-app": "kube-proxy", "pod-template-generation": generation});
+    json!({
+        "kind": "Pod",
+        "metadata": {"namespace": "kube-system", "name": format!("kube-proxy-{node}"), "labels": labels},
+        "spec": {"nodeName": node},
+        "status": {"conditions": [{"type": "Ready", "status": ready}]},
+    })
+}
+
+#[test]
+fn kube_proxy_rolls_out_past_a_dead_node() {
+    let mut host = control_plane();
+    let annotations = json!({"deprecated.daemonset.template.generation": "2"});
+    host.system.cluster.objects.extend([
+        json!({
+            "kind": "DaemonSet",
+            "metadata": {"namespace": "kube-system", "name": "kube-proxy", "annotations": annotations},
+        }),
+        proxy_pod("s08", "1", "True"),
+        proxy_pod("s09", "1", "False"),
+    ]);
+    host.fake(|_, system, _| {
+        if system.cluster.get("Pod", "kube-proxy-s08").is_none() {
+            system.cluster.add(proxy_pod("s08", "2", "True"));
+        }
+        None
+    });
+    host.reply("kubectl --raw=/version", Reply::lines([r#""v1.37.3""#]));
+    let step = control_plane_step("verify-rollout").with("SKIPPED", "s09");
+    host.execute(&step).assert_done();
+    let pod = |name| host.system.cluster.get("Pod", name).cloned();
+    assert_eq!(pod("kube-proxy-s08"), Some(proxy_pod("s08", "2", "True")));
+    assert_eq!(pod("kube-proxy-s09"), Some(proxy_pod("s09", "1", "False")));
+}

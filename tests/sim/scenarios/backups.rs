@@ -5,7 +5,11 @@ use std::{fs, time::Duration};
 use jiff::SignedDuration;
 use pooldeck::{
     external::backup::{Archive, Source},
-    model::{BackupLocation, BackupSettings, BackupStatus, Role, ScriptVerb, ServerName},
+    model::{
+        BackupLocation, BackupSettings, BackupStatus, PoolUpdate, Role, ScriptVerb, ServerName,
+        pool_update::BackupUpdate,
+    },
+    ops::Upgrade,
     run::Outcome,
     sim::{LinkFault, ScriptFault, prng::CANARY},
     status::{AlertKind, FleetStatus},
@@ -34,13 +38,13 @@ async fn schedule(site: &TestSite, dir: &BackupDir) {
 }
 
 async fn schedule_pool(site: &TestSite, dir: &BackupDir, pool: &str) {
-    let update = pooldeck::model::PoolUpdate {
-        backups: pooldeck::model::pool_update::BackupUpdate::to(Some(BackupSettings {
+    let update = PoolUpdate {
+        backups: BackupUpdate::to(Some(BackupSettings {
             target: dir.target.clone(),
             every: SignedDuration::from_mins(1),
             keep: 2,
         })),
-        ..pooldeck::model::PoolUpdate::new(pool.parse().unwrap())
+        ..PoolUpdate::new(pool.parse().unwrap())
     };
     let result = site.submit(CommandKind::SetPool(Box::new(update))).await;
     assert!(matches!(result, CommandResult::Done(_)), "{result:?}");
@@ -241,6 +245,37 @@ async fn manual_and_future_backups_do_not_displace_scheduled_ones() {
     assert_eq!(others[2..], future.map(BackupLocation::Path));
     assert_eq!(site.inspect(dir.restore("web")).await.unwrap().from, latest);
     captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn manual_backups_are_pruned_at_once_and_spare_the_one_before_an_upgrade() {
+    let (site, dir) = (TestSite::uniform(&[("web", 1)], 0), BackupDir::new());
+    let _captain = site.captain();
+    let settings = BackupSettings {
+        keep: 1,
+        ..BackupSettings::new(dir.target.clone())
+    };
+    let update = PoolUpdate {
+        backups: BackupUpdate::to(Some(settings)),
+        ..PoolUpdate::new("web".parse().unwrap())
+    };
+    site.submit(CommandKind::SetPool(Box::new(update))).await;
+    next_scheduled(&site).await;
+    let upgrade = Upgrade::new("web".parse().unwrap(), "1.37.9").into();
+    for request in [upgrade, dir.request("web"), dir.request("web")] {
+        site.expect_success(site.start(request).await).await;
+    }
+    let files = dir.files();
+    let count = |kind| {
+        files
+            .iter()
+            .filter(|file| file.to_string_lossy().contains(kind))
+            .count()
+    };
+    assert_eq!(
+        (count(".before-change."), count(".manual."), files.len()),
+        (1, 1, 3)
+    );
 }
 
 /// Waits until the heartbeat shows that this many scheduled backups are in progress.

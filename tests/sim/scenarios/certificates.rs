@@ -161,7 +161,7 @@ async fn renewal_is_proposed_then_automatic_and_does_not_loop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelled_automatic_renewal_is_not_restarted_at_once() {
+async fn failed_automatic_renewal_ends_and_is_not_restarted_at_once() {
     let site = TestSite::uniform(&[("web", 1)], 0);
     site.sim.inject_fault(
         &site.fleet.small[0],
@@ -173,16 +173,6 @@ async fn cancelled_automatic_renewal_is_not_restarted_at_once() {
     expire(&site, DAY);
     site.configure("web", |it| it.renew_certs = AutomationMode::Auto);
     let captain = site.captain();
-    let run = site
-        .wait_until("paused", |it| {
-            it.runs
-                .values()
-                .find(|run| run.paused.is_some())
-                .map(pooldeck::run::Run::id)
-        })
-        .await;
-    site.submit(site.with_pool_name(CommandKind::Cancel(run)))
-        .await;
     site.expect_decision(AutoRenew, DecisionState::Waiting, "did not succeed")
         .await;
     assert_eq!(site.automatic_runs(), ["renew"]);

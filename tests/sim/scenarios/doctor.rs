@@ -194,7 +194,7 @@ const FAULTS: [(&str, InjectFault); 21] = [
         it.files.push(file("/x-wal", 70_000_000, 0o600));
     }),
     ("900 MB free", |_, it| it.free_bytes = Some(900_000_000)),
-    ("invalid inventory: hosts.yaml:3:1", |_, it| {
+    ("on hold: hosts.yaml:3:1", |_, it| {
         it.inventory_errors
             .push("hosts.yaml:3:1: a tab\nhint: no".to_owned());
     }),

@@ -448,6 +448,16 @@ async fn crashing_api_server_is_explained_by_its_edited_manifest() {
     let refusal = refusal(&site, reboot(&planes[0])).await;
     assert!(refusal.contains("kube-apiserver exits"), "{refusal}");
     expect_repair(&site, repair(&planes[2])).await;
+
+    // A remedy that has worked is recommended again.
+    site.sim
+        .machine(&planes[2], |host| host.faults.edited_manifest = true);
+    sleep_minutes(2).await;
+    let again = expect_cause(&site, &planes[2], "`unknown flag: --verbose`").await;
+    assert!(
+        again.hint.contains("restore its configuration"),
+        "{again:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,12 +4,12 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use jiff::SignedDuration;
 use pooldeck::{
-    model::{Bytes, Role, RunId, ServerName, ServerState, server_state},
+    model::{AutomationMode, Bytes, Role, RunId, ServerName, ServerState, server_state},
     ops::{Maintain, Request, Return},
     plan::Action,
     run::{Outcome, StepState},
     sim::cluster::{PodController, SimCluster, SimPod},
-    status::{FleetStatus, Health},
+    status::{AlertKind, FleetStatus, Health},
     store::{
         command::{CommandKind, CommandResult},
         metadata::MetadataUpdate,
@@ -17,7 +17,11 @@ use pooldeck::{
     },
 };
 
-use crate::support::site::{TestSite, describe_run, resize};
+use crate::support::{
+    automation::sleep_minutes,
+    control_planes::resize_to,
+    site::{TestSite, describe_run, resize},
+};
 
 fn state_of(site: &TestSite, snapshot: &Snapshot, server: &ServerName) -> ServerState {
     let observed = snapshot.observed.servers.get(server);
@@ -394,7 +398,7 @@ async fn maintenance_rejects_second_worker_and_sole_control_plane() {
     assert!(reason.to_string().contains("one at a time"), "{reason}");
     let reason = site.plan(&other(Role::ControlPlane)).await.unwrap_err();
     assert!(
-        reason.to_string().contains("only control plane"),
+        reason.to_string().contains("no API server without"),
         "{reason}"
     );
     captain.abort();
@@ -500,4 +504,48 @@ async fn resize_skips_member_in_maintenance_and_syncs_it_on_return() {
     assert_eq!(site.wait_for_outcome(back).await, Outcome::Succeeded);
     site.assert_consistent();
     captain.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn control_plane_in_maintenance_is_not_replaced_and_protects_quorum() {
+    let site = super::certificates::pool_site(3).await;
+    let _captain = site.captain();
+    site.configure("legacy", |settings| {
+        (settings.auto_heal, settings.heal_after) =
+            (AutomationMode::Auto, SignedDuration::from_mins(1));
+    });
+    let (pool, names) = (
+        site.pool("legacy").unwrap().name,
+        site.control_planes("legacy"),
+    );
+    let request = |server: &ServerName| {
+        Request::Maintain(Maintain {
+            pool: pool.clone(),
+            server: server.clone(),
+            until: site.sim.clock.now() + SignedDuration::from_hours(2),
+            reason: "a new fan".to_owned(),
+        })
+    };
+    run_to_success(&site, &request(&names[0]), "maintain").await;
+    let error = site.plan(&request(&names[1])).await.unwrap_err();
+    assert!(error.to_string().contains("quorum"), "{error}");
+
+    site.sim.power_off(&names[0]);
+    sleep_minutes(20).await;
+    assert_eq!(site.automatic_runs(), [""; 0]);
+    let alerts = FleetStatus::new(site.snapshot(), site.sim.clock.now()).alerts;
+    assert!(
+        alerts.iter().all(|alert| alert.health < Health::Degraded
+            || matches!(alert.kind, AlertKind::Backup | AlertKind::StateBackup)),
+        "{alerts:#?}"
+    );
+
+    let error = site.plan(&resize_to("legacy", 1)).await.unwrap_err();
+    assert!(error.to_string().contains("is in maintenance"), "{error}");
+
+    site.sim.power_on(&names[0]);
+    sleep_minutes(3).await;
+    let server = names[0].clone();
+    run_to_success(&site, &Request::Return(Return { pool, server }), "return").await;
+    assert!(site.snapshot().fleet.maintenance_windows.is_empty());
 }

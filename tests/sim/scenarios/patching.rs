@@ -22,9 +22,9 @@ use pooldeck::{
 use crate::support::site::{TestSite, describe_run};
 
 const POOL: &str = "web";
-const GATE: &str = "cephcluster/storage --for jsonpath={.status.health}=ok";
+pub(super) const GATE: &str = "cephcluster/storage --for jsonpath={.status.health}=ok";
 
-async fn configure(site: &TestSite, change: impl FnOnce(&mut PatchingUpdate)) {
+pub(super) async fn configure(site: &TestSite, change: impl FnOnce(&mut PatchingUpdate)) {
     let mut update = PoolUpdate::new(POOL.parse().unwrap());
     change(&mut update.patching);
     let result = site.submit(CommandKind::SetPool(Box::new(update))).await;
@@ -38,38 +38,38 @@ fn workers(site: &TestSite) -> Vec<ServerName> {
         .collect()
 }
 
-fn cluster<R>(site: &TestSite, change: impl FnOnce(&mut SimCluster) -> R) -> R {
+pub(super) fn cluster<R>(site: &TestSite, change: impl FnOnce(&mut SimCluster) -> R) -> R {
     site.sim.cluster(POOL, change).unwrap()
 }
 
-fn cordoned(site: &TestSite) -> Vec<String> {
+pub(super) fn cordoned(site: &TestSite) -> Vec<String> {
     cluster(site, |it| {
         let nodes = it.nodes.iter().filter(|it| it.1.cordoned.is_some());
         nodes.map(|it| it.0.clone()).collect()
     })
 }
 
-fn close_gate(site: &TestSite) {
+pub(super) fn close_gate(site: &TestSite) {
     let now = site.sim.clock.now();
     cluster(site, |it| it.closed_gates.insert("storage".to_owned(), now));
 }
 
 /// Starts a Deployment's only pod on `server`.
-fn add_pod(site: &TestSite, workload: &str, server: &ServerName) {
+pub(super) fn add_pod(site: &TestSite, workload: &str, server: &ServerName) {
     cluster(site, |it| {
         let pod = it.add_pod(workload, PodController::Deployment, 10, Bytes(1 << 20));
         (pod.node, pod.ready_at) = (Some(server.to_string()), Timestamp::MIN);
     });
 }
 
-fn reboot(servers: &[ServerName]) -> Request {
+pub(super) fn reboot(servers: &[ServerName]) -> Request {
     Request::Reboot(Reboot {
         servers: servers.to_vec(),
         ..Reboot::new(POOL.parse().unwrap())
     })
 }
 
-fn started(site: &TestSite, run: RunId, action: Action) -> Vec<ServerName> {
+pub(super) fn started(site: &TestSite, run: RunId, action: Action) -> Vec<ServerName> {
     let run = site.run(run);
     let steps = run
         .progress()
@@ -77,7 +77,7 @@ fn started(site: &TestSite, run: RunId, action: Action) -> Vec<ServerName> {
     steps.map(|it| it.0.target.clone()).collect()
 }
 
-async fn wait_for_hold(site: &TestSite, run: RunId, text: &str) {
+pub(super) async fn wait_for_hold(site: &TestSite, run: RunId, text: &str) {
     site.wait_until(text, |snapshot| {
         let mut held = snapshot.runs[&run].held_steps();
         held.any(|it| it.reason.contains(text)).then_some(())
@@ -85,7 +85,7 @@ async fn wait_for_hold(site: &TestSite, run: RunId, text: &str) {
     .await;
 }
 
-async fn assert_ends(site: &TestSite, run: RunId, expected: Outcome) {
+pub(super) async fn assert_ends(site: &TestSite, run: RunId, expected: Outcome) {
     let outcome = site.wait_for_outcome(run).await;
     assert_eq!(outcome, expected, "{}", describe_run(&site.run(run)));
     assert_eq!(cordoned(site), [""; 0]);
@@ -184,7 +184,7 @@ async fn node_with_awaited_pods_goes_last_and_is_drained_at_the_limit() {
     assert_ends(&site, run, Outcome::Succeeded).await;
 }
 
-async fn automatic_run(site: &TestSite, after: Option<RunId>) -> RunId {
+pub(super) async fn automatic_run(site: &TestSite, after: Option<RunId>) -> RunId {
     site.wait_until("auto-patch", |snapshot| {
         let mut runs = snapshot.runs.values().filter(|it| Some(it.id()) > after);
         Some(
@@ -211,6 +211,8 @@ async fn window_uncordons_unfinished_servers_and_the_next_one_patches_them() {
             it.window = Some(format!("{opens}-{closes} UTC"));
             it.auto_patch = Some(AutomationMode::Auto);
             it.wait_for = Some(vec!["app=train".to_owned()]);
+            // The other worker goes first, so the window closes before this limit.
+            it.wait_limit = "415s".parse().ok();
         })
         .await;
     };
@@ -224,12 +226,17 @@ async fn window_uncordons_unfinished_servers_and_the_next_one_patches_them() {
     )
     .await;
     assert_eq!(started(&site, first, Action::Reboot), servers[1..]);
+    assert!(site.has_alert("web/skipped-members"));
 
     cluster(&site, |it| it.scale_down("ml/train", 0));
     open_window().await;
     let second = automatic_run(&site, Some(first)).await;
     assert_ends(&site, second, Outcome::Succeeded).await;
     assert_eq!(started(&site, second, Action::Reboot), servers[..1]);
+    site.wait_until("caught up", |_| {
+        (!site.has_alert("web/skipped-members")).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,12 +16,14 @@ use pooldeck::{
     ops::{Clean, Destroy, Request},
     run::Outcome,
     services::recovery::{
-        BackupFile, Evidence, Recovery, collect::collect_evidence, rebuild, require_empty, write,
+        BackupFile, Evidence, Recovery, RecoveryKey, SavedConfiguration, collect::collect_evidence,
+        rebuild, require_empty, write,
     },
     sim::ScriptFault,
     store::{
         Store,
         command::{CommandKind, CommandResult},
+        kind::{self, RecordKind},
     },
 };
 
@@ -655,5 +657,86 @@ async fn pool_is_recovered_with_its_virtual_ip_and_control_planes() {
     assert_eq!(
         (after.endpoint, after.control_planes, after.adopted),
         (before.endpoint, 3, false)
+    );
+}
+
+/// Every record that `RecordKind` declares as restored must come back unchanged.
+#[tokio::test(start_paused = true)]
+async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
+    use pooldeck::model::{AutomationMode, token};
+    use pooldeck::store::record::key;
+
+    let mut site = TestSite::uniform(&[("web", 3), ("batch", 1)], 2);
+    site.store.backups.store(true, Ordering::SeqCst);
+    let directory = tempfile::tempdir().unwrap();
+    let key_file = directory.path().join("recovery.key");
+    RecoveryKey::create_if_missing(&key_file).unwrap();
+    site.recovery_key = Some(key_file.clone());
+    let (captain, now) = (site.captain(), site.sim.clock.now());
+    site.expect_success(site.start(crate::crash::remove_worker(&site, "web")).await)
+        .await;
+    let token = token::Token {
+        name: "shop".parse().unwrap(),
+        role: token::TokenRole::Operator,
+        pools: vec!["web".parse().unwrap()],
+        quota: Capacity::new(64, Bytes(0)),
+        created: now,
+        expires: now + Duration::from_hours(2400),
+        sha256: "0".repeat(64),
+    };
+    site.write(key::token(&token.name), &token);
+    site.write(key::kubeconfig(&"web".parse().unwrap()), &token.expires);
+    site.configure("web", |settings| {
+        (settings.autoscale, settings.min.cores, settings.max.cores) =
+            (AutomationMode::Auto, 32, 64);
+    });
+    site.configure_fleet(|settings| settings.reserve_spares = 1);
+    let dead = site.workers("batch")[0].clone();
+    site.sim
+        .machine(&dead, |host| host.disk.os_updates.push("openssl"));
+    site.submit(CommandKind::CheckPackages("batch".parse().unwrap()))
+        .await;
+    tokio::time::sleep(Duration::from_mins(2)).await;
+    captain.abort();
+    let (before, snapshot) = (site.store.list("").unwrap(), site.snapshot());
+    site.sim.break_down(&dead);
+
+    site.lose_store();
+    let (evidence, mut rebuilt) = collect_and_rebuild(&site).await;
+    let keys = [RecoveryKey::read(&key_file).unwrap()];
+    rebuilt.configure(SavedConfiguration::newest(&evidence, &keys).unwrap().0);
+    write(
+        &*site.store,
+        site.store.revision().unwrap(),
+        &evidence,
+        &rebuilt,
+        "ops1",
+    )
+    .unwrap();
+
+    let after = site.store.list("").unwrap();
+    // These only order runs and probes, or are read from the inventory again.
+    let comparable = |text: &str| {
+        let mut value: serde_json::Value = serde_json::from_str(text).unwrap();
+        if let Some(fields) = value.as_object_mut() {
+            fields.retain(|field, _| {
+                !["generation", "released_at", "last_inventory_entry"].contains(&field.as_str())
+            });
+        }
+        value
+    };
+    for (name, record) in &before {
+        if matches!(
+            RecordKind::of(name).unwrap().0.policy().1,
+            kind::Recovery::Restored | kind::Recovery::WithKey(_)
+        ) {
+            let restored = after.get(name).map(|record| comparable(&record.value));
+            assert_eq!(restored, Some(comparable(&record.value)), "{name}");
+        }
+    }
+    assert!(
+        snapshot.records[&dead].updates_due.is_some()
+            && snapshot.records[&dead].hardware
+                != pooldeck::model::hardware_id::HardwareId::default()
     );
 }

@@ -5,7 +5,8 @@ use std::{fs, sync::atomic::Ordering, time::Duration};
 use pooldeck::{
     captain::ExitReason,
     model::{
-        BackupLocation, Bytes, ConnectErrorKind, Role, RunId, ScriptVerb, ServerName,
+        AutomationMode, BackupLocation, Bytes, ConnectErrorKind, Role, RunId, ScriptVerb,
+        ServerName,
         power::{Fencing, PowerAction, fencing},
     },
     ops::{Backup, Request, Restore, SetScheduling},
@@ -151,6 +152,24 @@ async fn restore_onto_a_spare_reconciles_the_workers_and_cleans_the_old_control_
     site.wait_for_cleanup(&it.old[0]).await;
     assert!(!is_risky_to_start(site, &it.old[0]));
     it.assert_restored(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_control_plane_that_cannot_be_cleaned_is_powered_off() {
+    let fixture = Fixture::new(1, 1).await;
+    let (site, old) = (&fixture.site, &fixture.old[0]);
+    site.lose(&fixture.old, &[]).await;
+    site.expect_success(fixture.start().await).await;
+    site.configure(POOL, |settings| settings.auto_heal = AutomationMode::Auto);
+    site.sim
+        .set_connect_error(old, Some(ConnectErrorKind::Refused));
+    site.sim.power_on(old);
+    site.wait_until("powered off", |_| {
+        site.sim
+            .machine(old, |host| host.power)
+            .filter(|is_on| !is_on)
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -356,3 +356,27 @@ async fn token_cannot_occupy_every_slot_for_log_collection() {
     let commands = site.snapshot().commands;
     assert!(keys.iter().all(|key| commands[key].result.is_none()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn second_run_of_a_move_does_not_start_during_a_stop() {
+    let site = TestSite::uniform(&[("shop", 2), ("web", 1)], 0);
+    site.captain();
+    let server = site.workers("shop").remove(0);
+    let (from, to) = ("shop".parse().unwrap(), "web".parse().unwrap());
+    let run = site
+        .start(
+            Move {
+                server: server.clone(),
+                from,
+                to,
+            }
+            .into(),
+        )
+        .await;
+    apply(&site, CommandKind::Stop { all: false });
+    assert_eq!(
+        site.wait_for_outcome(run).await,
+        Outcome::SucceededWithout(vec![server])
+    );
+    assert!(site.snapshot().fleet.busy.is_empty());
+}

@@ -421,6 +421,10 @@ pub async fn interrupt_runs(simulation: &Simulation, mut prng: Prng) {
                 "rollback",
                 simulation.site.with_pool_name(CommandKind::Rollback(id)),
             ),
+            3 if prng.chance(30) => (
+                "pause after server",
+                CommandKind::PauseAfterServer(id).into(),
+            ),
             3 => ("pause", CommandKind::Pause(id).into()),
             4 => ("resume", CommandKind::Resume(id).into()),
             _ => {
@@ -472,7 +476,16 @@ pub async fn unblock_runs(simulation: &Simulation, mut prng: Prng) {
         let open = |run: &&Run| run.is_open();
         let (waiting, blocked): (Vec<RunId>, Vec<(Run, ServerName)>) =
             simulation.site.store.with(|it| {
-                let waiting = it.runs.values().filter(waits).map(Run::id).collect();
+                let is_next = |run: &&Run| {
+                    it.passing_run(run).is_none() && Some(run.id()) != simulation.forgotten_run()
+                };
+                let waiting = it
+                    .runs
+                    .values()
+                    .filter(waits)
+                    .filter(is_next)
+                    .map(Run::id)
+                    .collect();
                 let blocked = it.runs.values().filter(open).flat_map(|run| {
                     let drains = run
                         .plan()
@@ -495,7 +508,11 @@ pub async fn unblock_runs(simulation: &Simulation, mut prng: Prng) {
             let command = if refused > 4 || *times > MAX_INTERVENTIONS {
                 simulation.site.with_pool_name(CommandKind::Cancel(id))
             } else {
-                CommandKind::Resume(id).into()
+                let pool = simulation
+                    .site
+                    .store
+                    .with(|it| it.runs.get(&id)?.plan().request.pool().cloned());
+                CommandKind::Resume(id).typed(pool.map(|name| name.to_string()))
             };
             match simulation.submit(command).await {
                 Some(CommandResult::Rejected(_)) => refused += 1,

@@ -1,17 +1,18 @@
-//! Simulated use of API tokens, VMs, backups, restores and add-ons, concurrent with the other actors.
+//! Simulated use of API tokens, VMs, backups, restores, add-ons, gates and windows, concurrent with the other actors.
 
 use std::{cell::OnceCell, time::Duration};
 
 use pooldeck::{
     client,
     model::{
-        Bytes, Capacity, ServerName,
+        AutomationMode, Bytes, Capacity, PoolName, PoolUpdate, ScriptVerb, ServerName,
+        patching::PatchingUpdate,
         token::{Token, TokenRole},
         vm::{VmCommand, VmPhase, VmRequest},
     },
-    ops::{DisableAddons, Request, Resize},
-    run::Outcome,
-    sim::{prng::Prng, proxmox},
+    ops::{DisableAddons, RenewCerts, Replace, Request, Resize},
+    run::{Outcome, Run},
+    sim::{ScriptFault, prng::Prng, proxmox},
     store::{
         command::{BackupQuery, CommandKind, CommandResult},
         record::{InventoryRecord, key},
@@ -27,20 +28,163 @@ use super::{
 };
 use crate::{
     invariants::Invariant,
-    support::{backups::BackupDir, requests::enable_addons},
+    support::{
+        backups::BackupDir,
+        requests::{enable_addons, reboot},
+    },
 };
 
 const POOL: &str = "web";
 
-/// Uses one of the features in about half of the seeds. `backups` must outlive every run.
+/// Uses one of the features in most seeds. `backups` must outlive every run.
 pub async fn exercise(simulation: &Simulation, mut prng: Prng, backups: &OnceCell<BackupDir>) {
     match prng.below(10) {
         0 | 1 => use_token(simulation, prng).await,
         2 => use_vm(simulation, prng).await,
         3 => back_up_and_restore(simulation, prng, backups.get_or_init(BackupDir::new)).await,
         4 => change_addons(simulation, prng).await,
+        5 => pass_paused_run(simulation, prng, backups.get_or_init(BackupDir::new)).await,
+        6 => patch_in_window(simulation, prng).await,
         _ => (),
     }
+}
+
+fn set_patching(simulation: &Simulation, patching: PatchingUpdate) {
+    let (site, update) = (
+        &simulation.site,
+        PoolUpdate {
+            patching,
+            ..PoolUpdate::new(POOL.parse().unwrap())
+        },
+    );
+    // The pool may be gone, or the store full.
+    drop(client::send(
+        &*site.store,
+        &OPERATOR.into(),
+        CommandKind::SetPool(Box::new(update)),
+        site.sim.clock.now(),
+    ));
+}
+
+/// Gives the pool a gate, and keeps it closed until [`open_gate`].
+fn close_gate(simulation: &Simulation) {
+    let gates = Some(vec![
+        "cephcluster/storage --for jsonpath={.status.health}=ok".to_owned(),
+    ]);
+    simulation.record_request("close gate");
+    set_patching(
+        simulation,
+        PatchingUpdate {
+            gates,
+            ..PatchingUpdate::default()
+        },
+    );
+    let (sim, now) = (&simulation.site.sim, simulation.site.sim.clock.now());
+    sim.cluster(POOL, |cluster| {
+        cluster.closed_gates.insert("storage".to_owned(), now)
+    });
+}
+
+fn open_gate(simulation: &Simulation) {
+    simulation
+        .site
+        .sim
+        .cluster(POOL, |cluster| cluster.closed_gates.clear());
+}
+
+/// Pauses a run or holds it at a gate, and then backs up, renews or replaces a worker.
+async fn pass_paused_run(simulation: &Simulation, mut prng: Prng, dir: &BackupDir) {
+    let (site, pool): (_, PoolName) = (&simulation.site, POOL.parse().unwrap());
+    let mut other = Prng::new(prng.below(u64::MAX));
+    let is_gated = prng.chance(40);
+    if is_gated {
+        close_gate(simulation);
+    }
+    let pass = async {
+        if !simulation
+            .wait(Duration::from_secs(30), |it| {
+                it.open_run_of(&pool).is_some()
+            })
+            .await
+        {
+            return open_gate(simulation);
+        }
+        sleep(Duration::from_millis(prng.between(100, 20_000))).await;
+        if let Some(id) = site
+            .store
+            .with(|it| it.open_run_of(&pool).map(Run::id))
+            .filter(|_| !is_gated)
+        {
+            *simulation.forgotten.lock().unwrap() = Some(id);
+            simulation.submit(CommandKind::Pause(id)).await;
+        }
+        for _ in 0..prng.between(1, 2) {
+            simulation
+                .wait(Duration::from_mins(1), |it| !it.fleet.idle_runs.is_empty())
+                .await;
+            let workers = site.workers(POOL);
+            let (label, request) = match (
+                prng.below(4),
+                workers.get(random_index(&mut prng, workers.len())),
+            ) {
+                (0, _) | (_, None) => ("urgent backup", dir.request(POOL)),
+                (1, _) => ("urgent renewal", RenewCerts { pool: pool.clone() }.into()),
+                (_, Some(worker)) => (
+                    "urgent replacement",
+                    Replace::new(pool.clone(), worker.clone()).into(),
+                ),
+            };
+            // A replacement drains, so it waits at the gate too.
+            let open = async {
+                sleep(Duration::from_secs(20)).await;
+                open_gate(simulation);
+            };
+            tokio::join!(run(simulation, label, request, &mut prng), open);
+        }
+        *simulation.forgotten.lock().unwrap() = None;
+    };
+    tokio::join!(
+        run(simulation, "reboot", reboot(POOL, 1, false), &mut other),
+        pass
+    );
+}
+
+/// Lets auto-patch work in a window of a few minutes, sometimes with a failing update or a closed gate.
+async fn patch_in_window(simulation: &Simulation, mut prng: Prng) {
+    let site = &simulation.site;
+    for name in site.workers(POOL) {
+        site.sim
+            .machine(&name, |host| host.disk.os_updates.push("openssl"));
+        if prng.chance(20) {
+            site.sim.inject_fault(
+                &name,
+                "update-os",
+                ScriptVerb::Apply,
+                ScriptFault::Fails(1),
+                1,
+            );
+        }
+    }
+    let (now, minutes) = (site.sim.clock.now(), prng.between(2, 4));
+    let window = format!(
+        "{}-{} UTC",
+        now.strftime("%a %H:%M"),
+        (now + Duration::from_mins(minutes)).strftime("%H:%M")
+    );
+    simulation.record_request("open window");
+    set_patching(
+        simulation,
+        PatchingUpdate {
+            window: Some(window),
+            auto_patch: Some(AutomationMode::Auto),
+            ..PatchingUpdate::default()
+        },
+    );
+    if prng.chance(30) {
+        close_gate(simulation);
+    }
+    sleep(Duration::from_secs(prng.between(30, minutes * 60))).await;
+    open_gate(simulation);
 }
 
 async fn run(

@@ -60,6 +60,8 @@ pub struct Simulation {
     pub lost: Mutex<BTreeSet<ServerName>>,
     /// Initial state per server: whether it was powered off, and its clock offset in seconds.
     pub initial: BTreeMap<ServerName, (bool, f64)>,
+    /// A paused run that the simulated operator does not resume for now.
+    pub forgotten: Mutex<Option<pooldeck::model::RunId>>,
     disks: BTreeMap<ServerName, Bytes>,
     stats: Mutex<SimulationStats>,
     next_command: AtomicU64,
@@ -101,6 +103,7 @@ impl Simulation {
             supervisor: Mutex::new(supervisor),
             inventory,
             lost: Mutex::default(),
+            forgotten: Mutex::default(),
             initial: names()
                 .map(|name| (name.clone(), (!machine(name).0, machine(name).1)))
                 .collect(),
@@ -112,6 +115,10 @@ impl Simulation {
             verbose,
             site,
         }
+    }
+
+    pub fn forgotten_run(&self) -> Option<pooldeck::model::RunId> {
+        *self.forgotten.lock().unwrap()
     }
 
     pub fn record_fault(&self, kind: &str) {

@@ -36,6 +36,7 @@ pub fn kind(run: &Run) -> Option<&'static str> {
             (Request::Replace(_), true) => "heal: replace",
             (Request::Replace(_), false) => "heal: release",
             (Request::RenewCerts(_), _) => "renew",
+            (Request::Reboot(_), _) => "patch",
             (_, true) => "scale up",
             (_, false) => "scale down",
         },

@@ -76,6 +76,7 @@ pub struct TestSite {
     pub rates: Rates,
     /// Retention limits for finished runs.
     pub retention: Retention,
+    pub recovery_key: Option<std::path::PathBuf>,
     /// The generated fleet, including the inventory given to controllers.
     pub fleet: fleet::SimFleet,
     /// Set to make the default gateway of the controller's host unreachable.
@@ -128,6 +129,7 @@ impl TestSite {
             fleet,
             gateway_off: Arc::default(),
             prepared: None,
+            recovery_key: None,
         }
     }
 
@@ -157,6 +159,7 @@ impl TestSite {
             fleet: other.fleet.clone(),
             gateway_off: Arc::default(),
             prepared: None,
+            recovery_key: None,
         }
     }
 
@@ -218,7 +221,8 @@ impl TestSite {
             idle_after: Duration::from_mins(1),
             unreachable_timeout: self.unreachable_timeout,
             retention: self.retention,
-            recovery_key: None,
+            recovery_key: self.recovery_key.clone(),
+            api_certificate: None,
             clock: Arc::new(move || clock.now()),
             bmcs: Arc::new(self.sim.clone()),
             proxmox: Arc::new(self.sim.clone()),

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 84] = [
+const COMMANDS: [(&str, Requires); 85] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -95,6 +95,7 @@ const COMMANDS: [(&str, Requires); 84] = [
     ("pool destroy web", Requires::Name),
     ("run list", Requires::Nothing),
     ("timeline", Requires::Nothing),
+    ("deadlines", Requires::Nothing),
     ("what-if --server s01", Requires::Nothing),
     ("run show 1", Requires::Nothing),
     ("run logs 1", Requires::Nothing),

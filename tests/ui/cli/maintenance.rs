@@ -21,7 +21,10 @@ fn worker_maintenance_lifecycle() {
     let yes_only = fleet.run(&format!("{maintain} --yes"));
     assert_eq!(yes_only.code, 1, "{yes_only:?}");
     let control = fleet.run("server maintain s01 --until 2h --reason disk --confirm web");
-    assert!(control.stderr.contains("only control plane"), "{control:?}");
+    assert!(
+        control.stderr.contains("no API server without"),
+        "{control:?}"
+    );
 
     let done = fleet.run(&format!("{maintain} --confirm web --wait"));
     assert_eq!(done.code, 0, "{done:?}");

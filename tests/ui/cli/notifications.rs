@@ -62,6 +62,36 @@ fn configure(dir: &Path, receivers: &Value) {
 }
 
 #[test]
+fn captain_sends_a_heartbeat_and_reports_that_it_fails() {
+    let (dir, sink, runtime) = (
+        tempfile::tempdir().unwrap(),
+        Sink::new(),
+        Runtime::new().unwrap(),
+    );
+    let dir = dir.path();
+    let store = Arc::new(SqliteStore::open(&dir.join("pooldeck.db")).unwrap());
+    let settings = json!({"heartbeat": {"url": sink.url()}});
+    fs::write(dir.join("notifications.yaml"), settings.to_string()).unwrap();
+    let _guard = runtime.enter();
+    let sim = Arc::new(Simulator::new(
+        Clock::starting(jiff::Timestamp::now(), 1),
+        1,
+    ));
+    let options = ControllerOptions {
+        handle_signals: false,
+        ..ControllerOptions::for_this_host(InventoryProvider::Fixed([].into()), true)
+    };
+    runtime.spawn(captain(store, sim.clone(), sim, options));
+    for _ in 0..3 {
+        assert_eq!(sink.respond(503).1["status"], "alive");
+    }
+    let alerts = eventually("the alert is raised", || {
+        Some(pooldeck(dir, "alert list").stdout).filter(|alerts| alerts.contains("heartbeat: "))
+    });
+    assert!(!alerts.contains("s3cret"), "{alerts}");
+}
+
+#[test]
 fn ticket_is_retried_across_a_restart_and_sent_once() {
     let (dir, sink, runtime) = (
         tempfile::tempdir().unwrap(),

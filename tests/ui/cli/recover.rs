@@ -238,7 +238,7 @@ fn recovery_key_restores_settings_addons_and_vms() {
     assert_eq!(run("stop", &[("--store", &store)], dir).code, 0);
     let written = recover(rack, dir, &[with_key[0], with_key[1], "--yes"]);
     assert!(written.result.is_ok(), "{}", written.stderr);
-    assert!(written.stderr.contains("API tokens"), "{}", written.stderr);
+    assert!(written.stderr.contains("past runs"), "{}", written.stderr);
     let after = read(&dir.join("new.db"));
     assert!(after.stop.is_some());
     let mut web = after.fleet.pools["web"].clone();

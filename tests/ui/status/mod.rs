@@ -2,4 +2,5 @@
 
 mod acknowledgements;
 mod alert_hints;
+mod deadlines;
 mod servers;

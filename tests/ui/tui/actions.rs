@@ -312,7 +312,7 @@ fn worker_enters_and_leaves_maintenance_with_a_plan() {
 fn control_plane_has_no_worker_actions() {
     Driver::at(":s01 Enter A")
         .shows("Reboot s01")
-        .lacks("maintenance")
+        .shows("Start maintenance")
         .lacks("Remove");
 }
 

@@ -73,12 +73,18 @@ fn pause_resume_and_cancel_need_confirmation() {
     for (story, key, command) in [
         (Story::blocked(), "p", CommandKind::Pause(id)),
         (Story::blocked(), "X", CommandKind::Cancel(id)),
-        (Story::stopped(), "r", CommandKind::Resume(id)),
     ] {
         let mut ui = Driver::on(story.status(), "3 Enter");
         ui.press(key).press("Enter").wrote_nothing();
         assert_eq!(ui.press("Y").submitted(), command);
     }
+    // The remaining drain would now lose pods that the plan did not list.
+    let mut ui = Driver::on(Story::stopped().status(), "3 Enter r");
+    ui.shows("changed since the plan was confirmed")
+        .press("Enter")
+        .wrote_nothing();
+    let confirmed = CommandKind::Resume(id).typed(Some("web".to_owned()));
+    assert_eq!(ui.press("web Enter").submission(), confirmed);
 }
 
 #[test]

@@ -1,0 +1,40 @@
+//! Alerts for the deadlines whose notice period has begun.
+
+use jiff::Timestamp;
+
+use super::{Alert, AlertKind, AlertTarget};
+use crate::{
+    status::{
+        Health,
+        deadlines::{self, DeadlineKind},
+    },
+    store::snapshot::Snapshot,
+};
+
+/// Returns one alert for each target and kind, about its earliest deadline.
+pub(super) fn detect(snapshot: &Snapshot, now: Timestamp) -> Vec<Alert> {
+    let mut alerts: Vec<Alert> = Vec::new();
+    for deadline in deadlines::all(snapshot, now) {
+        let health = deadline.health(now);
+        let kind = match deadline.kind {
+            _ if matches!(health, Health::Ok | Health::Unknown) => continue,
+            DeadlineKind::Certificate => AlertKind::Certificate,
+            DeadlineKind::Ca => AlertKind::CaExpiry,
+            // An expired one is a fault of its node.
+            DeadlineKind::KubeletCertificate if deadline.at <= Some(now) => continue,
+            DeadlineKind::KubeletCertificate => AlertKind::KubeletCertificate,
+            DeadlineKind::Kubeconfig => AlertKind::KubeconfigExpiry,
+            DeadlineKind::CaptainCertificate => AlertKind::CaptainCertificate,
+            DeadlineKind::Token => AlertKind::TokenExpiry,
+            DeadlineKind::EndOfLife => AlertKind::EndOfLife,
+            // The package check reports it, and also a key that was replaced.
+            DeadlineKind::SigningKey => continue,
+        };
+        let target = deadline.pool.map_or(AlertTarget::Fleet, AlertTarget::Pool);
+        let alert = Alert::new(target, kind, deadline.message, deadline.hint).with_health(health);
+        if alerts.iter().all(|earlier| earlier.id != alert.id) {
+            alerts.push(alert);
+        }
+    }
+    alerts
+}
