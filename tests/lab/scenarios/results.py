@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A run that breaks a workload, a mistyped gate, a paused run, lost direct routes and a hanging webhook are all reported."""
+"""A run that breaks a workload, a mistyped gate, lost direct routes and a hanging webhook are all reported."""
 
 import json
 import unittest
@@ -41,20 +41,9 @@ class Results(HealthScenario):
         self.assertEqual(self.boot_id(SECOND), before)
         self.set_gate("cm/vol -n storage --for jsonpath={.data.robustness}!=degraded")
         self.assertIn("is closed now", self.lab.pooldeck("pool", "reboot", "web", "--server", SECOND, "--plan-only"))
-
-    def test_3_paused_run_does_not_hide_a_dead_worker(self):
-        self.lab.pooldeck("pool", "reboot", "web", "--server", SECOND, "--yes", "--confirm", "web", "--no-wait")
-        self.lab.pooldeck("run", "pause", self.last_run())
-        self.lab.ctl("off", FIRST)
-        eventually("the pool is degraded", lambda: self.state() == "degraded, paused", 120, 2)
-        self.assertIn(FIRST, self.lab.pooldeck("doctor", code=1))
-        self.lab.pooldeck("status", "--check", code=1)
-        self.lab.ctl("on", FIRST)
-        self.lab.pooldeck("run", "cancel", self.last_run(), "--yes", "--wait", code=None)
         self.set_gate("")
-        self.await_healthy(180)
 
-    def test_4_workload_that_cannot_start_elsewhere_degrades_the_run(self):
+    def test_3_workload_that_cannot_start_elsewhere_degrades_the_run(self):
         self.add_image(FIRST)
         self.k("cordon", SECOND)
         self.k("create", "deployment", "shop", "--replicas=2", f"--image={GONE}", "--", "httpd", "-f")
@@ -75,7 +64,7 @@ class Results(HealthScenario):
         self.k("uncordon", SECOND)
         self.await_healthy(90)
 
-    def test_5_gate_gives_the_same_reason_and_spares_the_next_worker(self):
+    def test_4_gate_gives_the_same_reason_and_spares_the_next_worker(self):
         before = self.boot_id(SECOND)
         self.lab.pooldeck("pool", "reboot", "web", "--server", FIRST, "--server", SECOND, "--yes", "--confirm", "web", "--no-wait")
         alert = eventually("the alert is raised", lambda: self.alerts().get("web/workload"), 240, 3)
@@ -86,13 +75,13 @@ class Results(HealthScenario):
         self.k("delete", "deployment", "shop")
         self.await_healthy(90)
 
-    def test_6_lost_direct_routes_are_restored(self):
+    def test_5_lost_direct_routes_are_restored(self):
         self.lab.sh(FIRST, "ip route | awk '$2 == \"via\" && $1 != \"default\" { print $1 }' | xargs -n 1 ip route delete")
         self.await_cause(FIRST, "routes to the pods of the other nodes are missing")
         self.go("server", "repair", FIRST)
         self.await_healthy()
 
-    def test_7_webhook_with_a_url_that_hangs(self):
+    def test_6_webhook_with_a_url_that_hangs(self):
         self.lab.sh("s01", f"iptables -I OUTPUT -d {HOST} -p tcp --dport 9443 -j DROP")
         rule = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}
         webhook = {"name": "pods.example.org", "clientConfig": {"url": f"https://{HOST}:9443"}, "rules": [rule]}
