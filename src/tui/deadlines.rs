@@ -10,7 +10,7 @@ pub fn action() -> Action {
         let (due, later): (Vec<_>, Vec<_>) = all
             .iter()
             .partition(|deadline| matches!(deadline.health(now), Health::Degraded | Health::Down));
-        for (title, group) in [("Due", &due), ("Later", &later)] {
+        for (title, group) in [("Due", &due), ("Not yet due", &later)] {
             for deadline in group {
                 let [date, .., pool, _] = deadline.cells(now);
                 let owner = deadline.pool.as_ref().map_or("fleet".to_owned(), |_| pool);
