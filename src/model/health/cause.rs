@@ -83,6 +83,18 @@ impl NodeCheck<'_> {
         if let Some(failure) = (evidence.failure("containerd")).or(evidence.failure("kubelet")) {
             return self.service(evidence, failure);
         }
+        // The kubelet exits without CRI only while it starts.
+        if let Some(obstacle) = evidence.obstacle("kubelet").filter(|_| evidence.lacks_cri) {
+            let files = evidence.files_of("containerd");
+            return Some(match files.first() {
+                Some(first) => Cause {
+                    text: format!("{obstacle}; {first}"),
+                    remedy: Remedy::Node(NodeRemedy::RestoreConfiguration),
+                    files,
+                },
+                None => Cause::new(obstacle, self.fix_first("fix that", NodeRemedy::Restart)),
+            });
+        }
         if kind == FaultKind::PodNetwork {
             return network(evidence);
         }

@@ -57,6 +57,22 @@ fn configuration_of_containerd_explains_the_kubelet_only_if_cri_is_missing() {
 }
 
 #[test]
+fn missing_cri_explains_a_node_whose_kubelet_still_runs() {
+    let output = "unit kubelet running\nno-cri io.containerd.metadata.v1.bolt: invalid database";
+    let broken = fault("w4", false, output).unwrap();
+    assert!(
+        broken.cause.contains("invalid database"),
+        "{}",
+        broken.cause
+    );
+    let edited = fault("w4", false, "no-cri\nchanged /etc/containerd/config.toml").unwrap();
+    assert_eq!(
+        edited.remedy,
+        Remedy::Node(NodeRemedy::RestoreConfiguration)
+    );
+}
+
+#[test]
 fn lost_etcd_data_is_reported_before_etcd_has_started_again() {
     let fault = fault("c2", false, "container etcd absent\nno-etcd-data").unwrap();
     assert!(fault.cause.contains("lost its data"), "{}", fault.cause);
