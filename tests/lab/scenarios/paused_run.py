@@ -6,7 +6,7 @@ import unittest
 from harness.health import HealthScenario
 from harness.lab import eventually
 
-FIRST, SECOND, SPARE = "s02", "s03", "s04"
+FIRST, SECOND, SPARE = "s04", "s02", "s03"
 
 
 class PausedRun(HealthScenario):
