@@ -35,11 +35,12 @@ class PausedRun(HealthScenario):
         type(self).paused = max(self.runs())
         self.lab.pooldeck("run", "pause", self.paused)
         self.lab.ctl("off", FIRST)
-        eventually("the pool is degraded", lambda: self.state() == "degraded, paused", 120, 2)
+        eventually("the worker is down", lambda: f"{FIRST}/down" in self.alerts(), 120, 2)
+        self.assertEqual(self.state(), "degraded, paused")
         self.assertIn(FIRST, self.lab.pooldeck("doctor", code=1))
         self.lab.pooldeck("status", "--check", code=1)
         self.go("pool", "backup", "web")
-        self.assertIn(f"run {self.paused} is paused", self.lab.pooldeck("server", "replace", FIRST, "--plan-only"))
+        self.assertIn(f"Run {self.paused} is paused", self.lab.pooldeck("server", "replace", FIRST, "--plan-only"))
         self.assertIn("paused or waiting", self.go("pool", "restart", "web", code=None))
 
     def test_4_auto_heal_adds_a_replacement(self):
@@ -56,7 +57,7 @@ class PausedRun(HealthScenario):
         self.assertIn(FIRST, self.await_alert("web/skipped-members")["message"])
 
     def test_6_dead_worker_blocks_no_other_rollout(self):
-        self.assertIn(f"skips {FIRST}", self.go("pool", "restart", "web"))
+        self.assertIn(f"Skips {FIRST}", self.go("pool", "restart", "web"))
         self.go("server", "replace", FIRST)
         eventually("the alert ends", lambda: "web/skipped-members" not in self.alerts(), 60, 2)
 

@@ -24,7 +24,7 @@ class UpgradeSkipping(PreviousRelease):
     def test_2_upgrade_skips_the_dead_worker(self):
         self.lab.ctl("off", "s25")
         eventually("it is down", lambda: "s25/down" in self.alerts(), 180, 3)
-        self.assertIn("skips s25", self.pool("upgrade", "--version", self.new))
+        self.assertIn("Skips s25", self.pool("upgrade", "--version", self.new))
         self.assertEqual(self.values("nodes s21 s24", "..kubeletVersion"), {self.new})
         images = self.values("pods -n kube-system -l k8s-app=kube-proxy --field-selector spec.nodeName=s24", "..spec.containers[*].image")
         self.assertEqual({image.split(":")[-1] for image in images}, {self.new})
