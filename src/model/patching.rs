@@ -231,3 +231,28 @@ fn parse_all<T: FromStr<Err = Diagnostic>>(texts: &[String]) -> Result<Vec<T>, D
     let texts = texts.iter().filter(|it| !it.trim().is_empty());
     texts.map(|it| it.parse()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_limit_must_fit_the_window_unless_it_already_did_not() {
+        let update = PatchingUpdate {
+            window: Some("Sun 02:00-03:00 UTC".to_owned()),
+            auto_patch: Some(AutomationMode::Auto),
+            wait_for: Some(vec!["app=job".to_owned()]),
+            ..PatchingUpdate::default()
+        };
+        let error = update.apply(&PatchingSettings::default()).unwrap_err();
+        assert!(error.message.contains("wait-limit"), "{error}");
+
+        let short = PatchingSettings {
+            wait_limit: SignedDuration::from_mins(30),
+            ..PatchingSettings::default()
+        };
+        let mut stored = update.apply(&short).unwrap();
+        stored.wait_limit = SignedDuration::from_hours(2);
+        assert_eq!(PatchingUpdate::default().apply(&stored).unwrap(), stored);
+    }
+}

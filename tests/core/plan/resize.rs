@@ -34,6 +34,14 @@ fn web() -> TestFleet {
 }
 
 #[test]
+fn rejects_removing_more_gpus_than_the_pool_has() {
+    let mut request = resize("web", "", "");
+    request.gpus = Some("-9".parse().unwrap());
+    let error = web().plan(&request.into()).unwrap_err();
+    assert!(error.to_string().contains("has only 0 GPUs"), "{error}");
+}
+
+#[test]
 fn rejects_server_with_overlapping_network() {
     let mut fixture = web();
     let pods = fixture.fleet.pools[&pool("web")].pod_cidr;
