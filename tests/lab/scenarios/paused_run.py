@@ -38,7 +38,7 @@ class PausedRun(HealthScenario):
         eventually("the worker is down", lambda: f"{FIRST}/down" in self.alerts(), 120, 2)
         self.assertEqual(self.state(), "degraded, paused")
         self.assertIn(FIRST, self.lab.pooldeck("doctor", code=1))
-        self.lab.pooldeck("status", "--check", code=1)
+        self.lab.pooldeck("status", "--check", code=2)
         self.go("pool", "backup", "web")
         self.assertIn(f"Run {self.paused} is paused", self.lab.pooldeck("server", "replace", FIRST, "--plan-only"))
         self.assertIn("paused or waiting", self.go("pool", "restart", "web", code=None))
