@@ -65,7 +65,8 @@ impl Run {
     fn is_waiting(&self) -> bool {
         let waits = |step: &Step, progress: &StepProgress| {
             // The final check could end the run, and so start the next plan beside the urgent run.
-            let is_held = step.effect() == NodeEffect::Holds && step.action != FINAL_CHECK;
+            let is_held = step.effect() == NodeEffect::Holds
+                && (step.action != FINAL_CHECK || self.plan().next.is_none());
             is_held && progress.waiting_for.is_some() || self.waiting.contains_key(&step.target)
         };
         if self

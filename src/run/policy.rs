@@ -805,17 +805,18 @@ impl Run {
     /// This is the requested size on success, the previous size if membership is unchanged, and
     /// otherwise the size reached, clamped between the two.
     pub fn desired_at_end(&self, pool: &Pool) -> Capacity {
-        if self.is_complete() {
-            return pool.desired;
-        }
         let before = self.plan().policy.desired_before;
-        if self.has_original_members(pool) {
-            return before;
-        }
         let requested = self
             .plan()
             .pool_after()
-            .map_or_else(Capacity::default, |it| it.desired);
+            .map_or_else(Capacity::default, |after| after.desired);
+        // A run that does not resize the pool must keep the size that an urgent run has set meanwhile.
+        if self.is_complete() || requested == before {
+            return pool.desired;
+        }
+        if self.has_original_members(pool) {
+            return before;
+        }
         let reached = pool.capacity();
         Capacity::new(
             clamp_between(reached.cores, before.cores, requested.cores),

@@ -265,3 +265,16 @@ async fn spare_that_a_paused_run_has_released_is_usable() {
     site.expect_success(site.start(resize("api", "+16")).await)
         .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_run_keeps_the_size_that_was_set_meanwhile() {
+    let (site, workers) = site();
+    let _captain = site.captain();
+    let run = held_reboot(&site, &workers).await;
+    let mut pool = site.pool("web").unwrap();
+    pool.desired.cores -= 1;
+    site.write(pooldeck::store::record::key::pool(&pool.name), &pool);
+    site.submit(CommandKind::Cancel(run)).await;
+    site.wait_for_outcome(run).await;
+    assert_eq!(site.pool("web").unwrap().desired, pool.desired);
+}
