@@ -167,7 +167,11 @@ pod_cause() {
         awk -v bound="$node" 'bound == "" || $1 != "FailedScheduling"' | head -n 1)
     case $state:$node:$warning in
         image:*) problem='cannot pull its image' ;;
-        crash:*) problem="keeps crashing${exit_status:+ with exit status ${exit_status%% *}}" ;;
+        crash:*)
+            # Its log is not quoted, because it can contain secrets.
+            problem="keeps crashing${exit_status:+ with exit status ${exit_status%% *}}"
+            problem="$problem (see \`kubectl -n $workload_namespace logs --previous $pod\`)"
+            ;;
         failed:*) problem='cannot start' ;;
         *::FailedScheduling*) state=unschedulable problem='cannot be scheduled' ;;
         *) state=starting problem='is not Ready' ;;

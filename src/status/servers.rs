@@ -13,10 +13,11 @@ use crate::{
         Capacity, ConnectErrorKind, Maintenance, NodeStatus, PoolName, Role, RunId, ServerName,
         ServerState,
         cluster_health::PressureKind,
-        health::{Fault, FaultKind, PoolHealth, Remedy},
+        health::{Explanation, Fault, FaultKind, PoolHealth, Remedy},
         server_state,
         usage::{MAX_AGE, Utilization},
     },
+    ops::Request,
     ops::repair,
     plan::{Action, warm},
     run::{Direction, Run, StepState},
@@ -206,6 +207,7 @@ impl ServerRow {
             PoolHealth::new(fleet, &snapshot.observed, pool, now).node_fault(name)
         });
         let fault = fault.filter(|it| it.is_persistent(now));
+        let fault = fault.or_else(|| failed_test(snapshot, &pool?.name, name));
         let fault_kind = fault.as_ref().map(|it| it.kind);
         let condition = match &state {
             ServerState::Disabled => match snapshot.host_role(name) {
@@ -378,6 +380,45 @@ fn explains_faults(snapshot: &Snapshot, run: RunId, name: &ServerName, now: Time
     is_moving
         || is_changing(snapshot, name, now)
         || pool.is_some_and(|it| is_incomplete(snapshot, it))
+}
+
+/// Returns the fault of a node that has failed `pool test`, until it passes a test or joins again.
+fn failed_test(snapshot: &Snapshot, pool: &PoolName, name: &ServerName) -> Option<Fault> {
+    let is_test =
+        |run: &&Run| matches!(&run.plan().request, Request::TestPool(test) if test.pool == *pool);
+    let (run, reason) = snapshot
+        .runs
+        .values()
+        .rev()
+        .filter(is_test)
+        .find_map(|run| {
+            run.steps_on(name)
+                .find_map(|(_, progress)| match &progress.state {
+                    StepState::Failed { reason } => Some((run, reason)),
+                    _ => None,
+                })
+        })?;
+    let has_passed = |later: &Run| {
+        let mut steps = later.steps_on(name);
+        later.plan().policy.joining.contains(name)
+            || steps.any(|(step, progress)| {
+                step.is_node_test() && progress.state == StepState::Verified
+            })
+    };
+    let (id, mut later) = (run.id(), snapshot.runs.range(run.id()..));
+    (!later.any(|(_, later)| has_passed(later))).then(|| Fault {
+        kind: FaultKind::PodNetwork,
+        pool: pool.clone(),
+        server: Some(name.clone()),
+        cause: format!("it failed its test in run {id}: {}", reason.message),
+        remedy: Remedy::Manual(format!(
+            "fix the cause in `pooldeck run show {id}`, then run `pooldeck pool test {pool} --server {name}`"
+        )),
+        explanation: Explanation::None,
+        evidence: Vec::new(),
+        changed_files: Vec::new(),
+        since: Some(run.last_event_at),
+    })
 }
 
 /// Replaces the fault's remedy with the next action, if a recent repair has applied it without effect.

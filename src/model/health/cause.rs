@@ -270,6 +270,18 @@ impl NodeCheck<'_> {
             return self.hung_connection(evidence);
         };
         let text = format!("its kubelet cannot use the API server: `{error}`");
+        let port = self.health.pool.api().port.to_string();
+        if let Some(rule) = evidence
+            .firewall
+            .iter()
+            .find(|rule| rule.split(' ').any(|word| word == port))
+        {
+            let remedy = self.fix_first(&format!("allow TCP port {port}"), NodeRemedy::Restart);
+            return Some(Cause::new(
+                format!("{text}; its firewall has the rule `{rule}`"),
+                remedy,
+            ));
+        }
         Some(if evidence.host.contains(&HostChange::Hosts) {
             // The kubelet's unit puts the entries back.
             let text = format!("{text}; {}", HostChange::Hosts);

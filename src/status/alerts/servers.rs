@@ -106,9 +106,10 @@ fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<S
         let status = hint.is_none().then(|| format!("; {}", explain()));
         return Some(fault.hint() + &status.unwrap_or_default());
     }
-    Some(hint.map_or_else(explain, |hint| {
-        runbook::power_on(snapshot, &row.name).unwrap_or(hint)
-    }))
+    Some(match hint {
+        Some(hint) => runbook::power_on(snapshot, &row.name).unwrap_or(hint),
+        None => format!("{}; {}", repair_hint(snapshot, row), explain()),
+    })
 }
 
 /// For example `SSH unreachable for 4m (pool web)`.

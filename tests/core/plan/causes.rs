@@ -73,6 +73,16 @@ fn missing_cri_explains_a_node_whose_kubelet_still_runs() {
 }
 
 #[test]
+fn firewall_rule_is_blamed_only_for_the_port_of_the_api() {
+    let cause = |port: u16| {
+        let output = format!("api timeout\nfirewall -A OUTPUT -p tcp --dport {port} -j DROP");
+        fault("w4", false, &output).unwrap().cause
+    };
+    assert!(cause(6443).contains("--dport 6443"), "{}", cause(6443));
+    assert!(!cause(25).contains("firewall"));
+}
+
+#[test]
 fn lost_etcd_data_is_reported_before_etcd_has_started_again() {
     let fault = fault("c2", false, "container etcd absent\nno-etcd-data").unwrap();
     assert!(fault.cause.contains("lost its data"), "{}", fault.cause);

@@ -7,7 +7,7 @@ use pooldeck::{
         Automation, AutomationMode, Bytes, ConnectErrorKind, Diagnostic, ServerName,
         cluster_health::BrokenWebhook, etcd::EtcdAlarm, power::PowerAction,
     },
-    ops::{Reboot, Repair, RepairPool, Request},
+    ops::{Reboot, Repair, RepairPool, Request, TestPool},
     plan::{Action, Confirmation},
     run::{Outcome, StepState, StepTimings},
     sim::{Clock, fleet},
@@ -321,6 +321,28 @@ async fn repair_fails_if_the_ready_node_fails_its_smoke_test() {
     assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
     assert_eq!(site.workers(POOL), [worker]);
     site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_fails_the_pool_test_is_faulty_until_it_passes() {
+    let site = site(1).await;
+    let worker = site.workers(POOL)[0].clone();
+    let test = || {
+        Request::from(TestPool {
+            pool: POOL.parse().unwrap(),
+            servers: vec![worker.clone()],
+        })
+    };
+    site.sim
+        .machine(&worker, |host| host.faults.drops_pod_traffic = true);
+    let outcome = site.wait_for_outcome(site.start(test()).await).await;
+    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
+    site.sim
+        .machine(&worker, |host| host.faults.drops_pod_traffic = false);
+    sleep_minutes(5).await;
+    expect_cause(&site, &worker, "failed its test").await;
+    assert_ne!(status(&site).pools[0].state, PoolState::Ok);
+    expect_repair(&site, test()).await;
 }
 
 #[tokio::test(start_paused = true)]
