@@ -16,7 +16,7 @@ fn fleet_settings_are_validated_merged_and_audited() {
         ("--ready-timeout 10s", 2),
         ("--ready-timeout 30m", 0),
         ("--reserve-spares 2", 0),
-        ("--reserve-spares 999", 1),
+        ("--reserve-spares 999", 2),
         ("--warm-spares 1", 0),
     ] {
         assert_eq!(fleet.run(&format!("fleet set {options}")).code, code);
