@@ -330,3 +330,38 @@ async fn stalled_backups_do_not_hold_up_other_pools() {
     wait_for_attempts(&site, 2).await;
     captain.abort();
 }
+
+#[tokio::test(start_paused = true)]
+async fn nearly_full_destination_is_reported() {
+    let (site, dir) = (TestSite::uniform(&[("web", 1)], 0), BackupDir::new());
+    let _captain = site.captain();
+    schedule(&site, &dir).await;
+    next_scheduled(&site).await;
+    assert_eq!(backup_alert(&site), None);
+    let mut snapshot = site.snapshot();
+    let schedules = &mut snapshot.captain.as_mut().unwrap().backups;
+    let status = schedules.get_mut("web").unwrap();
+    assert!(status.free_bytes.is_some());
+    status.free_bytes = status.last.as_ref().map(|backup| backup.size_bytes * 9);
+    let alerts = FleetStatus::new(snapshot, site.sim.clock.now()).alerts;
+    assert!(alerts.iter().any(|alert| alert.kind == AlertKind::Backup));
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_warns_unless_the_captain_is_permanent() {
+    let (site, dir) = (TestSite::uniform(&[("web", 1)], 0), BackupDir::new());
+    let _captain = site.captain();
+    site.wait_until("a heartbeat", |snapshot| snapshot.captain.clone())
+        .await;
+    let update = CommandKind::SetPool(Box::new(PoolUpdate {
+        backups: BackupUpdate::to(Some(BackupSettings::new(dir.target.clone()))),
+        ..PoolUpdate::new("web".parse().unwrap())
+    }));
+    for is_temporary in [false, true] {
+        let mut snapshot = site.snapshot();
+        snapshot.captain.as_mut().unwrap().autostarted = is_temporary;
+        let preview = pooldeck::commands::preview(&snapshot, &update, site.sim.clock.now());
+        let warnings = preview.unwrap().warnings.join("\n");
+        assert_eq!(warnings.contains("no permanent captain"), is_temporary);
+    }
+}

@@ -42,6 +42,7 @@ mod slow_nodes;
 mod sources;
 mod spares;
 mod ssh_agent;
+mod standbys;
 mod state_backup;
 mod store_full;
 mod tenants;

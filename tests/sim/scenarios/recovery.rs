@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     sync::atomic::Ordering,
     time::Duration,
 };
@@ -739,4 +740,60 @@ async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
             && snapshot.records[&dead].hardware
                 != pooldeck::model::hardware_id::HardwareId::default()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_store_suggests_recover() {
+    let mut site = TestSite::uniform(&[("web", 1)], 1);
+    site.lose_store();
+    let _captain = site.captain();
+    site.wait_until("the alert", |_| {
+        site.has_alert("fleet/store-empty").then_some(())
+    })
+    .await;
+}
+
+/// Runs a captain with a new recovery key until it has backed up its state, and then loses the store.
+async fn back_up_and_lose_store(site: &mut TestSite, key_file: &Path) -> RecoveryKey {
+    site.store.backups.store(true, Ordering::SeqCst);
+    RecoveryKey::create_if_missing(key_file).unwrap();
+    site.recovery_key = Some(key_file.to_owned());
+    let captain = site.captain();
+    tokio::time::sleep(Duration::from_mins(3)).await;
+    captain.abort();
+    site.lose_store();
+    RecoveryKey::read(key_file).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn settings_survive_a_recovery_without_the_key() {
+    let mut site = TestSite::uniform(&[("web", 1)], 0);
+    site.configure_fleet(|settings| settings.reserve_spares = 7);
+    let directory = tempfile::tempdir().unwrap();
+    let first = back_up_and_lose_store(&mut site, &directory.path().join("first")).await;
+    recover_store(&site).await;
+    let second = back_up_and_lose_store(&mut site, &directory.path().join("second")).await;
+
+    let (evidence, _) = collect_and_rebuild(&site).await;
+    let saved = |key| SavedConfiguration::newest(&evidence, &[key]).unwrap().0;
+    assert_ne!(saved(second).configuration.settings.reserve_spares, 7);
+    let original = saved(first).configuration;
+    assert_eq!(original.settings.reserve_spares, 7);
+    assert!(original.tokens.is_none(), "they may have been revoked");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_notification_settings_raise_an_alert() {
+    let mut site = TestSite::uniform(&[("web", 1)], 0);
+    let directory = tempfile::tempdir().unwrap();
+    let keys = [back_up_and_lose_store(&mut site, &directory.path().join("key")).await];
+    let (evidence, mut rebuilt) = collect_and_rebuild(&site).await;
+    let mut saved = SavedConfiguration::newest(&evidence, &keys).unwrap().0;
+    saved.configuration.notifies = true;
+    rebuilt.configure(saved);
+    let revision = site.store.revision().unwrap();
+    write(&*site.store, revision, &evidence, &rebuilt, "ops1").unwrap();
+    let _captain = site.captain();
+    tokio::time::sleep(Duration::from_mins(2)).await;
+    assert!(site.has_alert("fleet/notifications-lost"));
 }

@@ -11,6 +11,7 @@ use pooldeck::{
 
 use crate::support::{
     automation::sleep_minutes,
+    backups::BackupDir,
     site::{TestSite, describe_run, step_state},
 };
 
@@ -219,4 +220,19 @@ async fn paused_run_does_not_hide_a_dead_worker() {
             .any(|finding| finding.subject == workers[1].as_str()),
         "{findings:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_passes_a_final_check_that_waits() {
+    let ((site, workers), dir) = (start().await, BackupDir::new());
+    remove_image(&site);
+    let run = site.start(reboot(&workers[..1])).await;
+    site.wait_until("the final check waits", |snapshot| {
+        let (_, last) = snapshot.runs[&run].progress().last()?;
+        last.waiting_for.clone()
+    })
+    .await;
+    let backup = site.start(dir.request(POOL)).await;
+    assert_eq!(site.run(run).yielded_to, Some(backup));
+    site.expect_success(backup).await;
 }

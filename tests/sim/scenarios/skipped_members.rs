@@ -161,3 +161,22 @@ async fn overdue_clock_survives_the_loss_of_the_cache() {
     let durable = pooldeck::store::snapshot::Snapshot::read_durable(&*site.store).unwrap();
     assert!(durable.fleet.updates_due.contains_key(&workers[0]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn captain_host_is_skipped_only_by_a_reboot() {
+    let (site, workers) = site();
+    let _captain = site.captain();
+    sleep_minutes(1).await;
+    let mut snapshot = site.snapshot();
+    let machine = &snapshot.fleet.pools["web"].members[&workers[0]].machine;
+    snapshot.captain.as_mut().unwrap().machine = Some(machine.clone());
+    let omitted = |request: Request| {
+        let plan = pooldeck::client::preview(&snapshot, &request, site.sim.clock.now());
+        Vec::from_iter(plan.unwrap().policy.omitted.into_keys())
+    };
+    assert_eq!(omitted(reboot(&[])), workers[..1]);
+    assert_eq!(
+        omitted(Upgrade::new("web".parse().unwrap(), "1.37.9").into()),
+        []
+    );
+}

@@ -3,12 +3,15 @@
 use jiff::SignedDuration;
 use pooldeck::{
     model::{
+        Actor,
         Automation::{AutoHeal, Autoscale},
-        AutomationMode, Bytes, Capacity, ConnectErrorKind, PendingCleanup, RunId, ServerName,
+        AutomationMode, BackupSettings, Bytes, Capacity, ConnectErrorKind, PendingCleanup,
+        PoolUpdate, RunId, ServerName,
         logs::LogRequest,
+        pool_update::BackupUpdate,
         token::{Token, TokenRole},
     },
-    ops::{Move, Request},
+    ops::{Backup, Move, Request},
     run::Outcome,
     sim::LinkFault,
     store::{
@@ -17,7 +20,10 @@ use pooldeck::{
     },
 };
 
-use crate::support::site::{TestSite, create, resize};
+use crate::support::{
+    backups::BackupDir,
+    site::{TestSite, create, resize},
+};
 
 fn apply(site: &TestSite, change: CommandKind) {
     let now = site.sim.clock.now();
@@ -32,7 +38,7 @@ async fn shop_token(site: &TestSite) -> Token {
         pools: vec!["shop*".parse().unwrap()],
         quota: Capacity::default(),
         created: jiff::Timestamp::UNIX_EPOCH,
-        expires: site.sim.clock.now(),
+        expires: site.sim.clock.now() + SignedDuration::from_hours(2400),
         sha256: String::new(),
     };
     apply(site, CommandKind::CreateToken(token.clone()));
@@ -379,4 +385,48 @@ async fn second_run_of_a_move_does_not_start_during_a_stop() {
         Outcome::SucceededWithout(vec![server])
     );
     assert!(site.snapshot().fleet.busy.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn backups_of_a_token_do_not_displace_those_of_an_admin() {
+    let (site, dir) = (TestSite::uniform(&[("shop", 1)], 0), BackupDir::new());
+    site.captain();
+    let token = shop_token(&site).await;
+    let settings = BackupSettings {
+        keep: 1,
+        ..BackupSettings::new(dir.target.clone())
+    };
+    let update = PoolUpdate {
+        backups: BackupUpdate::to(Some(settings)),
+        ..PoolUpdate::new("shop".parse().unwrap())
+    };
+    site.submit(CommandKind::SetPool(Box::new(update))).await;
+    let request = Request::from(Backup {
+        pool: "shop".parse().unwrap(),
+        to: None,
+        recipients: Vec::new(),
+    });
+    succeed(&site, request.clone()).await;
+    for _ in 0..2 {
+        let plan = Box::new(site.plan(&request).await.unwrap());
+        let CommandResult::Run(run) = submit_as(&site, &token, CommandKind::Confirm(plan)).await
+        else {
+            panic!("the backup did not start");
+        };
+        site.expect_success(run).await;
+    }
+    let files = dir.files();
+    let names = files.iter().map(|file| file.to_string_lossy());
+    let count = |kind| names.clone().filter(|name| name.contains(kind)).count();
+    assert_eq!((count(".manual."), count(".token.")), (1, 1));
+}
+
+/// Submits a command as `token`, and waits for its result.
+async fn submit_as(site: &TestSite, token: &Token, kind: CommandKind) -> CommandResult {
+    let (by, now) = (Actor::Token(token.name.clone()), site.sim.clock.now());
+    let key = pooldeck::client::send(&*site.store, &by, kind, now).unwrap();
+    site.wait_until("the result", |snapshot| {
+        snapshot.commands.get(&key)?.result.clone()
+    })
+    .await
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Mutex,
+        Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -15,6 +15,11 @@ use pooldeck::{
         Commit, FREE_TO_COMMIT, Lease, RestoredState, Revision, Store, StoreError, Versioned,
         incident::INCIDENT_PREFIX, memory::MemoryStore, record::cache_key, snapshot::Snapshot,
     },
+};
+
+use pooldeck::store::{
+    etcd_url::TlsFiles,
+    failover::{CaptainProcess, EndpointStatus, Replicated},
 };
 
 use crate::invariants::{CheckContext, Invariant, InvariantChecker};
@@ -51,6 +56,8 @@ pub struct CheckedStore {
     pub busy: AtomicBool,
     /// A write failed for lack of space, so a controller may have lost its lease.
     pub was_full: AtomicBool,
+    /// The other captains and the members of a replicated store. `None` for a local store.
+    pub peers: OnceLock<Peers>,
     /// Collected instead of panicking, because a panic in a controller task would go unnoticed.
     pub violations: Mutex<Vec<String>>,
     pub invariants: InvariantChecker,
@@ -78,6 +85,7 @@ impl CheckedStore {
             free: Mutex::new(None),
             busy: AtomicBool::new(false),
             was_full: AtomicBool::new(false),
+            peers: OnceLock::new(),
             violations: Mutex::new(Vec::new()),
             invariants: InvariantChecker::default(),
             cached: Mutex::new(None),
@@ -193,7 +201,41 @@ impl CheckedStore {
     }
 }
 
+/// What a replicated store reports about its captains and members.
+#[derive(Default)]
+pub struct Peers {
+    active: Mutex<Option<CaptainProcess>>,
+    pub standbys: Mutex<Vec<CaptainProcess>>,
+    pub members: Mutex<Vec<EndpointStatus>>,
+}
+
+impl Replicated for Peers {
+    fn has_observations(&self) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+    fn announce(&self, captain: Option<CaptainProcess>) {
+        *self.active.lock().unwrap() = captain;
+    }
+    fn captains(&self) -> Result<Vec<CaptainProcess>, StoreError> {
+        let mut running = self.standbys.lock().unwrap().clone();
+        running.extend(self.active.lock().unwrap().clone());
+        Ok(running)
+    }
+    fn tls_files(&self) -> Option<TlsFiles> {
+        None
+    }
+    fn endpoints(&self) -> Vec<EndpointStatus> {
+        self.members.lock().unwrap().clone()
+    }
+    fn member_addresses(&self) -> Result<BTreeSet<std::net::IpAddr>, StoreError> {
+        Ok(BTreeSet::new())
+    }
+}
+
 impl Store for CheckedStore {
+    fn replicated(&self) -> Option<&dyn Replicated> {
+        Some(self.peers.get()?)
+    }
     fn fleet(&self) -> FleetId {
         self.inner.fleet()
     }

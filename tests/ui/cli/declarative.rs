@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{
     json::assert_matches_schema,
-    support::{CliFleet, CliOutput},
+    support::{CliFleet, CliOutput, eventually},
 };
 
 /// Runs `line` on a file with the given pools.
@@ -113,4 +113,28 @@ fn open_and_failed_runs_are_not_in_sync() {
     assert_eq!(fleet.run("run pause 3").code, 0);
     assert_output(&with_file(&fleet, "diff", large), 1, "run 3 is in progress");
     assert_output(&with_file(&fleet, "apply", large), 1, "not verified");
+}
+
+#[test]
+fn apply_stops_if_a_later_plan_has_become_worse() {
+    let fleet = CliFleet::new(&[(8, 32); 7]).probed();
+    let pools = "api: {cores: 8, control_planes: 1}\n  web: {cores: 8, control_planes: 1}";
+    let (first, second) = ("s02".parse().unwrap(), "s03".parse().unwrap());
+    (fleet.rack).inject_fault(&first, "join", ScriptVerb::Apply, ScriptFault::Hangs, 1);
+    let output = std::thread::scope(|scope| {
+        let apply = scope.spawn(|| with_file(&fleet, "apply --yes", pools));
+        eventually("the first run hangs", || {
+            (!fleet.rack.take_triggered().is_empty()).then_some(())
+        });
+        // The preview has chosen this server for the second pool.
+        fleet.rack.power_off(&second);
+        eventually("the server is unreachable", || {
+            let alerts = fleet.run("alert list").stdout;
+            alerts.contains("s03").then_some(())
+        });
+        fleet.rack.machine(&first, |host| host.boot.units.clear());
+        apply.join().unwrap()
+    });
+    assert_output(&output, 1, "changed since the preview");
+    assert_eq!(runs(&fleet), 1);
 }
