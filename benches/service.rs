@@ -146,6 +146,7 @@ fn create_token(store: &dyn Store) -> String {
         role: TokenRole::Viewer,
         pools: Vec::new(),
         quota: Capacity::default(),
+        networks: Vec::new(),
         created: now,
         expires: now + SignedDuration::from_hours(1),
         sha256: Token::digest(&secret),

@@ -261,11 +261,14 @@ listeners() {
         emit listener "$kind ${socket##*:} ${process:--}"
     done | sort -u
 }
-# Virtual machines count as workloads even if they have no listening socket.
-virtual_machines() {
+# Reports workloads that may have no listening socket: virtual machines, and pooldeck itself. The host of any captain has
+# the SSH keys of its fleet, which a pool's administrators could read, even while that captain is stopped.
+silent_workloads() {
+    [ ! -e /var/lib/pooldeck/pooldeck.db ] || emit listener 'management host pooldeck'
     for dir in /proc/[0-9]*; do
         read -r name 2>/dev/null <"$dir/comm" || continue
         case $name in
+            pooldeck) emit listener 'management host pooldeck' ;;
             qemu-* | kvm | VBoxHeadless | vmware-vmx | firecracker | cloud-hyperviso*)
                 emit listener "virtual machine $name"
                 ;;
@@ -392,7 +395,7 @@ probe() {
     network
     software
     listeners
-    virtual_machines
+    silent_workloads
     containers
     installed_state
     certificates

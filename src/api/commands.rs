@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     commands::{self, FieldKind, Intent, Preview, Spec, State, Values, registry},
-    model::{Diagnostic, RunId, token::TokenRole},
+    model::{Diagnostic, RunId, ServerName, token::TokenRole},
     store::command::CommandResult,
 };
 
@@ -62,7 +62,9 @@ impl CommandBody {
         }
         for (id, text) in values.iter().filter_map(|(id, it)| Some((id, it.first()?))) {
             let is_hidden = match id.as_str() {
-                "server" => !visible.server(text),
+                "server" => text
+                    .parse()
+                    .is_ok_and(|name: ServerName| !visible.server(name.as_str())),
                 "run" => text.parse().is_ok_and(|it| !visible.run_id(RunId(it))),
                 "alert" => text.parse().is_ok_and(|it| !visible.owns_alert(&it)),
                 _ => false,
@@ -71,10 +73,12 @@ impl CommandBody {
                 return Err(ApiError::not_found(id, text));
             }
         }
-        let exists = |name: &str| call.snapshot().fleet.servers.contains_key(name);
+        let is_known = |name: ServerName| {
+            call.snapshot().fleet.servers.contains_key(&name) && visible.server(name.as_str())
+        };
         let mut checked =
             (values.get("servers").into_iter().flatten()).filter(|_| spec.path == "server check");
-        if let Some(name) = checked.find(|it| !exists(it) || !visible.server(it)) {
+        if let Some(name) = checked.find(|text| !text.parse().is_ok_and(is_known)) {
             return Err(ApiError::not_found("server", name));
         }
         let arguments = spec.parse(&values).map_err(|it| it.error)?;

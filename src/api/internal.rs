@@ -17,18 +17,19 @@ use crate::{
     model::{Diagnostic, ErrorKind},
     ops::{Plan, Request},
     store::{
-        command::{Command, CommandKind, Submission},
+        command::{Command, CommandKind, PlanConfirmation, Submission},
         record::cache_key,
         replica::{Digests, Update},
     },
 };
 
-pub fn routes() -> [Route; 5] {
+pub fn routes() -> [Route; 6] {
     [
         Route::internal("/internal/replica", replica),
         Route::internal("/internal/cache", cache),
         Route::internal("/internal/plans", plan),
         Route::internal("/internal/changes", change).for_operators(),
+        Route::internal("/internal/confirmations", confirm).for_operators(),
         Route::internal("/internal/withdrawals", withdraw).for_operators(),
     ]
 }
@@ -53,22 +54,33 @@ fn cache(call: &Call, prefix: String) -> ApiResult<BTreeMap<String, String>> {
 
 #[expect(clippy::needless_pass_by_value, reason = "a handler owns its body")]
 fn plan(call: &Call, request: Request) -> ApiResult<Plan> {
-    plans::preview(call, call.snapshot(), &request)
+    let plan = plans::preview(call, call.snapshot(), &request)?;
+    call.service.plans.insert(&call.token.name, plan.clone())?;
+    Ok(plan)
 }
 
-/// Authorizes a command and returns the result of [`commands::execute`]. A confirmed plan is
-/// replaced by a fresh one, and rejected with 409 if that is worse.
-fn change(call: &Call, mut submission: Submission) -> ApiResult<String> {
-    let now = Timestamp::now();
-    call.authorize().submission(&submission.kind, now)?;
-    check_size(&submission)?;
+/// Executes any command but a confirmation.
+fn change(call: &Call, submission: Submission) -> ApiResult<String> {
     // The captain probes the servers and downloads the files that a confirmed plan names, so it
     // must never receive one that a client wrote.
-    if let CommandKind::Confirm(plan) = &mut submission.kind {
-        let fresh = plans::preview(call, call.snapshot(), &plan.request)?;
-        commands::require_no_regression(plan, &fresh)?;
-        **plan = fresh;
+    if matches!(submission.kind, CommandKind::Confirm(_)) {
+        let hint = "send its digest to /internal/confirmations";
+        return Err(Diagnostic::invalid_input("a client cannot send a plan", hint).into());
     }
+    check_size(&submission)?;
+    execute(call, submission)
+}
+
+/// Confirms one of the plans that [`plan`] has made for this token.
+fn confirm(call: &Call, body: PlanConfirmation) -> ApiResult<String> {
+    let kind = call.service.plans.confirm(&call.token.name, &body.digest)?;
+    execute(call, kind.typed(body.typed))
+}
+
+/// Authorizes a command and returns the result of [`commands::execute`].
+fn execute(call: &Call, submission: Submission) -> ApiResult<String> {
+    let now = Timestamp::now();
+    call.authorize().submission(&submission.kind, now)?;
     let result = commands::execute(
         call.store(),
         &Command::new(call.token.actor(), now, submission),
@@ -89,15 +101,12 @@ fn withdraw(call: &Call, key: String) -> ApiResult<bool> {
 }
 
 /// Rejects a command that exceeds [`MAX_BODY_BYTES`] with 413, because even a rejected one stays
-/// in the store for an hour. The steps of a confirmed plan are not counted.
+/// in the store for an hour.
 fn check_size(submission: &Submission) -> ApiResult<()> {
-    let stored = match &submission.kind {
-        // Only admins define add-ons, whose manifests can be large.
-        CommandKind::DefineAddon(_) => return Ok(()),
-        CommandKind::Confirm(plan) => serde_json::to_vec(&(&plan.request, &submission.typed))?,
-        _ => serde_json::to_vec(submission)?,
-    };
-    if stored.len() > MAX_BODY_BYTES {
+    // Only admins define add-ons, whose manifests can be large.
+    if !matches!(submission.kind, CommandKind::DefineAddon(_))
+        && serde_json::to_vec(submission)?.len() > MAX_BODY_BYTES
+    {
         let message = format!("the change exceeds {MAX_BODY_BYTES} bytes");
         let error = Diagnostic::new(ErrorKind::InvalidInput, message);
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, error));

@@ -4,6 +4,7 @@
 //! `v1` is the public interface. `internal` serves pooldeck's own clients.
 
 mod commands;
+mod connections;
 mod error;
 mod events;
 mod internal;

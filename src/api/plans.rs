@@ -23,14 +23,16 @@ use crate::{
     model::{Diagnostic, ErrorKind, Note, name::TokenName},
     ops::{Plan, Request},
     store::{
-        command::{CommandKind, CommandResult},
+        command::{CommandKind, CommandResult, PlanConfirmation},
         snapshot::Snapshot,
     },
 };
 
 /// How long a previewed plan can be applied by its ID.
 const PLAN_TTL: Duration = Duration::from_mins(30);
-const MAX_PLANS_PER_TOKEN: usize = 16;
+const MAX_PLANS_PER_TOKEN: usize = 64;
+/// Limit on the JSON size of a token's plans, besides the newest.
+const MAX_BYTES_PER_TOKEN: usize = 2 << 20;
 
 /// Each token's latest plans, in memory only. They are lost when the process exits.
 #[derive(Default)]
@@ -38,28 +40,47 @@ pub struct PlanCache(Mutex<BTreeMap<TokenName, VecDeque<CachedPlan>>>);
 
 struct CachedPlan {
     created: Instant,
+    digest: String,
+    bytes: usize,
     plan: Arc<Plan>,
 }
 
 impl PlanCache {
-    fn insert(&self, token: &TokenName, plan: Plan) {
+    pub fn insert(&self, token: &TokenName, plan: Plan) -> ApiResult<()> {
+        let (digest, bytes) = PlanConfirmation::digest_of(&plan)?;
         let mut all = lock(&self.0);
         for plans in all.values_mut() {
-            plans.retain(|it| it.created.elapsed() < PLAN_TTL);
+            plans.retain(|cached| cached.created.elapsed() < PLAN_TTL);
         }
-        let plans = all.entry(token.clone()).or_default();
-        plans.retain(|it| it.plan.id != plan.id);
+        let (plans, mut total) = (all.entry(token.clone()).or_default(), 0);
+        plans.retain(|cached| {
+            total += cached.bytes;
+            cached.digest != digest && total <= MAX_BYTES_PER_TOKEN
+        });
         plans.truncate(MAX_PLANS_PER_TOKEN - 1);
         plans.push_front(CachedPlan {
             created: Instant::now(),
+            digest,
+            bytes,
             plan: Arc::new(plan),
         });
+        Ok(())
     }
 
-    fn get(&self, token: &TokenName, id: &str) -> Option<Arc<Plan>> {
-        let all = lock(&self.0);
-        let found = all.get(token)?.iter().find(|it| it.plan.id.0 == id)?;
-        (found.created.elapsed() < PLAN_TTL).then(|| Arc::clone(&found.plan))
+    /// Returns the command that confirms the token's newest plan with this ID or digest.
+    pub fn confirm(&self, token: &TokenName, id: &str) -> Result<CommandKind, Diagnostic> {
+        let is_wanted = |cached: &&CachedPlan| {
+            (cached.plan.id.0 == id || cached.digest == id) && cached.created.elapsed() < PLAN_TTL
+        };
+        let plan = lock(&self.0)
+            .get(token)
+            .and_then(|plans| Some(Arc::clone(&plans.iter().find(is_wanted)?.plan)));
+        let plan = plan.ok_or_else(|| {
+            Diagnostic::new(ErrorKind::NotFound, "plan not found")
+                .with_cause("a plan belongs to one token, and lasts 30 minutes or until the captain restarts")
+                .with_hint("preview the change again")
+        })?;
+        Ok(CommandKind::Confirm(Box::new((*plan).clone())))
     }
 }
 
@@ -119,7 +140,7 @@ pub fn create(call: &Call, body: CommandBody) -> ApiResult<PlanJson> {
     }
     let plan = plan?;
     let document = PlanJson::from(&plan);
-    call.service.plans.insert(&call.token.name, plan);
+    call.service.plans.insert(&call.token.name, plan)?;
     Ok(document)
 }
 
@@ -135,13 +156,8 @@ pub struct ConfirmRequest {
 /// run that the captain has started.
 pub fn apply(call: &Call, body: ConfirmRequest) -> ApiResult<OperationJson> {
     let id: String = call.parameter(0, "plan")?;
-    let plan = call.service.plans.get(&call.token.name, &id).ok_or_else(|| {
-        Diagnostic::new(ErrorKind::NotFound, "plan not found")
-            .with_cause("a plan belongs to one token, and lasts 30 minutes or until the captain restarts")
-            .with_hint("create it again with POST /v1/plans")
-    })?;
-    let run =
-        call.submit_for_run(CommandKind::Confirm(Box::new((*plan).clone())).typed(body.confirm))?;
+    let confirm = call.service.plans.confirm(&call.token.name, &id)?;
+    let run = call.submit_for_run(confirm.typed(body.confirm))?;
     Ok(OperationJson {
         plan: Some(run.plan().into()),
         run: (&run).into(),

@@ -24,8 +24,7 @@ use crate::{
 
 /// Default size limit of a request body. Public requests only name a few servers or settings.
 pub const MAX_BODY_BYTES: usize = 64 << 10;
-/// Size limit of a body that an operator or admin sends to `/internal/changes`. The CLI confirms a
-/// plan by sending all of its steps.
+/// Size limit of a body that an admin sends to `/internal/changes`, which can define an add-on.
 const MAX_CHANGE_BYTES: usize = 16 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -167,16 +166,18 @@ impl Route {
         let parameters = RawPathParams::from_request_parts(&mut parts, &()).await;
         let parameters = parameters.map_err(|_| ApiError::not_found("path", parts.uri.path()))?;
         let parameters = parameters.iter().map(|(_, it)| it.to_owned()).collect();
+        // Nothing is buffered for a client without a token or a permit.
+        let (token, permit) = service.admit(&parts).await?;
         let (headers, uri) = (parts.headers, parts.uri);
-        // Nothing is buffered for a client without a token.
         let body = if self.method == Method::POST {
-            let (service, headers) = (Arc::clone(&service), headers.clone());
-            let token = blocking(move || service.authenticate(&headers)).await?;
             self.read_body(body, token.role).await?
         } else {
             Bytes::new()
         };
         blocking(move || {
+            // The work continues if the client disconnects, so the permit must too.
+            let _permit = permit;
+            // The token may have been revoked while the request waited.
             let token = service.authenticate(&headers)?;
             let name = token.name.clone();
             let call = self.check_version(&headers).and_then(|()| {
@@ -231,14 +232,12 @@ impl Route {
     }
 
     async fn read_body(&self, body: Body, role: TokenRole) -> ApiResult<Bytes> {
-        let limit = if self.doc.is_none()
-            && role >= TokenRole::Operator
-            && self.role >= TokenRole::Operator
-        {
-            MAX_CHANGE_BYTES
-        } else {
-            MAX_BODY_BYTES
-        };
+        let limit =
+            if self.doc.is_none() && role == TokenRole::Admin && self.role >= TokenRole::Operator {
+                MAX_CHANGE_BYTES
+            } else {
+                MAX_BODY_BYTES
+            };
         let (status, message) = match timeout(BODY_TIMEOUT, to_bytes(body, limit)).await {
             Ok(Ok(bytes)) => return Ok(bytes),
             Ok(Err(_)) => (

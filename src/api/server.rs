@@ -3,39 +3,32 @@
 //! The server has its own runtime, so that clients cannot delay the captain's event loop.
 
 use std::{
-    future::{Ready, ready},
+    future::ready,
     io,
-    net::{IpAddr, SocketAddr, TcpListener},
+    net::{SocketAddr, TcpListener},
     path::PathBuf,
-    sync::{Arc, Mutex, Weak},
+    sync::Arc,
     time::Duration,
 };
 
 use axum::{
-    Extension, Json, Router,
+    Json, Router,
     extract::{MatchedPath, Request, State},
-    http::{HeaderMap, StatusCode, header},
-    middleware::{self, AddExtension, Next},
+    http::{StatusCode, header, request::Parts},
+    middleware::{self, Next},
     response::{IntoResponse, Response},
     routing::{MethodFilter, get, on},
 };
-use axum_server::{
-    accept::Accept,
-    tls_rustls::{RustlsAcceptor, RustlsConfig},
-};
-use tokio::{
-    net::TcpStream,
-    runtime::{Builder, Runtime},
-};
-use tower_layer::Layer;
+use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
+use tokio::runtime::{Builder, Runtime};
 
 use super::{
+    connections::ConnectionLimit,
     error::{ApiError, ApiResult},
     internal, metrics,
     route::blocking,
     service::Service,
     v1,
-    view::lock,
 };
 use crate::{
     client,
@@ -43,11 +36,6 @@ use crate::{
     store::Store,
 };
 
-/// Maximum number of open connections. It leaves most of the usual limit of 1,024 file descriptors
-/// to SSH and the store.
-const MAX_CONNECTIONS: usize = 256;
-/// Maximum number of open connections from one IP address, so that it cannot lock out the others.
-const MAX_CONNECTIONS_PER_ADDRESS: usize = 96;
 /// Time limit for receiving a request's headers. It also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the certificate and key are read again, so that a renewal needs no restart.
@@ -178,44 +166,6 @@ async fn load_tls((certificate, key): (PathBuf, PathBuf)) -> Result<RustlsConfig
     Ok(config)
 }
 
-/// Closes new connections at once while too many are open.
-#[derive(Clone, Default)]
-struct ConnectionLimit {
-    /// The peer of each connection, for as long as that connection's service exists.
-    peers: Arc<Mutex<Vec<Weak<IpAddr>>>>,
-}
-
-impl ConnectionLimit {
-    /// Returns a permit that counts as a connection until it is dropped, or `None` if a connection
-    /// limit has been reached.
-    fn admit(&self, address: IpAddr) -> Option<Arc<IpAddr>> {
-        let mut peers = lock(&self.peers);
-        peers.retain(|it| it.strong_count() > 0);
-        let same = peers.iter().filter_map(Weak::upgrade);
-        let same = same.filter(|it| **it == address).count();
-        (peers.len() < MAX_CONNECTIONS && same < MAX_CONNECTIONS_PER_ADDRESS).then(|| {
-            let permit = Arc::new(address);
-            peers.push(Arc::downgrade(&permit));
-            permit
-        })
-    }
-}
-
-impl<S> Accept<TcpStream, S> for ConnectionLimit {
-    type Stream = TcpStream;
-    type Service = AddExtension<S, Arc<IpAddr>>;
-    type Future = Ready<io::Result<(TcpStream, Self::Service)>>;
-
-    fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
-        ready(stream.peer_addr().and_then(|peer| {
-            let permit = self.admit(peer.ip());
-            let permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;
-            stream.set_nodelay(true)?;
-            Ok((stream, Extension(permit).layer(service)))
-        }))
-    }
-}
-
 type Shared = State<Arc<Service>>;
 
 fn router(service: Arc<Service>) -> Router {
@@ -285,24 +235,11 @@ async fn readiness(State(service): Shared) -> ApiResult<&'static str> {
     .await
 }
 
-async fn scrape(State(service): Shared, headers: HeaderMap) -> ApiResult<Response> {
-    let text = blocking(move || metrics::encode(&service, &service.authenticate(&headers)?));
+async fn scrape(State(service): Shared, request: Parts) -> ApiResult<Response> {
+    let (token, permit) = service.admit(&request).await?;
+    let text = blocking(move || {
+        let _permit = permit;
+        metrics::encode(&service, &token)
+    });
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text.await?).into_response())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_address_cannot_take_all_connections() {
-        let limit = ConnectionLimit::default();
-        let connect = |host| -> Vec<_> {
-            std::iter::from_fn(|| limit.admit([10, 0, 0, host].into())).collect()
-        };
-        let open = [1, 2, 3, 4].map(connect);
-        assert_eq!(open.each_ref().map(Vec::len), [96, 96, 64, 0]);
-        drop(open);
-        assert_eq!(connect(4).len(), 96);
-    }
 }

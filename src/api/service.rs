@@ -1,20 +1,31 @@
 //! The state that all requests share, and what one authenticated request can do with it.
 
-use std::{collections::BTreeMap, str::FromStr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    str::FromStr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header, request::Parts};
 use jiff::Timestamp;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 
 use super::{
+    connections::Connection,
     error::{ApiError, ApiResult},
     metrics::RequestCounter,
     plans::PlanCache,
-    view::{View, ViewCache},
+    route::blocking,
+    view::{View, ViewCache, lock},
 };
 use crate::{
     client,
     commands::{self, Authorizer, Visibility},
-    model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, token::Token},
+    model::{Diagnostic, ErrorKind, Pool, PoolName, RunId, name::TokenName, token::Token},
     plan::Confirmation,
     run::Run,
     store::{
@@ -25,12 +36,18 @@ use crate::{
     },
 };
 
+/// Maximum number of requests of one token in progress. Each has a thread, and may have an ssh process.
+const MAX_REQUESTS_PER_TOKEN: usize = 16;
+/// How long a further request waits for one of those to end.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The state that all requests share.
 pub struct Service {
     pub store: Arc<dyn Store>,
     pub views: ViewCache,
     pub plans: PlanCache,
     pub requests: RequestCounter,
+    permits: Mutex<BTreeMap<TokenName, Arc<Semaphore>>>,
 }
 
 impl Service {
@@ -40,7 +57,36 @@ impl Service {
             views: ViewCache::default(),
             plans: PlanCache::default(),
             requests: RequestCounter::default(),
+            permits: Mutex::default(),
         }
+    }
+
+    /// Authenticates a request, and waits until its token has a free slot. Hold the permit until
+    /// the work has ended.
+    pub async fn admit(
+        self: &Arc<Self>,
+        request: &Parts,
+    ) -> ApiResult<(Token, OwnedSemaphorePermit)> {
+        let (service, headers) = (Arc::clone(self), request.headers.clone());
+        let token = blocking(move || service.authenticate(&headers)).await?;
+        if let Some(connection) = request.extensions.get::<Arc<Connection>>() {
+            connection.mark_authenticated();
+        }
+        let new = || Arc::new(Semaphore::new(MAX_REQUESTS_PER_TOKEN));
+        let permits = Arc::clone(
+            lock(&self.permits)
+                .entry(token.name.clone())
+                .or_insert_with(new),
+        );
+        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, permits.acquire_owned()).await else {
+            let message = format!(
+                "token \"{}\" has {MAX_REQUESTS_PER_TOKEN} requests in progress",
+                token.name
+            );
+            let error = Diagnostic::new(ErrorKind::Unavailable, message).with_hint("retry later");
+            return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, error));
+        };
+        Ok((token, permit))
     }
 
     /// Verifies the bearer token. It is read from the store each time, so that revocation is

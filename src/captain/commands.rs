@@ -135,7 +135,7 @@ impl CommandQueue {
                 _ => handler.advance(&key, &command, self.0.entry(key.clone()).or_default(), now),
             };
             match handled {
-                Err(error @ StoreError::TooLarge { .. }) => {
+                Err(error @ (StoreError::TooLarge { .. } | StoreError::Undecodable { .. })) => {
                     retention::reject_oversized(handler.state, &key, error)?;
                 }
                 handled => handled?,
@@ -259,9 +259,13 @@ impl Handler<'_> {
             CommandKind::CollectLogs(request) => {
                 let collection =
                     Collection::new(&self.state.snapshot.fleet, self.state.epoch, request, now);
-                let transport = Arc::clone(self.transport);
+                let (transport, recipient) =
+                    (Arc::clone(self.transport), request.recipient.clone());
                 progress.job = self.state.start_job(JobKind::LogCollection, async move {
-                    let (manifest, archive) = collection?.run(&*transport).await?;
+                    let (manifest, mut archive) = collection?.run(&*transport).await?;
+                    if let Some(recipient) = recipient {
+                        archive = log_archive::encrypt(&recipient, &archive)?;
+                    }
                     Ok(Answer::Logs(manifest, archive))
                 });
                 Ok(())

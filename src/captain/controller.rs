@@ -185,6 +185,7 @@ impl Controller {
             self.poll_inventory(self.now())?;
         }
         self.restore_sudo_blocks();
+        self.publish_owners();
         lifecycle::pause_stale_runs(&mut self.state, lease_age, now)?;
         self.fence_servers(&fence::servers_to_fence(&self.state));
         let pending_cleanup = self.state.snapshot.fleet.pending_cleanups.keys();
@@ -230,7 +231,9 @@ impl Controller {
                 // A conflict has already refreshed the snapshot; the next tick retries.
                 Ok(None) | Err(StoreError::Conflict(_)) => (),
                 // One pool's data must not stop the captain of all pools.
-                Err(error @ StoreError::TooLarge { .. }) => tracing::warn!("{error}"),
+                Err(error @ (StoreError::TooLarge { .. } | StoreError::Undecodable { .. })) => {
+                    tracing::warn!("{error}")
+                }
                 Err(error @ StoreError::Full { .. }) => {
                     return self.wait_for_disk_space(error, signals).await;
                 }
@@ -355,10 +358,11 @@ impl Controller {
         self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
         let is_confined = |servers: &[&ServerName]| fleet.is_confined(servers);
         self.state.partition = detect_partition(statuses, is_confined, self.gateway.as_ref(), now);
-        self.state.sync_tenancies()?;
         self.diagnoses
             .start_due(&self.state, &self.transport, &self.sender, now);
         self.poll_inventory(now)?;
+        self.state.sync_tenancies()?;
+        self.publish_owners();
         self.hold_disabled_servers(now)?;
         self.fence_deferred(now);
         self.power.poll_due(&self.state, now);
@@ -446,6 +450,17 @@ impl Controller {
                 self.transport.block_sudo_password(server, block);
             }
         }
+    }
+
+    /// Tells the transport who has root on each server that has a sudo password.
+    fn publish_owners(&self) {
+        let fleet = &self.state.snapshot.fleet;
+        let servers = fleet
+            .servers
+            .values()
+            .filter(|server| server.access.sudo_password);
+        let owners = servers.map(|server| (server.name.clone(), fleet.owners(&server.name)));
+        self.transport.set_owners(owners.collect());
     }
 
     /// Reloads the inventory if it may have changed.
@@ -639,6 +654,7 @@ impl Controller {
             let is_own =
                 self.options.machine.as_ref() == Some(&machine) || own.as_ref() == Some(server);
             self.state.pin_machine(server, machine)?;
+            self.state.sync_tenancies()?;
             self.power.expire(server);
             if is_own {
                 inventory_watch::find_own_host(&mut self.state, &self.options)?;

@@ -29,6 +29,11 @@ pub fn prune_commands(state: &mut ControllerState, now: Timestamp) -> Result<(),
         }
         commit.put(&state.snapshot, key.clone(), None);
     }
+    let stored = state.snapshot.command_bytes.keys();
+    for key in stored.filter(|key| !state.snapshot.commands.contains_key(*key)) {
+        tracing::warn!("deleting `{key}`, which cannot be decoded");
+        commit.put(&state.snapshot, key.clone(), None);
+    }
     let expired_entries = expired(&state.snapshot.audit_log, now).into_iter();
     let expired_entries = expired_entries.map(|name| (format!("{AUDIT_PREFIX}{name}"), None));
     commit.writes.extend(expired_entries);

@@ -30,7 +30,7 @@ use crate::{
     store::{
         Commit, Store, StoreError,
         audit::AuditEntry,
-        command::{Command, CommandResult},
+        command::{Command, CommandKind, CommandResult},
         heartbeat::{ControllerStatus, SuspectedPartition},
         json, metadata,
         record::{ServerRecord, key},
@@ -121,6 +121,7 @@ impl ControllerState {
     /// # Errors
     /// Any store error. The snapshot is refreshed, so a conflict can be retried.
     pub fn commit(&mut self, mut commit: Commit) -> Result<(), StoreError> {
+        commit.check_decodable(self.store.as_ref())?;
         commit.epoch = Some(self.epoch);
         let result = self.store.commit(&commit);
         // No other commit intervened, so there is no need to reload.
@@ -202,6 +203,10 @@ impl ControllerState {
                 .about_command(&command.kind, &self.snapshot)
                 .add_to(commit, name.trim_start_matches(key::COMMANDS))?;
         }
+        // Nothing reads the steps again, and they would stay in the store and in memory for an hour.
+        if let CommandKind::Confirm(plan) = &mut command.kind {
+            **plan = plan.pruned();
+        }
         command.result = Some(result);
         commit.put(&self.snapshot, name.to_owned(), Some(json(&command)?));
         Ok(())
@@ -248,9 +253,7 @@ impl ControllerState {
     ) -> Result<RunId, StoreError> {
         let snapshot = &self.snapshot;
         // Remote unit names contain the run ID, so IDs used before a recovery are never reused.
-        let last = snapshot.runs.keys().last().map_or(0, |last| last.0);
-        let recovered = snapshot.recovered.as_ref().map_or(0, |it| it.run.0);
-        let id = RunId(last.max(recovered) + 1);
+        let id = RunId(snapshot.last_run().0 + 1);
         if let Some(pool) = &plan.pool {
             let pool = Pool {
                 generation: snapshot
@@ -395,8 +398,60 @@ impl ControllerState {
         }
     }
 
+    /// Moves the restriction of a name that has left the inventory to the machine's new name.
+    fn follow_renames(&mut self) -> Result<(), StoreError> {
+        let Snapshot { fleet, records, .. } = &self.snapshot;
+        let address =
+            |server: &crate::model::Server| (server.access.host.clone(), server.access.port);
+        let unlisted = fleet
+            .tenancies
+            .iter()
+            .filter(|(name, _)| !fleet.servers.contains_key(*name));
+        let renamed = unlisted
+            .filter_map(|(name, tenancy)| Some((name, records.get(name)?, tenancy)))
+            .find_map(|(name, old, tenancy)| {
+                // Root can change what the machine reports, but not its address in the inventory.
+                let is_same = |server: &crate::model::Server, new: &ServerRecord| {
+                    old.machine.is_some() && old.machine == new.machine
+                        || old.last_inventory_entry.as_ref().map(address) == Some(address(server))
+                        || old.hardware != HardwareId::default() && old.hardware == new.hardware
+                };
+                let mut listed = fleet
+                    .servers
+                    .values()
+                    .filter_map(|server| Some((server, records.get(&server.name)?)));
+                let (server, new) = listed.find(|(server, new)| is_same(server, new))?;
+                let mut moved = new.clone();
+                moved
+                    .tenancy
+                    .get_or_insert_with(|| tenancy.clone())
+                    .scopes
+                    .extend(tenancy.scopes.iter().cloned());
+                Some([
+                    (
+                        name,
+                        ServerRecord {
+                            tenancy: None,
+                            ..old.clone()
+                        },
+                    ),
+                    (&server.name, moved),
+                ])
+            });
+        let Some(changed) = renamed else {
+            return Ok(());
+        };
+        let mut commit = Commit::default();
+        for (name, record) in changed {
+            commit.put(&self.snapshot, key::server(name), Some(json(&record)?));
+        }
+        self.commit(commit)?;
+        self.follow_renames()
+    }
+
     /// Records on each member which scoped tokens have root on it.
     pub(super) fn sync_tenancies(&mut self) -> Result<(), StoreError> {
+        self.follow_renames()?;
         let mut commit = Commit::default();
         for (name, tenancy) in self.snapshot.fleet.unrecorded_tenancies() {
             let record = ServerRecord {

@@ -38,7 +38,7 @@ use crate::{
         ConnectErrorKind, Diagnostic, ErrorKind, Pool, Script, ScriptVerb, Server, ServerName,
         power::PowerAction,
         script::exit,
-        script_output::{self, RecordTag, diagnose},
+        script_output::{self, RecordTag, diagnose_on},
     },
     plan::{
         RunsOn, Step,
@@ -371,9 +371,9 @@ impl StepTask {
     /// Chooses between retry and failure when the step is unsatisfied after its script ran.
     fn on_unsatisfied(&self, code: Option<i32>, output: &str, check: &str) -> EventKind {
         let reason = if output.is_empty() {
-            diagnose(check)
+            self.diagnose(check)
         } else {
-            diagnose(output)
+            self.diagnose(output)
         };
         let retryable = match code {
             Some(exit::RETRY) | None => true,
@@ -390,14 +390,14 @@ impl StepTask {
         match code {
             _ if retryable && rebooted && !self.is_overdue() => self.retry_or_fail(Diagnostic {
                 kind: ErrorKind::InProgress,
-                ..diagnose(check)
+                ..self.diagnose(check)
             }),
             // A drain has its own policy for pods that cannot be evicted in time.
             Some(exit::RETRY) if !self.step.evicts() => self.retry_or_fail(reason),
             _ if retryable => self.wait_or_fail(reason),
             Some(exit::OK) => EventKind::Failed {
                 step: self.step.id,
-                reason: diagnose(check).context("verification failed"),
+                reason: self.diagnose(check).context("verification failed"),
             },
             _ => EventKind::Failed {
                 step: self.step.id,
@@ -434,6 +434,10 @@ impl StepTask {
             (RunsOn::ControlPlane, Some(control_plane)) => control_plane,
             _ => &self.target,
         }
+    }
+
+    fn diagnose(&self, output: &str) -> Diagnostic {
+        diagnose_on(&self.host().name, output)
     }
 
     fn control_plane_name(&self) -> Option<ServerName> {
@@ -482,18 +486,18 @@ impl StepTask {
                     code: exit::MACHINE_ID_MISMATCH,
                     output,
                 }) if self.mismatch_is_final() => {
-                    let (step, reason) = (self.step.id, diagnose(&output));
+                    let (step, reason) = (self.step.id, self.diagnose(&output));
                     return Ok(Err(EventKind::Failed { step, reason }));
                 }
                 Ok(ScriptOutput {
                     code: exit::FENCED,
                     output,
-                }) => return self.on_fenced(diagnose(&output)).await.map(Err),
+                }) => return self.on_fenced(self.diagnose(&output)).await.map(Err),
                 Ok(ScriptOutput { code, output }) => {
                     outage = ConnectionOutage::default();
                     attempts += 1;
                     if attempts >= MAX_CHECK_ATTEMPTS {
-                        let reason = diagnose(&output).context("check was inconclusive");
+                        let reason = self.diagnose(&output).context("check was inconclusive");
                         // These checks need the API server, which may be restarting.
                         let needs_api = self.step.action.runs_on() == RunsOn::ControlPlane
                             || matches!(
@@ -582,7 +586,7 @@ impl StepTask {
                 }) if self.resumed => return Ok(Ok((None, output.text()))),
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
-                }) => return self.on_fenced(diagnose(&output.text())).await.map(Err),
+                }) => return self.on_fenced(self.diagnose(&output.text())).await.map(Err),
                 Ok(UnitState::Finished { code, .. }) => {
                     return Ok(Ok((Some(code), output.text())));
                 }

@@ -58,7 +58,7 @@ pub fn recover(
         .collect::<Result<_, _>>()?;
     let mut servers = inventory.servers;
     // VMs are not in the inventory, so they can be queried only after a backup has named them.
-    let (evidence, saved) = loop {
+    let (mut evidence, saved) = loop {
         let evidence = collect(&servers, fleet_prefix)?;
         // The key of this host may be newer, from a recovery that lacked the named one.
         let (named, local) = keys.split_at(args.keys.len());
@@ -73,6 +73,9 @@ pub fn recover(
             break (evidence, saved);
         }
     };
+    if let Some((saved, _)) = &saved {
+        evidence.authenticate(saved);
+    }
     let mut recovery = rebuild(&evidence);
     recovery.add_stop(before.stop.as_ref());
     let (saved, key) = saved.unzip();
@@ -373,7 +376,7 @@ impl RecoverOutput {
             ));
         }
         if recovery.saved.is_none() && !recovery.pools.is_empty() {
-            warnings.push("backup schedules and other settings need the lost store's recovery key; pass it with `--key FILE`; the state backups keep them for a later `recover` into another store".to_owned());
+            warnings.push("backup schedules and other settings need the lost store's recovery key, and without it root on a server can pose as a control plane; pass it with `--key FILE`; the state backups keep them for a later `recover` into another store".to_owned());
         }
         if let Some(saved) = &recovery.saved
             && evidence

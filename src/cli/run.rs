@@ -286,7 +286,11 @@ pub fn control(
         commands::preview(&opened.snapshot()?, kind, ctx.now())?;
         session::current_state(ctx, opened)?;
     }
-    command::submit(ctx, opened, kind)?;
+    let is_unreadable = opened.snapshot()?.unreadable_runs.contains_key(&id);
+    let accepted = command::submit(ctx, opened, kind)?;
+    if is_unreadable {
+        return ctx.done(accepted.to_string());
+    }
     let (status, follows) = match kind {
         CommandKind::Pause(_) => ("paused; steps in progress will finish".to_owned(), false),
         CommandKind::PauseAfterServer(_) => (

@@ -54,6 +54,12 @@ pub struct CreateTokenArgs {
     /// Most GPUs that these pools may have in total [default: none, if there is another quota]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     quota_gpus: Option<u32>,
+    /// Let a scoped operator token take, and so restrict, any number of spares
+    #[arg(long, conflicts_with_all = ["quota_cores", "quota_memory", "quota_gpus"])]
+    no_quota: bool,
+    /// IPv4 range for the virtual IPs, load-balancer addresses and large CIDRs of these pools (repeatable)
+    #[arg(long = "network", value_name = "CIDR")]
+    networks: Vec<ipnet::Ipv4Net>,
     /// Time until the token expires
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_duration)]
     ttl: SignedDuration,
@@ -87,11 +93,18 @@ fn create(ctx: &mut CliContext<'_>, args: &CreateTokenArgs) -> CliResult {
             args.quota_memory.unwrap_or_default(),
         )
         .with_gpus(args.quota_gpus.unwrap_or_default()),
+        networks: args.networks.clone(),
         created: ctx.now(),
         expires: ctx.now() + args.ttl,
         sha256: Token::digest(&secret),
     };
     token.validate().map_err(CliError::Usage)?;
+    if Scope::of(&token).is_some() && !token.has_quota() && !args.no_quota {
+        return Err(CliError::usage(
+            "a scoped operator token needs a quota, because every server that it takes is restricted to its pools",
+            "pass `--quota-cores` or `--quota-memory`, or `--no-quota` to let it take every spare",
+        ));
+    }
     let opened = session::open(ctx)?;
     let fleet = opened.snapshot()?.fleet;
     let secret = (!ctx.flags.plan_only).then_some(secret);
@@ -131,6 +144,12 @@ fn describe(token: &Token, fleet: &Fleet) -> Vec<String> {
         field("Quota", token.limit()),
         field("Expires", local_time(token.expires)),
     ];
+    if !token.networks.is_empty() {
+        lines.push(field(
+            "Networks",
+            crate::plan::format::list(&token.networks, usize::MAX),
+        ));
+    }
     if token.role >= TokenRole::Operator {
         let text = "cluster-admin in these pools, and therefore root on their servers";
         lines.push(field("Can become", text));

@@ -11,7 +11,7 @@ use crate::{
     ops::{Plan, Request},
     store::{
         Store, StoreError,
-        command::{Command, CommandResult, Submission},
+        command::{Command, CommandKind, CommandResult, Submission},
         heartbeat::ControllerStatus,
         snapshot::{self, Snapshot},
     },
@@ -54,8 +54,12 @@ pub fn send(
     submission: impl Into<Submission>,
     at: Timestamp,
 ) -> Result<String, Diagnostic> {
+    let mut submission = submission.into();
+    if let CommandKind::CollectLogs(request) = &mut submission.kind {
+        request.recipient = Some(crate::store::log_archive::recipient()?);
+    }
     match store.remote() {
-        Some(remote) => remote.send(&submission.into()),
+        Some(remote) => remote.send(&submission),
         None => commands::execute(store, &Command::new(by.clone(), at, submission)),
     }
 }

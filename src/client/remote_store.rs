@@ -17,7 +17,7 @@ use crate::{
     ops::{Plan, Request},
     store::{
         Commit, Lease, Remote, RestoredState, Revision, Store, StoreError, Versioned,
-        command::Submission,
+        command::{CommandKind, PlanConfirmation, Submission},
         record::cache_key,
         replica::{Digests, Entry, Update},
     },
@@ -134,9 +134,17 @@ fn unsupported<T>() -> Result<T, StoreError> {
 
 impl Remote for RemoteStore {
     fn send(&self, submission: &Submission) -> Result<String, Diagnostic> {
-        let result = self
-            .api
-            .call(&Method::POST, "internal/changes", Some(submission));
+        let result = if let CommandKind::Confirm(plan) = &submission.kind {
+            let confirmation = PlanConfirmation {
+                digest: PlanConfirmation::digest_of(plan)?.0,
+                typed: submission.typed.clone(),
+            };
+            self.api
+                .call(&Method::POST, "internal/confirmations", Some(&confirmation))
+        } else {
+            self.api
+                .call(&Method::POST, "internal/changes", Some(submission))
+        };
         self.lock().is_outdated = true;
         result
     }

@@ -77,6 +77,12 @@ pub fn admit_next(
 
 /// Checks a token's quota. The captain admits one plan at a time, so two cannot both use the same room.
 fn check_quota(snapshot: &Snapshot, by: &Actor, plan: &Plan) -> Result<(), Diagnostic> {
+    let automatic = plan.pool.as_ref().filter(|_| by.automation().is_some());
+    if let Some(reason) =
+        automatic.and_then(|pool| snapshot.exceeded_quota(pool, &plan.policy.joining))
+    {
+        return Err(Diagnostic::new(ErrorKind::PermissionDenied, reason));
+    }
     let token = by.token().and_then(|name| snapshot.tokens.get(name));
     token.map_or(Ok(()), |token| {
         token.check_quota(&snapshot.fleet, plan.pools())
@@ -139,6 +145,7 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
         AuditEntry::new(&command.by, at, message.clone(), None)
             .about_command(&command.kind, &snapshot)
             .add_to(&mut commit, &unique_name(at))?;
+        commit.check_decodable(store)?;
         match store.commit(&commit) {
             Err(StoreError::Conflict(_)) if retries < MAX_CONFLICT_RETRIES => retries += 1,
             result => return Ok(result.map(|()| message)?),

@@ -26,6 +26,9 @@ use crate::{
 /// for an hour, so this bounds a token's share of the store.
 const MAX_STORED_COMMANDS: usize = 300;
 
+/// Maximum total size of those commands. The one that exceeds it is still accepted.
+const MAX_STORED_BYTES: usize = 1 << 20;
+
 /// Maximum number of direct commands per token and hour, which are counted in the audit log.
 const MAX_DIRECT_COMMANDS: usize = 200;
 
@@ -72,32 +75,33 @@ impl Authorizer<'_> {
     /// Checks that the token may submit `command`, and has not used up its hourly allowance.
     pub fn submission(&self, command: &CommandKind, now: Timestamp) -> Verdict {
         self.command(command)?;
-        let (
-            actor,
-            Snapshot {
-                commands,
-                audit_log,
-                ..
-            },
-        ) = (self.token.actor(), self.snapshot);
-        let (used, limit) = if command.is_direct() {
-            let recent = audit_log
+        let (actor, snapshot) = (self.token.actor(), self.snapshot);
+        let exceeded = if command.is_direct() {
+            let recent = snapshot
+                .audit_log
                 .values()
-                .filter(|it| now.duration_since(it.at).as_hours() < 1);
-            (
-                recent.filter(|it| it.by == actor).count(),
-                MAX_DIRECT_COMMANDS,
-            )
+                .filter(|entry| entry.by == actor && now.duration_since(entry.at).as_hours() < 1);
+            (recent.count() >= MAX_DIRECT_COMMANDS)
+                .then(|| format!("{MAX_DIRECT_COMMANDS} commands"))
         } else {
-            (
-                commands.values().filter(|it| it.by == actor).count(),
-                MAX_STORED_COMMANDS,
-            )
+            let own = snapshot
+                .commands
+                .iter()
+                .filter(|(_, stored)| stored.by == actor);
+            let bytes: usize = own
+                .clone()
+                .filter_map(|(key, _)| snapshot.command_bytes.get(key))
+                .sum();
+            (own.count() >= MAX_STORED_COMMANDS)
+                .then(|| format!("{MAX_STORED_COMMANDS} commands"))
+                .or_else(|| {
+                    (bytes >= MAX_STORED_BYTES).then(|| format!("{} KiB of commands", bytes >> 10))
+                })
         };
-        if self.token.role == TokenRole::Admin || used < limit {
+        let Some(sent) = exceeded.filter(|_| self.token.role != TokenRole::Admin) else {
             return Ok(());
-        }
-        let message = format!("the token has sent {limit} commands within an hour");
+        };
+        let message = format!("the token has sent {sent} within an hour");
         Err(Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint("retry later"))
     }
 

@@ -93,6 +93,12 @@ pub(super) fn prepare(
         CommandKind::Pause(run) => return runs::pause(context, *run, false),
         CommandKind::PauseAfterServer(run) => return runs::pause(context, *run, true),
         CommandKind::Resume(run) => return runs::resume(context, *run),
+        CommandKind::Cancel(run) if snapshot.unreadable_runs.contains_key(run) => {
+            let warning = "the run cannot be read, so it is deleted and nothing is rolled back; check its servers afterwards";
+            preview.warnings.push(warning.to_owned());
+            preview.confirm = Some(Confirmation::Yes);
+            writer.discard_run(*run)?
+        }
         CommandKind::Cancel(run) => return runs::roll_back(context, *run, true),
         CommandKind::Rollback(run) => return runs::roll_back(context, *run, false),
         CommandKind::Decide(answer) => return runs::decide(context, answer),

@@ -88,6 +88,31 @@ impl Writer<'_> {
         "emergency stop cleared".to_owned()
     }
 
+    /// Deletes an unreadable run, and ends its reservations. Its pool keeps the members that it has now.
+    pub fn discard_run(&mut self, run: RunId) -> Message {
+        let (snapshot, prefix) = (self.snapshot, key::run(run));
+        for name in snapshot
+            .revisions
+            .keys()
+            .filter(|name| name.starts_with(&prefix))
+        {
+            self.delete(name.clone());
+        }
+        for (name, record) in snapshot
+            .records
+            .iter()
+            .filter(|(_, record)| record.busy == Some(run))
+        {
+            let released = ServerRecord {
+                busy: None,
+                released_at: Some(self.now),
+                ..record.clone()
+            };
+            self.put(key::server(name), &released)?;
+        }
+        Ok(format!("deleted the unreadable run {run}"))
+    }
+
     pub fn create_token(&mut self, token: &Token) -> Message {
         token.validate()?;
         let name = &token.name;

@@ -1,5 +1,6 @@
 //! Clients for everything outside pooldeck: servers, clusters, BMCs, Proxmox and storage.
 
+pub mod allowlist;
 pub mod backup;
 pub mod certificate;
 pub mod download;

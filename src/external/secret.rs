@@ -7,11 +7,15 @@ use crate::model::{Diagnostic, ErrorKind, credentials::PasswordSource};
 /// Returns the secret without its final newline. `subject` names it in errors: `the BMC password`.
 ///
 /// # Errors
-/// If it is unreadable or empty.
+/// If it is unreadable or empty, or its file is outside the [allowed paths](super::allowlist).
 pub fn read(source: &PasswordSource, subject: &str) -> Result<String, Diagnostic> {
     let (text, hint) = match source {
         PasswordSource::File(path) => (
-            fs::read_to_string(path).map_err(|error| error.to_string()),
+            fs::read_to_string(
+                super::allowlist::secret_file(path)
+                    .map_err(|error| error.context(format!("cannot read {subject}")))?,
+            )
+            .map_err(|error| error.to_string()),
             format!(
                 "write it to {} and let the captain's user read that file",
                 path.display()

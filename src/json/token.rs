@@ -38,6 +38,8 @@ pub struct TokenJson {
     quota_memory_bytes: Option<u64>,
     /// `null` means unlimited.
     quota_gpus: Option<u32>,
+    /// The IPv4 ranges that are assigned to its pools, as CIDRs.
+    networks: Vec<String>,
     /// Total hardware of the pools in scope, including control planes.
     used: CapacityJson,
     expires: Timestamp,
@@ -53,6 +55,7 @@ impl TokenJson {
             quota_cores: cores,
             quota_memory_bytes: memory.map(|it| it.0),
             quota_gpus: token.has_quota().then_some(token.quota.gpus),
+            networks: token.networks.iter().map(ToString::to_string).collect(),
             used: token.usage(fleet).into(),
             expires: token.expires,
         }

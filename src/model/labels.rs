@@ -17,6 +17,8 @@ pub const PREFIX: &str = "pooldeck/";
 /// The Node annotation that lists the labels (`KEY`) and taints (`KEY:EFFECT`) that pooldeck has set.
 pub const MANAGED_ANNOTATION: &str = "pooldeck/managed";
 const MAX_VALUE_LEN: usize = 63;
+/// A parsed selector takes about 30 times its length in memory, and is copied into every plan.
+const MAX_SELECTOR_BYTES: usize = 1024;
 
 /// Which servers a pool may use, and which of its members run workloads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
@@ -94,6 +96,12 @@ impl FromStr for LabelSelector {
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
         let (text, mut in_set) = (text.trim(), false);
+        if text.len() > MAX_SELECTOR_BYTES {
+            return Err(Diagnostic::invalid_input(
+                format!("the label selector exceeds {MAX_SELECTOR_BYTES} bytes"),
+                "give the servers or pods a common label, and select that",
+            ));
+        }
         let parts = text.split(|c| {
             in_set = c == '(' || in_set && c != ')';
             c == ',' && !in_set

@@ -22,6 +22,10 @@ pub struct LogRequest {
     /// Collect from these members only [default: all]
     #[arg(long = "server", value_name = "SERVER", num_args = 1..)]
     pub servers: Vec<ServerName>,
+    /// The client's temporary key. The archive is encrypted to it, because it passes through the store.
+    #[arg(skip)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recipient: Option<super::Recipient>,
 }
 
 impl LogRequest {
@@ -37,6 +41,7 @@ impl LogRequest {
             since,
             limit_bytes: Self::MAX_SOURCE_BYTES,
             servers: Vec::new(),
+            recipient: None,
         }
     }
 

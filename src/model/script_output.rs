@@ -3,7 +3,7 @@
 //! A record is a line of the form `::TAG:: TEXT`, printed by `report` in `assets/steps/lib.sh`.
 //! Every other line is free-form log output. The exit code says whether a failure is temporary.
 
-use super::{Diagnostic, ErrorKind, PreflightFinding, blocked_pod::BlockedPod};
+use super::{Diagnostic, ErrorKind, PreflightFinding, ServerName, blocked_pod::BlockedPod};
 
 /// How many log lines are quoted as the cause of a failure.
 const CAUSE_LINES: usize = 3;
@@ -106,9 +106,29 @@ pub fn diagnose(output: &str) -> Diagnostic {
     diagnostic
 }
 
+/// Like [`diagnose`], but names `server` as the source of the hint. Root on a server can print any
+/// record, so its advice must not read as pooldeck's own.
+pub fn diagnose_on(server: &ServerName, output: &str) -> Diagnostic {
+    let mut diagnostic = diagnose(output);
+    diagnostic.hint = diagnostic.hint.map(|hint| format!("from {server}: {hint}"));
+    diagnostic
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hint_of_a_node_names_that_node() {
+        let error = diagnose_on(
+            &"s03".parse().unwrap(),
+            "::error:: no\n::hint:: run `pooldeck pool destroy db`",
+        );
+        assert_eq!(
+            error.hint.unwrap(),
+            "from s03: run `pooldeck pool destroy db`"
+        );
+    }
 
     fn failure(message: &str) -> Diagnostic {
         Diagnostic::new(ErrorKind::StepFailed, message)

@@ -1,8 +1,7 @@
 //! Which scoped API tokens have had root on a server, and which pools may therefore use it.
 //!
-//! An operator token can download its pools' admin kubeconfigs, which makes it root on their
-//! servers. Cleanup does not undo what root changed, and revoking a token does not revoke a
-//! kubeconfig.
+//! An operator token can become cluster-admin in its pools, which makes it root on their servers.
+//! Neither a cleanup nor revoking the token undoes what root has changed.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -126,6 +125,22 @@ impl Fleet {
                 |name: &&ServerName| scopes(name).is_some_and(|it| it.contains(*scope));
             servers.iter().all(is_exposed)
         })
+    }
+
+    /// Names the pool and the scopes whose administrators have had root on `server`. Empty for a server
+    /// that only the fleet's own operators control.
+    pub fn owners(&self, server: &ServerName) -> BTreeSet<String> {
+        let scopes = self
+            .tenancies
+            .get(server)
+            .into_iter()
+            .flat_map(|tenancy| &tenancy.scopes);
+        let pool = self.pool_of(server).map(|pool| &pool.name);
+        let pool = pool.or_else(|| Some(&self.pending_cleanups.get(server)?.pool));
+        let scopes = scopes.map(|scope| format!("scope {scope}"));
+        scopes
+            .chain(pool.map(|name| format!("pool {name}")))
+            .collect()
     }
 
     /// Returns whether `servers` are all in one pool or within one scope.

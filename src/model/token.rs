@@ -2,18 +2,26 @@
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
+use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Capacity, Diagnostic, ErrorKind, Fleet, Pool, PoolName, ServerName, checksum,
+    Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Pool, PoolName, ServerName,
+    addon::AddressRange,
+    checksum,
     name::{TokenName, is_label},
     tenancy::Scope,
 };
 
 /// Prefix of every token secret, which lets secret scanners recognize it.
 const SECRET_PREFIX: &str = "pooldeck_";
+
+/// The largest pod or service CIDR outside a scoped token's networks, which is also the default size.
+const UNASSIGNED_PREFIX: u8 = 16;
+/// The most virtual and load-balancer addresses in the pools of a scoped token that has no networks.
+const MAX_UNASSIGNED_ADDRESSES: u64 = 32;
 
 /// What a token may do. Each role includes the previous one.
 #[derive(
@@ -35,7 +43,7 @@ const SECRET_PREFIX: &str = "pooldeck_";
 pub enum TokenRole {
     /// Read and preview
     Viewer,
-    /// Create, change and destroy pools, and download their kubeconfigs
+    /// Create, change and destroy pools, and issue their kubeconfigs
     Operator,
     /// Everything, including servers, power, sources and custom add-ons
     Admin,
@@ -103,6 +111,9 @@ pub struct Token {
     /// Limit on the total hardware of those pools, including control planes. A zero component is
     /// unlimited.
     pub quota: Capacity,
+    /// The address space that is assigned to the pools of a scoped token. See [`Self::check_addresses`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<Ipv4Net>,
     /// The Unix epoch for a token that predates store format 13.
     #[serde(default)]
     pub created: Timestamp,
@@ -146,6 +157,10 @@ impl Token {
             TokenRole::Operator if self.has_quota() && self.pools.is_empty() => (
                 "a quota needs a pool scope",
                 "name the pools that count against it with `--pool`",
+            ),
+            _ if !self.networks.is_empty() && Scope::of(self).is_none() => (
+                "only an operator token with a pool scope can have networks",
+                "pass `--role operator` and `--pool`",
             ),
             _ => return Ok(()),
         };
@@ -235,17 +250,17 @@ impl Token {
         fleet: &'a Fleet,
         planned: impl IntoIterator<Item = &'a Pool>,
     ) -> Result<(), Diagnostic> {
+        let planned: Vec<_> = planned.into_iter().collect();
+        planned
+            .iter()
+            .try_for_each(|pool| self.check_addresses(fleet, pool))?;
         let before = self.charges(fleet, fleet.pools.values());
         let during = self.charges(fleet, fleet.pools.values().chain(planned));
         let added: Vec<_> = during
             .keys()
             .filter(|it| !before.contains_key(*it))
             .collect();
-        let scope = Scope::of(self);
-        let is_own = |name: &ServerName| {
-            let tenancy = fleet.tenancies.get(name).zip(scope.as_ref());
-            tenancy.is_some_and(|(it, scope)| it.scopes.contains(scope))
-        };
+        let is_own = |name: &ServerName| self.has_restricted(fleet, name);
         let takes_shared = added.iter().any(|it| !is_own(it));
         let idle = fleet.tenancies.iter().filter(|(name, _)| {
             takes_shared
@@ -283,6 +298,86 @@ impl Token {
             .with_hint(hint))
     }
 
+    /// Returns whether the quota is already exceeded, counting the spares that are restricted to this
+    /// scope, and `joining` would take another of the shared spares.
+    ///
+    /// Auto-heal may go above a quota once, so that a pool at its quota still heals. A tenant can fake
+    /// failures, so it must not do so again.
+    pub fn forbids_replacement<'a>(
+        &self,
+        fleet: &Fleet,
+        joining: impl IntoIterator<Item = &'a ServerName>,
+    ) -> bool {
+        let mut charges = self.charges(fleet, fleet.pools.values());
+        for (name, tenancy) in &fleet.tenancies {
+            if self.has_restricted(fleet, name) && fleet.servers.contains_key(name) {
+                charges.entry(name).or_insert(tenancy.capacity);
+            }
+        }
+        joining.into_iter().any(|name| !charges.contains_key(name))
+            && !self.ceiling().covers(charges.into_values().sum())
+    }
+
+    /// Fails with `PermissionDenied` if the `planned` pool takes address space that other pools may need.
+    ///
+    /// A scoped token's pod and service CIDRs must be in its networks, or no larger than the default. Its
+    /// virtual IPs and load-balancer addresses must be in its networks or, if it has none, be few.
+    fn check_addresses(&self, fleet: &Fleet, planned: &Pool) -> Result<(), Diagnostic> {
+        let stored = fleet.pools.get(&planned.name);
+        let is_assigned = |range: AddressRange| {
+            self.networks
+                .iter()
+                .any(|net| net.contains(&range.first) && net.contains(&range.last))
+        };
+        let large = [planned.pod_cidr, planned.service_cidr]
+            .into_iter()
+            .find(|net| {
+                stored.is_none()
+                    && net.prefix_len() < UNASSIGNED_PREFIX
+                    && !is_assigned((*net).into())
+            });
+        let others = fleet
+            .pools
+            .values()
+            .filter(|pool| pool.name != planned.name && self.covers(pool.name.as_str()));
+        let all = others.chain([planned]).flat_map(service_addresses);
+        let count: u64 = all
+            .map(|range| u64::from(range.last.to_bits().saturating_sub(range.first.to_bits())) + 1)
+            .sum();
+        let unassigned = service_addresses(planned).find(|range| {
+            let is_new = stored
+                .into_iter()
+                .flat_map(service_addresses)
+                .all(|old| old != *range);
+            is_new
+                && !is_assigned(*range)
+                && (!self.networks.is_empty() || count > MAX_UNASSIGNED_ADDRESSES)
+        });
+        let refused = large
+            .map(|net| net.to_string())
+            .or(unassigned.map(|range| range.to_string()));
+        let Some(refused) = refused.filter(|_| Scope::of(self).is_some()) else {
+            return Ok(());
+        };
+        let message = format!("{refused} is not assigned to token \"{}\"", self.name);
+        let networks: Vec<_> = self.networks.iter().map(Ipv4Net::to_string).collect();
+        let cause = match &*networks.join(", ") {
+            "" => format!(
+                "without networks, it may use CIDRs up to /{UNASSIGNED_PREFIX} and {MAX_UNASSIGNED_ADDRESSES} load-balancer addresses"
+            ),
+            networks => format!("its networks are {networks}"),
+        };
+        Err(Diagnostic::new(ErrorKind::PermissionDenied, message)
+            .with_cause(cause)
+            .with_hint("choose other addresses, or ask an admin for a token with `--network`"))
+    }
+
+    /// Returns whether the server is restricted to this token's scope.
+    fn has_restricted(&self, fleet: &Fleet, server: &ServerName) -> bool {
+        let tenancy = fleet.tenancies.get(server).zip(Scope::of(self));
+        tenancy.is_some_and(|(tenancy, scope)| tenancy.scopes.contains(&scope))
+    }
+
     /// Returns what each member of `pools` and each pending cleanup counts for, if it is in scope.
     fn charges<'a>(
         &self,
@@ -301,4 +396,14 @@ impl Token {
             .map(|(name, reported)| (name, fleet.charged_capacity(name, reported)))
             .collect()
     }
+}
+
+/// Returns the addresses that a pool takes from the nodes' subnet: its virtual IP and those of its Services.
+fn service_addresses(pool: &Pool) -> impl Iterator<Item = AddressRange> {
+    let vip = match pool.endpoint {
+        Endpoint::Vip { address, .. } => Some(Ipv4Net::from(address).into()),
+        _ => None,
+    };
+    let ranges = pool.addons.values().flat_map(|addon| &addon.addresses);
+    vip.into_iter().chain(ranges.copied())
 }

@@ -13,6 +13,9 @@ use super::Diagnostic;
 
 const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
+/// Several times the length of a window that names every day.
+const MAX_BYTES: usize = 256;
+
 /// A time of day on some days of the week, written as `Sat,Sun 02:00-06:00 Europe/Berlin`.
 ///
 /// A window whose end is not after its start ends on the next day. A time that daylight saving
@@ -98,6 +101,9 @@ impl FromStr for Window {
     type Err = Diagnostic;
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
+        if text.len() > MAX_BYTES {
+            return Err(invalid("", "it is too long"));
+        }
         let words: Vec<_> = text.split_whitespace().collect();
         let [days, times, zone] = words[..] else {
             return Err(invalid(text, "expected days, times and a time zone"));

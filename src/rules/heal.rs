@@ -98,6 +98,25 @@ impl Snapshot {
         })
     }
 
+    /// Describes a quota that keeps auto-heal from adding the `joining` servers to the pool.
+    pub(crate) fn exceeded_quota<'a>(
+        &self,
+        pool: &Pool,
+        joining: impl IntoIterator<Item = &'a ServerName> + Clone,
+    ) -> Option<String> {
+        let mut tokens = self.tokens.values();
+        let token = tokens.find(|token| {
+            token.has_quota()
+                && token.covers(pool.name.as_str())
+                && token.forbids_replacement(&self.fleet, joining.clone())
+        })?;
+        Some(format!(
+            "the servers that token \"{}\" uses or has restricted exceed its quota of {}",
+            token.name,
+            token.limit()
+        ))
+    }
+
     /// Describes the pool's hourly limit if it forbids healing `server` after `earlier` other repairs.
     pub(crate) fn repair_limit(
         &self,

@@ -46,6 +46,22 @@ pub struct Submission {
     pub typed: Option<String>,
 }
 
+/// Confirms a plan that the HTTP API has made, without sending it back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanConfirmation {
+    /// See [`Self::digest_of`].
+    pub digest: String,
+    pub typed: Option<String>,
+}
+
+impl PlanConfirmation {
+    /// Returns the SHA-256 of a plan's JSON and its length. Unlike the plan's ID, it covers the warnings.
+    pub fn digest_of(plan: &Plan) -> Result<(String, usize), StoreError> {
+        let text = super::json(plan)?;
+        Ok((crate::model::checksum::sha256(&text), text.len()))
+    }
+}
+
 impl From<CommandKind> for Submission {
     fn from(kind: CommandKind) -> Self {
         kind.typed(None)
@@ -69,11 +85,13 @@ impl Command {
     pub fn submit(&self, store: &dyn Store) -> Result<String, StoreError> {
         let key = key::command(&super::record::unique_name(self.at));
         let text = super::json(self)?;
-        store.commit(&Commit {
+        let commit = Commit {
             reads: BTreeMap::from([(key.clone(), 0)]),
             writes: BTreeMap::from([(key.clone(), Some(text))]),
             epoch: None,
-        })?;
+        };
+        commit.check_decodable(store)?;
+        store.commit(&commit)?;
         Ok(key)
     }
 

@@ -19,6 +19,8 @@ pub enum StoreError {
     Full { location: String, free_mb: u64 },
     /// The value for this key exceeds [`MAX_RECORD_BYTES`].
     TooLarge { key: String },
+    /// The value for this key could not be decoded again, so it was not committed.
+    Undecodable { key: String, cause: String },
     /// The path, or the file found there, cannot be used.
     InvalidLocation(Diagnostic),
     /// The HTTP API is unreachable or has rejected a request.
@@ -59,6 +61,7 @@ impl From<StoreError> for Diagnostic {
             StoreError::Fenced { current, stale } => Self::new(ErrorKind::Conflict, format!("lost the lease to a newer captain (epoch {current}; this process had epoch {stale})")).with_hint("see which captain is active with `pooldeck store status`"),
             StoreError::Full { location, free_mb } => Self::new(ErrorKind::Store, format!("only {free_mb} MB are free at `{location}`")).with_hint(format!("free some space; new work needs at least {} MB", FREE_TO_START / 1_000_000)),
             StoreError::TooLarge { key } => Self::new(ErrorKind::InvalidInput, format!("`{key}` exceeds the limit of {} MiB for a stored record", MAX_RECORD_BYTES >> 20)).with_hint("change fewer servers at a time"),
+            StoreError::Undecodable { key, cause } => Self::new(ErrorKind::InvalidInput, format!("`{key}` was not stored, because it could not be read back")).with_cause(cause).with_hint("report this bug with the captain's log"),
             StoreError::InvalidLocation(diagnostic) | StoreError::Api(diagnostic) => diagnostic,
             StoreError::Busy => Self::new(ErrorKind::Store, "the store is locked by another process").with_hint("retry; if pooldeck was suspended with Ctrl-Z, resume it with `fg`"),
             StoreError::Corrupt(cause) => Self::new(ErrorKind::Store, "the store is corrupt").with_cause(cause).with_hint(RECOVER_HINT),

@@ -1,12 +1,42 @@
 //! Hands a log archive from the captain to a client, in the cache under the key of its command.
 //!
 //! The client deletes the entry when it reads it, and the captain when it prunes the command.
+//! Others may be able to read the store, so the archive is encrypted to a key in the client's memory.
 
+use std::{io::Write, sync::LazyLock};
+
+use age::x25519::Identity;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 
 use super::{Store, StoreError, json, snapshot::decode};
-use crate::model::logs::LogManifest;
+use crate::model::{Diagnostic, ErrorKind, Recipient, logs::LogManifest};
+
+#[expect(
+    deprecated,
+    reason = "a post-quantum key would add 2 kB to each command"
+)]
+static KEY: LazyLock<Identity> = LazyLock::new(Identity::generate);
+
+/// Returns the key to which a captain must encrypt the archives that this process reads.
+pub fn recipient() -> Result<Recipient, Diagnostic> {
+    KEY.to_public().to_string().parse()
+}
+
+/// Encrypts an archive to the [`recipient`] of its client.
+pub fn encrypt(recipient: &Recipient, archive: &[u8]) -> Result<Vec<u8>, Diagnostic> {
+    let failed = |cause: String| {
+        Diagnostic::new(ErrorKind::Internal, "failed to encrypt the logs").with_cause(cause)
+    };
+    let key = recipient.key()?;
+    let encryptor = age::Encryptor::with_recipients([&*key].into_iter())
+        .map_err(|error| failed(error.to_string()))?;
+    let written = encryptor.wrap_output(Vec::new()).and_then(|mut writer| {
+        writer.write_all(archive)?;
+        writer.finish()
+    });
+    written.map_err(|error| failed(error.to_string()))
+}
 
 #[derive(Serialize, Deserialize)]
 struct Entry {
@@ -30,7 +60,7 @@ pub fn write(
     store.write_cache(&[(key(command_key), Some(entry))].into())
 }
 
-/// Returns the manifest and the tar.gz archive, or `None` if they have been deleted.
+/// Returns the manifest and the decrypted tar.gz archive, or `None` if they have been deleted.
 pub fn read(
     store: &dyn Store,
     command_key: &str,
@@ -40,9 +70,11 @@ pub fn read(
         return Ok(None);
     };
     let Entry { manifest, archive } = decode(&key, &text)?;
+    let failed = |cause: String| StoreError::Backend(format!("failed to decode `{key}`: {cause}"));
     let archive = STANDARD
         .decode(archive)
-        .map_err(|error| StoreError::Backend(format!("failed to decode `{key}`: {error}")))?;
+        .map_err(|error| failed(error.to_string()))?;
+    let archive = age::decrypt(&*KEY, &archive).map_err(|error| failed(error.to_string()))?;
     Ok(Some((manifest, archive)))
 }
 

@@ -1,6 +1,6 @@
 //! A typed, in-memory view of the whole store that can be refreshed incrementally.
 //!
-//! A snapshot is never written back; changes go through a [`Commit`](super::Commit).
+//! A snapshot is never written back; changes go through a [`Commit`].
 
 use std::{collections::BTreeMap, panic::resume_unwind, thread};
 
@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
 use super::{
-    Lease, Revision, Store, StoreError, Versioned,
+    Commit, Lease, Revision, Store, StoreError, Versioned,
     audit::AuditEntry,
     command::Command,
     failover::{FailoverRecord, HostRole},
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     model::{
-        ConnectErrorKind, Fleet, Observed, PoolName, RunId, ServerName,
+        ConnectErrorKind, Diagnostic, Fleet, Observed, PoolName, RunId, ServerName,
         name::TokenName,
         tenancy::Scope,
         token::Token,
@@ -41,8 +41,13 @@ pub struct Snapshot {
     pub runs: BTreeMap<RunId, Run>,
     /// Stored size of each run's record and events.
     pub run_bytes: BTreeMap<RunId, usize>,
-    /// Pending and completed commands, by store key.
+    /// Runs with a record or an event that cannot be decoded, each with the error. They are not in
+    /// `runs`, and keep their servers reserved until `run cancel` discards them.
+    pub unreadable_runs: BTreeMap<RunId, String>,
+    /// Pending and completed commands, by store key. Those that cannot be decoded are omitted.
     pub commands: BTreeMap<String, Command>,
+    /// Stored size of each command, including those that cannot be decoded.
+    pub command_bytes: BTreeMap<String, usize>,
     pub inventory: InventoryRecord,
     pub records: BTreeMap<ServerName, ServerRecord>,
     /// The VMs that pooldeck has created. Ready ones are also servers of `fleet`.
@@ -89,7 +94,7 @@ impl Snapshot {
     /// Reads the durable records and the cache.
     ///
     /// # Errors
-    /// Fails if the store cannot be read or a value cannot be decoded.
+    /// Fails if the store cannot be read, or a record other than a run or a command cannot be decoded.
     pub fn read(store: &dyn Store) -> Result<Self, StoreError> {
         let mut snapshot = Self::read_durable(store)?;
         snapshot.load_cache(store)?;
@@ -98,7 +103,7 @@ impl Snapshot {
 
     pub(super) fn load_cache(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         for (name, text) in status_entries(store)? {
-            self.apply_cache_entry(&name, Some(&text))?;
+            self.load_cache_entry(&name, Some(&text));
         }
         Ok(())
     }
@@ -184,7 +189,15 @@ impl Snapshot {
             RecordKind::Server => apply(&mut self.records, name, rest, value)?,
             RecordKind::Vm => apply(&mut self.vms, name, rest, value)?,
             RecordKind::Pool => apply(&mut fleet.pools, name, rest, value)?,
-            RecordKind::Command => apply(&mut self.commands, name, name, value)?,
+            RecordKind::Command => {
+                let command = decode_optional(name, value).unwrap_or_default();
+                set(&mut self.commands, name.to_owned(), command);
+                set(
+                    &mut self.command_bytes,
+                    name.to_owned(),
+                    value.map(str::len),
+                );
+            }
             RecordKind::Maintenance => apply(&mut fleet.maintenance_windows, name, rest, value)?,
             RecordKind::Quarantine => apply(&mut fleet.quarantined, name, rest, value)?,
             RecordKind::Acknowledged => apply(&mut self.acknowledged, name, rest, value)?,
@@ -212,7 +225,26 @@ impl Snapshot {
                 .parse()
                 .map_err(|_| decode_error(name, "invalid run number"))?,
         );
-        if event.is_none() {
+        let is_record = event.is_none();
+        if is_record {
+            self.unreadable_runs.remove(&id);
+        }
+        if let Err(error) = self.apply_run_entry(id, (name, value), is_record) {
+            // The later events depend on this entry, so none of the run's state can be trusted.
+            self.runs.remove(&id);
+            let cause = Diagnostic::from(error).summary();
+            self.unreadable_runs.entry(id).or_insert(cause);
+        }
+        Ok(())
+    }
+
+    fn apply_run_entry(
+        &mut self,
+        id: RunId,
+        (name, value): (&str, Option<&str>),
+        is_record: bool,
+    ) -> Result<(), StoreError> {
+        if is_record {
             let record: Option<RunRecord> = decode_optional(name, value)?;
             set(&mut self.runs, id, record.map(Run::new));
             set(&mut self.run_bytes, id, value.map(str::len));
@@ -224,6 +256,25 @@ impl Snapshot {
             *self.run_bytes.entry(id).or_default() += value.map_or(0, str::len);
         }
         Ok(())
+    }
+
+    /// Like [`Self::apply_cache_entry`], but an entry that cannot be decoded counts as missing. The
+    /// next observation replaces it.
+    fn load_cache_entry(&mut self, name: &str, text: Option<&str>) {
+        if self.apply_cache_entry(name, text).is_err() {
+            drop(self.apply_cache_entry(name, None));
+        }
+    }
+
+    /// Returns the highest run number that has been used, including those from before a recovery.
+    pub fn last_run(&self) -> RunId {
+        let stored = [
+            self.runs.keys().next_back(),
+            self.unreadable_runs.keys().next_back(),
+        ];
+        let recovered = self.recovered.as_ref().map(|record| &record.run);
+        let all = stored.into_iter().chain([recovered]).flatten();
+        all.max().copied().unwrap_or(RunId(0))
     }
 
     /// Applies one cache entry (server status, cluster status or heartbeat); `None` deletes it.
@@ -427,7 +478,9 @@ impl Snapshot {
             observed: Observed::default(),
             runs: BTreeMap::new(),
             run_bytes: BTreeMap::new(),
+            unreadable_runs: BTreeMap::new(),
             commands: BTreeMap::new(),
+            command_bytes: BTreeMap::new(),
             inventory: InventoryRecord::default(),
             records: BTreeMap::new(),
             vms: BTreeMap::new(),
@@ -495,6 +548,29 @@ impl Snapshot {
         }
         self.rebuild_fleet();
         self.revision = revision;
+        Ok(())
+    }
+}
+
+impl Commit {
+    /// Fails with [`StoreError::Undecodable`] unless every value can be decoded again. Call it for a
+    /// commit that has data from a node or an API client.
+    pub fn check_decodable(&self, store: &dyn Store) -> Result<(), StoreError> {
+        for (key, text) in &self.writes {
+            let Some(text) = text else { continue };
+            let decoded = match RecordKind::of(key) {
+                Some((RecordKind::Run, rest)) if rest.contains('/') => {
+                    decode::<Event>(key, text).map(drop)
+                }
+                Some((RecordKind::Run, _)) => decode::<RunRecord>(key, text).map(drop),
+                Some((RecordKind::Command, _)) => decode::<Command>(key, text).map(drop),
+                _ => Snapshot::empty(store).apply_record(key, Some(text), 0),
+            };
+            decoded.map_err(|error| StoreError::Undecodable {
+                key: key.clone(),
+                cause: Diagnostic::from(error).summary(),
+            })?;
+        }
         Ok(())
     }
 }
@@ -588,11 +664,11 @@ impl SnapshotReader {
     fn refresh_cache(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         let cache = status_entries(store)?;
         for name in self.cache.keys().filter(|name| !cache.contains_key(*name)) {
-            self.snapshot.apply_cache_entry(name, None)?;
+            self.snapshot.load_cache_entry(name, None);
         }
         for (name, text) in &cache {
             if self.cache.get(name) != Some(text) {
-                self.snapshot.apply_cache_entry(name, Some(text))?;
+                self.snapshot.load_cache_entry(name, Some(text));
             }
         }
         self.cache = cache;
@@ -607,7 +683,7 @@ mod tests {
     use super::*;
     use crate::{
         model::{BootId, FleetId},
-        store::{Commit, host::BootTime, memory::MemoryStore},
+        store::{host::BootTime, memory::MemoryStore},
     };
 
     fn store() -> MemoryStore {
@@ -671,6 +747,6 @@ mod tests {
         store.campaign("other").unwrap();
         assert!(assert_consistent().lease.is_some());
         cache(&[("server/s1", Some("nonsense"))]);
-        assert!(reader.refresh(&store).is_err() && reader.refresh(&store).is_err());
+        assert!(assert_consistent().observed.servers.is_empty());
     }
 }

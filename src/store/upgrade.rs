@@ -29,7 +29,7 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 /// The oldest format that can be upgraded.
 pub(super) const OLDEST_FORMAT: u32 = 12;
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 16;
+pub const FORMAT: u32 = 17;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
 const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
@@ -41,6 +41,9 @@ const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
     // server's last power change.
     |_| Ok(()),
     // Format 16 only adds records, commands, three events, and fields of plans and servers.
+    |_| Ok(()),
+    // Format 17 only adds grants, operations and steps, the security settings of pools and the networks
+    // of tokens.
     |_| Ok(()),
 ];
 
@@ -137,7 +140,15 @@ impl Upgrade {
         }
         let trial = MemoryStore::new()?;
         trial.restore(0, &new)?;
-        Snapshot::read(&trial)?;
+        // A finished run is only history. An open one must not be lost by a conversion.
+        let snapshot = Snapshot::read(&trial)?;
+        let mut reserving = snapshot.fleet.busy.values();
+        if let Some(cause) = reserving
+            .find_map(|run| snapshot.unreadable_runs.get(run))
+            .filter(|_| !pending.is_empty())
+        {
+            return Err(StoreError::Backend(cause.clone()));
+        }
         if !pending.is_empty() {
             disk::require_free_space(Path::new(&store.location()), store.free_bytes())?;
         }

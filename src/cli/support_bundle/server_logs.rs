@@ -103,6 +103,7 @@ pub fn log_request(
         since: args.since,
         limit_bytes: MAX_LOG_BYTES,
         servers,
+        recipient: None,
     }
 }
 

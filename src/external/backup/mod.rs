@@ -122,6 +122,7 @@ async fn download(
     script: &Script,
     recipients: &[Recipient],
 ) -> Result<EncryptedFile, Diagnostic> {
+    super::allowlist::require_recipients(recipients)?;
     let (file, writer) = EncryptedFile::create(recipients)?;
     let mut sink = SpaceGuard {
         writer,
@@ -183,7 +184,7 @@ pub(crate) async fn transfer(
     if result.code == exit::OK {
         Ok(())
     } else {
-        Err(script_output::diagnose(&result.output))
+        Err(script_output::diagnose_on(&server.name, &result.output))
     }
 }
 

@@ -14,9 +14,9 @@ use std::{
 
 use openssh::Session;
 use tokio::{
-    io::{AsyncBufReadExt, BufReader},
+    io::{AsyncRead, BufReader},
     net::UnixStream,
-    process::{Child, ChildStderr, Command},
+    process::{Child, Command},
     sync::OnceCell,
     time::{sleep, timeout},
 };
@@ -308,14 +308,11 @@ impl StderrLog {
 }
 
 /// Drains stderr so that ssh never blocks on it. EOF means the connection has closed.
-async fn capture_stderr(stderr: ChildStderr, log: Arc<StderrLog>) {
+async fn capture_stderr(stderr: impl AsyncRead + Unpin, log: Arc<StderrLog>) {
     let mut stderr = BufReader::new(stderr);
     let mut line = Vec::new();
-    while stderr
-        .read_until(b'\n', &mut line)
-        .await
-        .is_ok_and(|n| n > 0)
-    {
+    // A server can send a login banner of any length, which ssh copies here.
+    while super::remote_command::bounded_line(&mut stderr, &mut line).await {
         log.push(String::from_utf8_lossy(&line).trim_end());
         line.clear();
     }

@@ -193,6 +193,15 @@ pub trait Transport: Send + Sync + 'static {
         let _ = (server, block);
     }
 
+    /// Names the pools and token scopes that have root on each server. A server's rejection of the sudo
+    /// password then blocks only the servers that share one of them.
+    fn set_owners(
+        &self,
+        owners: std::collections::BTreeMap<ServerName, std::collections::BTreeSet<String>>,
+    ) {
+        drop(owners);
+    }
+
     /// Allows connecting again after `HostKeyChanged`. Until then, every call fails immediately.
     fn clear_host_key_error(&self, server: &ServerName) {
         let _ = server;

@@ -428,6 +428,13 @@ impl Transport for OpenSsh {
         sudo::restore_block(server, block);
     }
 
+    fn set_owners(
+        &self,
+        owners: std::collections::BTreeMap<ServerName, super::sudo_attempts::Owners>,
+    ) {
+        super::sudo_attempts::set_owners(owners);
+    }
+
     fn clear_host_key_error(&self, server: &ServerName) {
         self.connections.reset(server);
         self.untrusted_keys.invalidate(server);

@@ -49,7 +49,7 @@ pub(crate) async fn authenticate(
     let password = read_password(server)
         .map_err(|error| TransportError::new(ConnectErrorKind::SudoRefused, error))?;
     let attempts = Attempts::of(server.access.user.as_deref(), &password);
-    attempts.set_enabled(&server.name, server.enabled);
+    attempts.describe(&server.name, server.enabled);
     let attempt = attempts.begin(&server.name).await;
     let mut attempt = attempt.map_err(|blocked| blocked_error(server, &blocked))?;
     let run = run_sudo(server, &marker, &password, &mut attempt, stdin, stdout);

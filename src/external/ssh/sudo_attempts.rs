@@ -31,6 +31,16 @@ const MAX_REVOCATIONS: u32 = 2;
 /// A login user and the SHA-256 digest of a password.
 type Login = (Option<String>, Vec<u8>);
 
+/// The pools and token scopes whose administrators are root on a server.
+pub type Owners = BTreeSet<String>;
+
+static OWNERS: Mutex<BTreeMap<ServerName, Owners>> = Mutex::new(BTreeMap::new());
+
+/// Replaces the owners of all servers.
+pub(super) fn set_owners(owners: BTreeMap<ServerName, Owners>) {
+    *locked(&OWNERS) = owners;
+}
+
 static BY_LOGIN: Mutex<BTreeMap<Login, Arc<Attempts>>> = Mutex::new(BTreeMap::new());
 
 /// The attempts with one user and password.
@@ -65,6 +75,10 @@ struct History {
     disabled: BTreeSet<ServerName>,
     /// Consecutive rejections by servers on which sudo used to work.
     revocations: u32,
+    /// Who has root on each server, as of its latest attempt.
+    owners: BTreeMap<ServerName, Owners>,
+    /// The owners that all servers have in common that rejected the password since it was last accepted.
+    suspects: Owners,
 }
 
 #[derive(PartialEq, Eq)]
@@ -95,9 +109,12 @@ impl Attempts {
         Arc::clone(locked(&BY_LOGIN).entry(login).or_default())
     }
 
-    /// Records whether the inventory enables `server`.
-    pub(super) fn set_enabled(&self, server: &ServerName, is_enabled: bool) {
-        let disabled = &mut locked(&self.history).disabled;
+    /// Records whether the inventory enables `server`, and its current owners.
+    pub(super) fn describe(&self, server: &ServerName, is_enabled: bool) {
+        let mut history = locked(&self.history);
+        let owners = locked(&OWNERS).get(server).cloned().unwrap_or_default();
+        history.owners.insert(server.clone(), owners);
+        let disabled = &mut history.disabled;
         if is_enabled {
             disabled.remove(server);
         } else {
@@ -170,7 +187,8 @@ impl History {
             (Some(Outcome::Rejected(cause)), _) => Err(Blocked::Rejected(cause.clone())),
             // A disabled server may have another password, and must not block the enabled ones.
             (None, Some(other))
-                if !self.disabled.contains(other) || self.disabled.contains(server) =>
+                if (!self.disabled.contains(other) || self.disabled.contains(server))
+                    && self.is_affected(server) =>
             {
                 Err(Blocked::RejectedBy(Some(other.clone())))
             }
@@ -180,6 +198,13 @@ impl History {
                 .accepted_at
                 .is_none_or(|at| at.elapsed() > VERIFIED_FOR)),
         }
+    }
+
+    /// Returns whether the latest rejections say something about `server`. Root on a server can fake a
+    /// rejection, so those that share an owner concern only the servers of that owner.
+    fn is_affected(&self, server: &ServerName) -> bool {
+        let owners = self.owners.get(server);
+        self.suspects.is_empty() || owners.is_some_and(|owners| !owners.is_disjoint(&self.suspects))
     }
 
     fn has_accepted(&self, server: &ServerName) -> bool {
@@ -198,11 +223,18 @@ impl History {
                 self.results.retain(|_, it| *it != Outcome::NotTried);
             }
             Outcome::Rejected(_) => {
+                let mut owners = self.owners.get(server).cloned().unwrap_or_default();
+                owners.retain(|owner| self.rejected_by.is_none() || self.suspects.contains(owner));
+                self.suspects = owners;
                 (self.accepted_at, self.rejected_by) = (None, Some(server.clone()));
                 self.revocations += u32::from(self.has_worked(server));
                 if self.revocations >= MAX_REVOCATIONS {
-                    self.results
-                        .retain(|_, it| !matches!(it, Outcome::Accepted | Outcome::NotNeeded));
+                    let mut results = std::mem::take(&mut self.results);
+                    results.retain(|name, outcome| {
+                        !matches!(outcome, Outcome::Accepted | Outcome::NotNeeded)
+                            || !self.is_affected(name)
+                    });
+                    self.results = results;
                 }
             }
             Outcome::NotNeeded | Outcome::NotTried => {}
@@ -299,7 +331,7 @@ mod tests {
     async fn rejection_on_a_disabled_server_blocks_only_disabled_ones() {
         let attempts = Attempts::default();
         for server in ["s01", "s02"] {
-            attempts.set_enabled(&server.parse().unwrap(), false);
+            attempts.describe(&server.parse().unwrap(), false);
         }
         assert!(send(&attempts, "s01", false).await);
         assert!(!send(&attempts, "s02", true).await);
@@ -373,5 +405,43 @@ mod tests {
         let (attempts, server) = (Attempts::default(), "s01".parse().unwrap());
         let _hanging = attempts.begin(&server).await.unwrap();
         assert!(send(&attempts, "s02", true).await);
+    }
+
+    /// Returns a history in which s01 to s03 are in one pool, and s04 and s05 in another.
+    fn two_pools() -> Attempts {
+        let attempts = Attempts::default();
+        let owners = [
+            ("s01", "shop"),
+            ("s02", "shop"),
+            ("s03", "shop"),
+            ("s04", "web"),
+            ("s05", "web"),
+        ];
+        let owners =
+            owners.map(|(server, pool)| (server.parse().unwrap(), [pool.to_owned()].into()));
+        locked(&attempts.history).owners = owners.into();
+        attempts
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rejections_in_one_pool_do_not_block_another() {
+        for has_worked in [false, true] {
+            let attempts = two_pools();
+            if has_worked {
+                send_to_all(&attempts, true).await;
+            }
+            assert!(send(&attempts, "s01", false).await);
+            assert_eq!(send(&attempts, "s02", false).await, has_worked);
+            assert!(!send(&attempts, "s03", false).await);
+            assert!(send(&attempts, "s04", true).await);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn changed_password_is_blocked_once_a_second_pool_rejects_it() {
+        let attempts = two_pools();
+        send_to_all(&attempts, true).await;
+        sleep(VERIFIED_FOR * 2).await;
+        assert_eq!(send_to_all(&attempts, false).await, 3);
     }
 }

@@ -323,6 +323,12 @@ fn finish(
     }
     (summary.quorum.lowest, summary.quorum.after) = ((0, all), (all, all));
     summary.near_match = placement.near_match;
+    summary.cautions.extend(cidr::cautions(
+        context.fleet,
+        context.observed,
+        context.site,
+        &pool,
+    ));
     draft.note_pool(context, &placement.repos);
     endpoint::describe(&mut draft, context, &pool);
     control_planes::note_fault_tolerance(&mut draft, context, &pool);
@@ -372,10 +378,12 @@ fn new_pool(
     placement: &Placement<'_>,
 ) -> Result<(Pool, Vec<ServerName>), PlanError> {
     let (pods, services) = (request.pod_cidr, request.service_cidr);
+    let selected = placement.control_planes.iter().chain(&placement.workers);
     let (pod_cidr, service_cidr) = cidr::choose(
         context.fleet,
         context.observed,
         context.site,
+        &Vec::from_iter(selected.map(crate::plan::candidates::Candidate::name)),
         pods,
         services,
     )?;

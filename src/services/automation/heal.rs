@@ -228,9 +228,14 @@ fn complete_control_planes<'a>(
             control_planes::spare_hint(pool),
         ));
     };
-    let reason = format!("{shortage}: add {}", format::list(&add, 3));
+    let quota = scan.snapshot.exceeded_quota(pool, &add);
+    let reason = explain(
+        &shortage,
+        &format!("add {}", format::list(&add, 3)),
+        quota.as_deref(),
+    );
     Some(Verdict::run(
-        is_auto,
+        is_auto && quota.is_none(),
         reason,
         ResizeControlPlanes {
             add,
@@ -355,7 +360,10 @@ impl<'a> Failure<'_, 'a> {
             }
             return Ok(self.without_spares(&symptom, is_auto));
         };
-        let reason = explain(&format!("replace it with {}", format::list(&with, 3)));
+        let inhibitor = inhibitor.or_else(|| snapshot.exceeded_quota(self.pool, &with));
+        let is_auto = is_auto && inhibitor.is_none();
+        let remedy = format!("replace it with {}", format::list(&with, 3));
+        let reason = repair::explain(&symptom, &remedy, inhibitor.as_deref());
         Ok(Verdict::run(
             is_auto,
             reason,
@@ -375,7 +383,10 @@ impl<'a> Failure<'_, 'a> {
             "{symptom}, and no available spare provides its {}",
             format::size(missing)
         );
-        let Some(vm) = NewVm::allowed(scan, pool).filter(|_| missing.gpus == 0) else {
+        // A new VM would be one more of the servers that are in no pool of the token.
+        let shared = scan.snapshot.fleet.servers.keys();
+        let is_allowed = missing.gpus == 0 && scan.snapshot.exceeded_quota(pool, shared).is_none();
+        let Some(vm) = NewVm::allowed(scan, pool).filter(|_| is_allowed) else {
             return Verdict::blocked(
                 shortage,
                 format!(

@@ -170,6 +170,7 @@ impl StateBackup {
                     revision,
                     at: now,
                     configuration: it.clone(),
+                    pools: Some(PoolState::all(snapshot).collect()),
                 };
                 saved.encrypt(snapshot, key).map_err(|it| it.to_string())
             });

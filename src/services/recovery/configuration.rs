@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Evidence, RecoveryKey};
+use super::{Evidence, RecoveryKey, pool_state::PoolState};
 use crate::{
     model::{
         AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
@@ -102,6 +102,10 @@ pub struct SavedConfiguration {
     pub revision: Revision,
     pub at: Timestamp,
     pub configuration: Configuration,
+    /// The state of every pool, which only the captain can have written. `None` in a backup from before
+    /// store format 17.
+    #[serde(default)]
+    pub pools: Option<Vec<PoolState>>,
 }
 
 impl Configuration {
@@ -195,6 +199,8 @@ impl SavedConfiguration {
             let (mut saved, key) = earlier.max_by_key(|(saved, _)| saved.revision)?;
             // Nobody could revoke these tokens in the store that replaced theirs.
             saved.configuration.tokens = None;
+            // That store has changed the pools since.
+            saved.pools = None;
             Some((saved, key))
         })
     }

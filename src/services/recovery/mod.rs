@@ -10,6 +10,7 @@
 //! the inventory, runs are never restored, and a backup cannot cause a cleanup. The
 //! [`Configuration`] is encrypted and authenticated with a [`RecoveryKey`] that no member has.
 
+mod authenticate;
 pub mod backup;
 pub mod collect;
 mod configuration;

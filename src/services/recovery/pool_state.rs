@@ -71,14 +71,12 @@ impl BackupFile {
         state: PoolState,
         configuration: Option<String>,
     ) -> Self {
-        let recovered = snapshot.recovered.as_ref().map(|record| record.run);
-        let last_run = snapshot.runs.keys().last().copied().max(recovered);
         let runs = snapshot.runs.values();
         let runs = runs.filter(|run| run.plan().request.pool() == Some(&state.name));
         Self {
             fleet: snapshot.fleet.id.clone(),
             epoch: snapshot.lease.as_ref().map_or(0, |lease| lease.epoch.0),
-            last_run: last_run.map_or(0, |run| run.0),
+            last_run: snapshot.last_run().0,
             last_event_at: runs.map(|run| run.last_event_at).max(),
             state,
             configuration,

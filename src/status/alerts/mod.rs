@@ -54,6 +54,8 @@ pub enum AlertKind {
     Sources,
     ProbeOverdue,
 
+    #[strum(to_string = "run-{0}-unreadable")]
+    Unreadable(crate::model::RunId),
     Stuck,
     Failed,
     Incomplete,
@@ -133,7 +135,8 @@ impl AlertKind {
                 Area::Inventory
             }
             Self::ProbeOverdue => Area::Probes,
-            Self::Stuck
+            Self::Unreadable(_)
+            | Self::Stuck
             | Self::Failed
             | Self::Incomplete
             | Self::Paused
@@ -302,6 +305,7 @@ pub(super) fn detect(
             .values()
             .flat_map(|run| runs::detect(snapshot, run, now)),
     );
+    alerts.extend(runs::unreadable(snapshot));
     alerts.extend(consistency::detect(snapshot, servers, now));
     for alert in &mut alerts {
         // An acknowledgement does not cover an alert that has become more severe.

@@ -16,6 +16,21 @@ use crate::{
 /// How long a failed or stuck run is reported.
 const FAILURE_RETENTION: SignedDuration = SignedDuration::from_hours(24 * 7);
 
+/// Reports each run that cannot be decoded.
+pub(super) fn unreadable(snapshot: &Snapshot) -> impl Iterator<Item = Alert> {
+    snapshot.unreadable_runs.iter().map(|(id, cause)| {
+        let message = format!("run {id} cannot be read, and keeps its servers reserved: {cause}");
+        let hint = format!("delete it with `pooldeck run cancel {id}`");
+        Alert::new(
+            AlertTarget::Fleet,
+            AlertKind::Unreadable(*id),
+            message,
+            hint,
+        )
+        .critical()
+    })
+}
+
 pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Alert> {
     let Some(outcome) = &run.outcome else {
         return blockers(run);

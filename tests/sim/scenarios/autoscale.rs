@@ -99,6 +99,7 @@ async fn growth_stops_at_a_token_quota_until_the_token_is_replaced() {
         role: TokenRole::Operator,
         pools: vec!["w*".parse().unwrap()],
         quota: Capacity::default(),
+        networks: Vec::new(),
         created: jiff::Timestamp::UNIX_EPOCH,
         // Expiry must not lift the limit.
         expires: now,

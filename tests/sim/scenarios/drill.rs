@@ -244,6 +244,7 @@ async fn power_cut_needs_an_admin() {
         role: TokenRole::Operator,
         pools: Vec::new(),
         quota: Capacity::default(),
+        networks: Vec::new(),
         created: jiff::Timestamp::UNIX_EPOCH,
         expires: site.sim.clock.now(),
         sha256: String::new(),

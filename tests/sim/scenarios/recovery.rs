@@ -681,6 +681,7 @@ async fn recovery_with_the_key_restores_every_record_that_it_does_not_list() {
         role: token::TokenRole::Operator,
         pools: vec!["web".parse().unwrap()],
         quota: Capacity::new(64, Bytes(0)),
+        networks: Vec::new(),
         created: now,
         expires: now + Duration::from_hours(2400),
         sha256: "0".repeat(64),

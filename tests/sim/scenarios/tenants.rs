@@ -37,6 +37,7 @@ async fn shop_token(site: &TestSite) -> Token {
         role: TokenRole::Operator,
         pools: vec!["shop*".parse().unwrap()],
         quota: Capacity::default(),
+        networks: Vec::new(),
         created: jiff::Timestamp::UNIX_EPOCH,
         expires: site.sim.clock.now() + SignedDuration::from_hours(2400),
         sha256: String::new(),

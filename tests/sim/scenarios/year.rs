@@ -85,6 +85,7 @@ async fn store_is_bounded_and_expiries_are_announced() {
         role: TokenRole::Viewer,
         pools: Vec::new(),
         quota: Capacity::default(),
+        networks: Vec::new(),
         created: start,
         expires: start + DAY * 90,
         sha256: String::new(),

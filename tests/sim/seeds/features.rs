@@ -218,6 +218,7 @@ async fn use_token(simulation: &Simulation, mut prng: Prng) {
         role: TokenRole::Operator,
         pools: vec![[POOL, "t*"][random_index(&mut prng, 2)].parse().unwrap()],
         quota: Capacity::new(u32::try_from(prng.between(16, 160)).unwrap(), Bytes(0)),
+        networks: Vec::new(),
         created: jiff::Timestamp::UNIX_EPOCH,
         expires: site.sim.clock.now() + Duration::from_hours(24),
         sha256: String::new(),

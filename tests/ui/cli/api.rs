@@ -196,7 +196,7 @@ fn tokens_are_refused_outside_their_role_and_scope() {
     let api = Api::new();
     api.create_other_pool();
     let viewer = api.token("eyes --role viewer");
-    let shop = api.token("shop --role operator --pool shop");
+    let shop = api.token("shop --role operator --pool shop --no-quota");
     let ops = api.token("ops --role operator");
     let before = api.snapshot().fleet;
 
@@ -300,7 +300,7 @@ fn tokens_are_refused_outside_their_role_and_scope() {
 fn timeline_hides_the_incidents_of_other_pools() {
     let api = Api::new();
     let viewer = api.token("eyes --role viewer");
-    let shop = api.token("shop --role operator --pool shop");
+    let shop = api.token("shop --role operator --pool shop --no-quota");
     // Both incidents concern a server that is now a spare, which every token can see.
     let mut commit = pooldeck::store::Commit::default();
     for (pool, message) in [("other", "hidden outage"), ("shop", "own outage")] {
@@ -437,7 +437,7 @@ fn operator_cannot_bypass_the_limits_of_the_cli() {
 #[test]
 fn apply_changes_nothing_if_the_token_may_not_finish() {
     let api = Api::new();
-    let shop = api.token("shop --role operator --pool shop");
+    let shop = api.token("shop --role operator --pool shop --no-quota");
     let file = "pools:\n  shop:\n    cores: 8\n    automation: {priority: 5}\n";
     std::fs::write(api.fleet.dir.path().join("pools.yaml"), file).unwrap();
     let refused = api.cli(&shop, "apply -f pools.yaml --yes");
@@ -474,7 +474,7 @@ fn revoking_the_last_quota_stops_automatic_growth() {
 fn cli_works_through_the_api_and_skips_a_standby() {
     let api = Api::new();
     api.create_other_pool();
-    let shop = api.token("shop --role operator --pool shop");
+    let shop = api.token("shop --role operator --pool shop --no-quota");
 
     // The client cannot see which CIDRs the other pool uses, so this needs the captain's plan.
     let created = api.cli(&shop, "pool create shop --cores 8 --yes --wait");
@@ -518,7 +518,7 @@ fn cli_works_through_the_api_and_skips_a_standby() {
 fn commands_are_previewed_confirmed_and_authorized() {
     let api = Api::new();
     api.create_other_pool();
-    let token = api.token("team --role operator --pool other");
+    let token = api.token("team --role operator --pool other --no-quota");
     let send = |body: Value| api.post(&token, "/v1/commands", &body);
     let unprotect = json!({"operation": "pool-set", "pool": "other", "unprotected": true});
     let (status, preview) = send(json!({"command": unprotect, "plan_only": true}));
