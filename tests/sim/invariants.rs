@@ -180,6 +180,7 @@ impl InvariantChecker {
             for (step, progress) in run.progress() {
                 if is_passed && progress.is_active() {
                     let only_waits = step.is_gate()
+                        || step.action == Action::VerifyWorkloads
                         || step.precedes_drain()
                         || run.waiting.contains_key(&step.target)
                         || run.needs_operator();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pooldeck::{
     model::{Pool, ServerName},
-    run::{Outcome, Run},
+    run::{Outcome, Run, StepState},
     store::snapshot::Snapshot,
 };
 
@@ -85,8 +85,18 @@ fn check_pool(
             .iter()
             .filter(|(name, _)| !lost.contains(name.as_str()));
         let in_maintenance = |name: &str| snapshot.fleet.maintenance_windows.contains_key(name);
+        // A node that fails its test must not get pods, even if its run ends.
+        let failed_test = |name: &str| {
+            let mut steps = snapshot.runs.values().flat_map(Run::progress);
+            steps.any(|(step, progress)| {
+                step.is_node_test()
+                    && step.target.as_str() == name
+                    && matches!(progress.state, StepState::Failed { .. })
+            })
+        };
         let bad = nodes.filter(|(name, node)| {
-            !node.ready || node.startup_taint || node.cordoned.is_some() && !in_maintenance(name)
+            let may_be_cordoned = in_maintenance(name) || failed_test(name);
+            !node.ready || node.startup_taint || node.cordoned.is_some() && !may_be_cordoned
         });
         bad.map(|(name, node)| {
             format!(
