@@ -65,6 +65,8 @@ pub enum AlertKind {
     DrainBlocked(ServerName),
     #[strum(to_string = "{0}-waiting")]
     Waiting(ServerName),
+    #[strum(to_string = "{0}-cordoned")]
+    LeftCordoned(ServerName),
 
     /// A fault of a pool or of one of its members.
     #[strum(to_string = "{0}")]
@@ -142,6 +144,7 @@ impl AlertKind {
             | Self::Paused
             | Self::Stalled
             | Self::DrainBlocked(_)
+            | Self::LeftCordoned(_)
             | Self::Waiting(_) => Area::Runs,
             Self::Fault(_)
             | Self::ApiUnreachable
@@ -299,12 +302,11 @@ pub(super) fn detect(
             .iter()
             .flat_map(|row| servers::detect(snapshot, row, now)),
     );
-    alerts.extend(
-        snapshot
-            .runs
-            .values()
-            .flat_map(|run| runs::detect(snapshot, run, now)),
-    );
+    alerts.extend(snapshot.runs.values().flat_map(|run| {
+        runs::detect(snapshot, run, now)
+            .into_iter()
+            .chain(runs::left_cordoned(snapshot, run))
+    }));
     alerts.extend(runs::unreadable(snapshot));
     alerts.extend(consistency::detect(snapshot, servers, now));
     for alert in &mut alerts {

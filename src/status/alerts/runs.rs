@@ -69,6 +69,26 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     vec![alert]
 }
 
+/// Reports each member that an ended run has left cordoned, because it failed its test.
+pub(super) fn left_cordoned(snapshot: &Snapshot, run: &Run) -> Vec<Alert> {
+    let (id, fleet) = (run.id(), &snapshot.fleet);
+    let failed = run.progress().filter(|(step, progress)| {
+        !run.is_open() && step.is_node_test() && matches!(progress.state, StepState::Failed { .. })
+    });
+    let alerts = failed.filter_map(|(step, _)| {
+        let name = &step.target;
+        let pool = &fleet.pool_of(name)?.name;
+        let node = snapshot.observed.pools.get(pool)?.nodes.get(name.as_str())?;
+        let is_explained = fleet.maintenance_windows.contains_key(name) || fleet.busy.contains_key(name);
+        (node.cordoned && !is_explained && run.cordoned().contains(name)).then(|| {
+            let message = format!("{name} is still cordoned, because it failed its test in run {id}");
+            let hint = format!("once `pooldeck pool test {pool} --server {name}` passes, run `kubectl uncordon {name}`");
+            Alert::new(AlertTarget::Run(id), AlertKind::LeftCordoned(name.clone()), message, hint).since(Some(run.last_event_at))
+        })
+    });
+    alerts.collect()
+}
+
 /// An incomplete add-on has an alert of its own, which ends when it is repaired or disabled.
 fn failed_only_in_addons(run: &Run) -> bool {
     let mut unfinished = run

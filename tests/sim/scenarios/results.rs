@@ -236,3 +236,21 @@ async fn backup_passes_a_final_check_that_waits() {
     assert_eq!(site.run(run).yielded_to, Some(backup));
     site.expect_success(backup).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_run_reports_the_node_that_it_leaves_cordoned() {
+    let (site, workers) = start().await;
+    let server = &workers[1];
+    site.sim
+        .machine(server, |host| host.faults.drops_pod_traffic = true);
+    let run = site.start(reboot(&workers[1..2])).await;
+    await_pause(&site, run).await;
+    site.submit(CommandKind::Cancel(run)).await;
+    site.wait_for_outcome(run).await;
+    let alert = format!("run-{run}/{server}-cordoned");
+    await_alert(&site, &alert, true).await;
+    site.sim.cluster(POOL, |cluster| {
+        cluster.nodes.get_mut(server.as_str()).unwrap().cordoned = None;
+    });
+    await_alert(&site, &alert, false).await;
+}
