@@ -195,7 +195,8 @@ impl InvariantChecker {
                             )
                         },
                     );
-                } else if progress.is_active() {
+                } else if progress.is_active() && step.action != Action::VerifyWorkloads {
+                    // The final check only reads the cluster. Its target may have left the pool.
                     require(Invariant::OneStep, busy.insert(&step.target), &|| {
                         format!("two steps change {} at once", step.target)
                     });
