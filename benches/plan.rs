@@ -97,6 +97,7 @@ fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan
         addons: pooldeck::plan::addons::AddonSelection::default(),
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         sources: None,
+        security: pooldeck::model::security::SecurityRequest::default(),
         scheduling: pooldeck::model::labels::PoolScheduling::default(),
         accept_less: false,
     });

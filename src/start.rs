@@ -248,9 +248,11 @@ fn print_feed(ctx: &mut CliContext<'_>, source: wall::ViewSource) -> CliResult {
 fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     ctx.require_writable()?;
     session::require_local(ctx)?;
-    let targets = Targets::new()
-        .with_target("pooldeck", Level::WARN)
-        .with_target("pooldeck::client::access", Level::INFO);
+    let audit_log = args.audit_log.as_deref().map(str::parse).transpose();
+    let audit_log = audit_log.map_err(|hint: &str| {
+        CliError::Usage(Diagnostic::invalid_input("invalid `--audit-log`", hint))
+    })?;
+    let targets = Targets::new().with_target("pooldeck", Level::WARN);
     let log = tracing_subscriber::fmt().with_writer(io::stderr).finish();
     // Fails only if a subscriber is already installed.
     drop(log.with(targets).try_init());
@@ -290,6 +292,7 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
         probe_interval: Duration::from_secs(args.probe_interval),
         recovery_key,
+        audit_log,
         api_certificate: args.api.tls_cert.clone().filter(|_| api.is_some()),
         log: Arc::new(|line| drop(writeln!(io::stderr(), "{line}"))),
         ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)

@@ -1,10 +1,10 @@
 # shellcheck shell=sh
-# Issues, lists or revokes limited access to the cluster, as POOLDECK_ACCESS says. Runs on a control plane, outside a
-# run.
+# Issues, lists, revokes or deletes grants, or prints the cluster's CA, as POOLDECK_ACCESS says. Runs on a control
+# plane, outside a run. POOLDECK_GRANT is the ID to issue, or the IDs to delete.
 #
 # Each grant is a ServiceAccount with a name that is never reused, and bindings with that name as a label. The token
-# must never reach argv, a log or a disk. Results go to stdout as parsed by src/cli/access.rs, and everything else to
-# stderr.
+# must never reach argv, a log or a disk. Results go to stdout as parsed by src/client/access/mod.rs, and everything
+# else to stderr.
 #
 # Facts: `edit` and `admin` can act as any ServiceAccount of a namespace in which they are bound, so they are never
 # bound cluster-wide or in a system namespace. Deleting a ServiceAccount invalidates its tokens. The API server may
@@ -19,6 +19,8 @@ fetch() {
             issue) issue ;;
             list) list ;;
             revoke) revoke ;;
+            delete) for id in $POOLDECK_GRANT; do delete_grant "$id" || api_failed "failed to delete $id"; done ;;
+            authority) read_authority && result "authority $ca" ;;
         esac
     } 4>&1 >&2
 }
@@ -53,15 +55,19 @@ revoke() {
     print_grants
 }
 
+read_authority() {
+    ca=$(base64 -w 0 /etc/kubernetes/pki/ca.crt) ||
+        fail 'the CA certificate is missing' 'check /etc/kubernetes/pki on this server'
+}
+
 issue() {
     read_grants
     for id in $(say "$grants" | awk -v now="$(date -u +%FT%TZ)" 'NF == 5 && $5 < now { print $1 }'); do
         delete_grant "$id" || :
     done
     select_namespaces
-    ca=$(base64 -w 0 /etc/kubernetes/pki/ca.crt) ||
-        fail 'the CA certificate is missing' 'check /etc/kubernetes/pki on this server'
-    id=$POOLDECK_USER-$(tr -dc a-z0-9 </dev/urandom | head -c 8)
+    read_authority
+    id=$POOLDECK_GRANT
     grant="$POOLDECK_USER $POOLDECK_CLUSTER_ROLE $(say "$namespaces" | paste -sd ,)"
     if ! create_grant; then
         delete_grant "$id" || :
@@ -73,10 +79,11 @@ issue() {
 }
 
 # Sets `namespaces` to those that get a binding, or `*`. Sets `unconfined` to those in which the user could run a
-# privileged pod. Keep the system namespaces in sync with src/model/access.rs.
+# privileged pod; POOLDECK_POD_SECURITY is the default level. Keep the system namespaces in sync
+# with src/model/access.rs.
 select_namespaces() {
     namespaces='*' unconfined=
-    [ -n "$POOLDECK_NAMESPACE" ] || [ "$POOLDECK_CLUSTER_ROLE" != view ] || return 0
+    case $POOLDECK_CLUSTER_ROLE:$POOLDECK_NAMESPACE in view: | cluster-admin:) return 0 ;; esac
     level_path='{.metadata.labels.pod-security\.kubernetes\.io/enforce}'
     found=$(k get namespaces \
         --field-selector "status.phase=Active${POOLDECK_NAMESPACE:+,metadata.name=$POOLDECK_NAMESPACE}" \
@@ -91,7 +98,8 @@ select_namespaces() {
             fail "an add-on runs in the namespace \`$POOLDECK_NAMESPACE\`, and its privileges could be taken over" \
                 'use `--role view`, or another namespace'
         found=$({ say "$addons"; say -; say "$found"; } | awk "$ACCESS_NAMESPACES_AWK")
-        unconfined=$(say "$found" | awk '$2 != "baseline" && $2 != "restricted" { print $1 }')
+        unconfined=$(say "$found" |
+            awk -v unlabelled="$POOLDECK_POD_SECURITY" '(NF > 1 ? $2 : unlabelled) == "privileged" { print $1 }')
     fi
     namespaces=$(say "$found" | cut -d ' ' -f 1)
     [ -n "$namespaces" ] ||

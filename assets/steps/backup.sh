@@ -54,17 +54,22 @@ create_archive() {
     require_disk_space
     folder=$work/$POOLDECK_POOL
     mkdir "$folder"
+    keys_before=$(encryption_keys)
     snapshot
     add_configuration
     say "$POOLDECK_ARCHIVED_POOL" >"$folder/pool.json" || write_error
     say "$POOLDECK_AT" >"$folder/taken-at" || write_error
     (cd "$folder" && find -L . -type f -exec sha256sum {} +) >"$work/sums" && mv "$work/sums" "$folder/SHA256SUMS" ||
         fail 'failed to read the files of the backup' 'see the output above'
+    # The snapshot may have Secrets that need a key which has been removed since.
+    [ "$(encryption_keys)" = "$keys_before" ] || retry_later 'the encryption keys changed during the backup'
     open_unlinked 7
     archive=/proc/$self/fd/7
     tar -C "$work" --hard-dereference -czhf - "$POOLDECK_POOL" >&7 ||
         fail 'failed to create the archive' 'free space on this server'
 }
+
+encryption_keys() { sha256sum 2>/dev/null </etc/kubernetes/apiserver/encryption.yaml || :; }
 
 # Retention would replace good backups with those of an emptied or partitioned member. An operator may still back up a
 # member without quorum, which can be the only copy left.

@@ -3,7 +3,7 @@
 # Never reinitializes a finished control plane: if it does not respond, the check result is unknown.
 # Facts: POOLDECK_KUBEADM holds JSON documents that refer to /etc/kubernetes/patches; kubeadm starts kubelet itself,
 # so it is only enabled here; `kubeadm init` creates a default bootstrap token, which is deleted unused.
-# include: cleanup-lib rollout-lib
+# include: cleanup-lib encryption-lib rollout-lib security-lib
 work=/run/pooldeck/init
 manifests='etcd kube-apiserver kube-controller-manager kube-scheduler'
 
@@ -38,6 +38,7 @@ apply() {
     wait_until 60 k get --raw=/readyz ||
         retry_later 'the API is not ready yet' 'check the logs in /var/log/pods on the server'
     k -n kube-system delete secrets --field-selector=type=bootstrap.kubernetes.io/token >/dev/null || :
+    restrict_kubelet_files
     set_marker initialised
     sync -d "$STATE/made"
 }
@@ -45,15 +46,8 @@ apply() {
 # The files that src/plan/kubeadm.rs names in the API server's flags. Other control planes get them when they join.
 write_api_server_files() {
     files=/etc/kubernetes/apiserver
-    # `identity` is last, so it only reads. The key passes through shell builtins, never through argv.
-    write_file $files/encryption.yaml 600 "apiVersion: apiserver.config.k8s.io/v1
-kind: EncryptionConfiguration
-resources:
-  - resources: [secrets]
-    providers:
-      - secretbox:
-          keys: [{name: key1, secret: \"$(head -c 32 /dev/urandom | base64)\"}]
-      - identity: {}"
+    write_keys "$(new_key key1)"
+    write_security_files
     write_file $files/admission.yaml 600 'apiVersion: apiserver.config.k8s.io/v1
 kind: AdmissionConfiguration
 plugins:

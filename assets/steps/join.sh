@@ -8,7 +8,7 @@
 # POOLDECK_ETCD lists the etcd members after a control-plane join, with this server last.
 # POOLDECK_REJOIN=1: the server is a member whose Node may still exist. Its installation is reset once per run, after a
 # copy is made in /var/lib/pooldeck/replaced/run-RUN. Otherwise, apply never resets a node that has joined.
-# include: cleanup-lib installed-lib
+# include: cleanup-lib installed-lib security-lib
 work=/run/pooldeck/join
 
 needs_reset() { [ -n "${POOLDECK_REJOIN:-}" ] && ! has_marker "rejoin-$POOLDECK_RUN"; }
@@ -42,6 +42,8 @@ apply() {
         [ -e /var/lib/etcd/member ] || set_marker etcd
         document="${document%%POOLDECK_KEY*}$(field key)${document#*POOLDECK_KEY}"
         receive_files
+        # During a reconfiguration, kubeadm-config names files that the other control plane does not use yet.
+        write_security_files
     fi
     write_file "$work/kubeadm.yaml" 600 "$document"
     write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
@@ -54,6 +56,7 @@ apply() {
     kubeadm_run "$work" join --config "$work/kubeadm.yaml" --ignore-preflight-errors="$(ignored_checks)" || failed=1
     rm -rf "$work"
     [ -z "${failed:-}" ] || kubeadm_failed join retry_later
+    restrict_kubelet_files
     set_marker joined
 }
 # kubeadm refuses to take over a Node that is Ready. A bootstrap token may read Nodes for that check.
@@ -121,6 +124,7 @@ finish_previous_join() {
         annotate node "$POOLDECK_SERVER" --overwrite \
         kubeadm.alpha.kubernetes.io/cri-socket=unix:///run/containerd/containerd.sock || return 1
     rm -rf /etc/kubernetes/bootstrap-kubelet.conf "$work"
+    restrict_kubelet_files
     set_marker joined
     say 'finished the interrupted join'
 }

@@ -378,6 +378,13 @@ install_control_plane_files() {
         mv -f "$file.pooldeck-new" "$file"
     done
 }
+# readable_kubelet_files [FIND_ACTION...]: lists the kubelet's unit and configuration if others can read them, which
+# checks 4.1.1 and 4.1.9 of the CIS Kubernetes Benchmark forbid. An adopted node keeps its modes.
+readable_kubelet_files() {
+    [ "${POOLDECK_ADOPTED:-0}" = 1 ] || find /var/lib/kubelet/config.yaml /usr/lib/systemd/system/kubelet.service \
+        /usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf -type f -perm /177 "$@" 2>/dev/null || :
+}
+restrict_kubelet_files() { readable_kubelet_files -exec chmod 600 {} +; }
 is_own_address() { [ -n "$(ip -o addr show to "$1")" ]; }
 without_proxy() { env -u http_proxy -u https_proxy -u HTTP_PROXY -u HTTPS_PROXY "$@"; }
 # Whether this server's Node is Ready in the current boot.

@@ -6,7 +6,7 @@
 # restore-control-plane.sh.
 # Facts: the tools come from the etcd image that kubeadm would run, never from the archive. `ctr run` gives a container
 # its own network namespace. See "Disaster recovery" in the etcd documentation.
-# include: cleanup-lib
+# include: cleanup-lib config-patch-lib
 archive=$STATE/restore.tar.gz
 container=pooldeck-restore
 
@@ -67,8 +67,8 @@ unpack() {
     rm -rf "$archive" "$RESTORE/loaded"
 }
 
-# The cluster's own configuration may have manual changes, such as an encryption provider. The pool's version, endpoint
-# and image repository replace those of the backup.
+# The cluster's own configuration may have manual changes, such as an encryption provider. The pool's version,
+# endpoint, image repository and security settings replace those of the backup.
 write_configuration() {
     if [ ! -s "$RESTORE/kubeadm.yaml" ]; then
         [ -z "${POOLDECK_ADOPTED:-}" ] ||
@@ -82,6 +82,8 @@ write_configuration() {
         patch_yaml "$POOLDECK_CLUSTER_PATCH") ||
         fail "cannot read the backup's kubeadm configuration" 'choose another backup'
     keep_encryption
+    [ -z "${POOLDECK_PATCH:-}" ] || cluster=$(edited "$cluster") ||
+        fail "cannot apply the pool's security settings to the backup" 'choose another backup'
     write_file "$RESTORE/cluster.yaml" 600 "$cluster"
     write_file "$RESTORE/init.yaml" 600 "$POOLDECK_INIT
 ---

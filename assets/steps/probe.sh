@@ -261,8 +261,8 @@ listeners() {
         emit listener "$kind ${socket##*:} ${process:--}"
     done | sort -u
 }
-# Reports workloads that may have no listening socket: virtual machines, and pooldeck itself. The host of any captain has
-# the SSH keys of its fleet, which a pool's administrators could read, even while that captain is stopped.
+# Reports workloads that may have no listening socket: virtual machines, and pooldeck itself. The host of any captain
+# has the SSH keys of its fleet, which a pool's administrators could read, even while that captain is stopped.
 silent_workloads() {
     [ ! -e /var/lib/pooldeck/pooldeck.db ] || emit listener 'management host pooldeck'
     for dir in /proc/[0-9]*; do

@@ -44,6 +44,8 @@ apply() {
     # A join may have been in progress during the backup.
     k_local -n kube-system delete secrets -l pooldeck/joins >/dev/null ||
         retry_later 'failed to delete old bootstrap tokens'
+    k_local delete serviceaccounts,clusterrolebindings,rolebindings --all-namespaces -l pooldeck/grant >/dev/null ||
+        retry_later 'failed to delete the old grants'
     set_marker "restore-reconciled-$POOLDECK_RUN"
 }
 

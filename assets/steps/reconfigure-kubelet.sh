@@ -17,16 +17,20 @@ $POOLDECK_KUBELET_OVERRIDES"}
 current() { [ ! -e "$drop_in" ] || cat "$drop_in"; }
 put() { if [ -n "$1" ]; then write_file "$drop_in" 600 "$1"; else rm -f "$drop_in"; fi; }
 
+is_loaded() { [ "$(current)" = "$wanted" ] && [ ! -e "$previous" ]; }
+
 check() {
     select_drop_in
-    [ "$(current)" = "$wanted" ] && [ ! -e "$previous" ] ||
-        unsatisfied 'the kubelet has not loaded the new configuration'
+    is_loaded || { unsatisfied 'the kubelet has not loaded the new configuration'; return; }
+    [ -z "$(readable_kubelet_files)" ] || unsatisfied "other users can read the kubelet's files"
 }
 
 apply() {
     require_our_cluster
-    require_other_control_planes
+    restrict_kubelet_files
     select_drop_in
+    ! is_loaded || return 0
+    require_other_control_planes
     # This file also records the pending restart.
     [ -e "$previous" ] || write_file "$previous" 600 "$(current)"
     [ "$wanted" = "$POOLDECK_KUBELET_PATCH" ] || keep_file "$drop_in"

@@ -3,7 +3,8 @@
 # quorum, so all control planes run this at the same time. Never replaces etcd data that it did not put there.
 # Only the CAs and the service account key are reused. kubeadm issues all other certificates, because those in the
 # backup name another server and may have expired.
-# include: etcd-lib
+# The API server starts only once the grants in the backup are deleted, because some may have been revoked since.
+# include: etcd-lib security-lib
 work=/run/pooldeck/init
 
 check() {
@@ -25,10 +26,11 @@ apply() {
     fi
     systemctl -q enable kubelet
     if [ -e /var/lib/kubelet/config.yaml ]; then systemctl start kubelet; else phase kubelet-start; fi
-    say 'waiting for etcd quorum and the API server'
+    restrict_kubelet_files
+    has_marker "restore-revoked-$POOLDECK_RUN" || revoke_grants
+    say 'waiting for the API server'
     wait_until 120 k_local get --raw=/readyz ||
-        keep_waiting 'the API server is not ready yet' \
-            'check that the control planes reach each other on port 2380, and the logs in /var/log/pods'
+        keep_waiting 'the API server is not ready yet' 'check the logs in /var/log/pods'
     wait_until 120 k_local get node "$POOLDECK_SERVER" ||
         retry_later 'the node has not registered' 'check `journalctl -u kubelet`'
     mark_node
@@ -72,12 +74,25 @@ install_control_plane() {
         rm -f "/etc/kubernetes/pki/$name.crt" "/etc/kubernetes/pki/$name.key"
     done
     install_control_plane_files "$RESTORE/files"
+    write_security_files
     [ -e /var/lib/kubelet/config.yaml ] ||
         write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"
     phase certs all
     phase kubeconfig all
     phase etcd local
+}
+
+# Deleting a ServiceAccount invalidates its tokens. reconcile-cluster.sh deletes the bindings.
+revoke_grants() {
+    say 'waiting for etcd quorum'
+    accounts=/registry/serviceaccounts/pooldeck-access
+    range="\"key\":\"$(printf %s/ $accounts | base64)\",\"range_end\":\"$(printf %s0 $accounts | base64)\""
+    wait_until 120 etcd 127.0.0.1 /v3/kv/deleterange "{$range}" ||
+        keep_waiting 'etcd has no quorum yet' \
+            'check that the control planes reach each other on port 2380, and the logs in /var/log/pods'
     phase control-plane all
+    sync -f /etc
+    set_marker "restore-revoked-$POOLDECK_RUN"
 }
 
 # A Node that was a control plane in the backup keeps its taints, which the operator may have removed. Another gets

@@ -1,9 +1,9 @@
 # shellcheck shell=sh
 # Edits the document in the ConfigMap POOLDECK_CONFIG_MAP, `kubeadm-config` or `kube-proxy`, and keeps the settings that
 # the edit does not name. Runs on a control plane.
-# See src/plan/config_patch.rs for POOLDECK_PATCH and POOLDECK_LIST_EDITS.
 # Facts: kube-proxy reads its configuration only at startup, so its pod template gets a checksum of it. It has no
 # readiness probe, so only `minReadySeconds` stops a rollout at the first pod that crashes.
+# include: config-patch-lib
 # include: update-config-map-value.gotmpl
 case ${POOLDECK_CONFIG_MAP:-} in
     kube-proxy) key=config.conf ;;
@@ -13,29 +13,6 @@ esac
 stored() {
     k -n kube-system get configmap "$POOLDECK_CONFIG_MAP" --ignore-not-found \
         -o go-template="{{\$key := \"$key\"}}$UPDATE_CONFIG_MAP_VALUE_GOTMPL"
-}
-# list_patch DOCUMENT EDIT: prints a merge patch with the whole edited list.
-list_patch() {
-    path=$(say "$2" | cut -f 1)
-    items=$(say "$1" | yaml_query "{range .${path}[*]}{@}{\"\\n\"}{end}") || return
-    items=$({
-        # JSONPath prints objects as JSON, but strings without quotes.
-        say "$items" | sed '/^[^{]/s/.*/"&"/' | grep -vF "$(say "$2" | cut -f 3- | tr '\t' '\n')" || :
-        say "$2" | cut -f 2
-    } | grep . | paste -sd ,)
-    if [ -n "$items" ]; then items="[$items]"; else items=null; fi
-    say "{\"$(say "$path" | sed 's/\./":{"/g')\":$items$(say ".$path" | tr -cd . | tr . '}')"
-}
-# edited DOCUMENT
-edited() {
-    document=$(say "$1" | patch_yaml "$POOLDECK_PATCH") || return
-    while IFS= read -r edit; do
-        [ -n "$edit" ] || continue
-        patch=$(list_patch "$document" "$edit") && document=$(say "$document" | patch_yaml "$patch") || return
-    done <<END
-${POOLDECK_LIST_EDITS:-}
-END
-    say "$document"
 }
 checksum() { say "$1" | cksum | cut -d ' ' -f 1; }
 

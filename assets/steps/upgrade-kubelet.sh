@@ -36,6 +36,7 @@ ${kubeadm_errors:?}" 'see `pooldeck run logs`, fix the cause and resume the run'
     fi
     open_kubernetes_repository
     upgrade_packages kubelet kubectl
+    restrict_kubelet_files
     restart_kubelet ||
         fail "kubelet $POOLDECK_VERSION did not start: $reason" \
             "check \`journalctl -u kubelet\` and the kubelet's flags on $POOLDECK_NODE, then resume the run"

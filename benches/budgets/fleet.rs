@@ -253,6 +253,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
         backups: None,
         scheduling: pooldeck::model::labels::PoolScheduling::default(),
         usage_label: None,
+        security: pooldeck::model::security::PoolSecurity::default(),
         generation: 1,
         members: (0..).zip(names).map(member).collect(),
     }

@@ -55,16 +55,15 @@ impl CommandBody {
             let words = words.ok_or_else(|| invalid(format!("`{id}` has the wrong type")))?;
             values.insert(id, words);
         }
-        // Errors from resolving describe the objects, so hidden ones must not get that far.
+        // Errors from resolving describe the objects, so hidden ones must not get that far. Server
+        // names are normalized as their argument's parser does.
         let visible = call.visible();
         if spec.path.starts_with("vm ") && !visible.is_global() {
             call.token.require_role(TokenRole::Admin, "manage VMs")?;
         }
         for (id, text) in values.iter().filter_map(|(id, it)| Some((id, it.first()?))) {
             let is_hidden = match id.as_str() {
-                "server" => text
-                    .parse()
-                    .is_ok_and(|name: ServerName| !visible.server(name.as_str())),
+                "server" => !visible.server(ServerName::derive(text).as_str()),
                 "run" => text.parse().is_ok_and(|it| !visible.run_id(RunId(it))),
                 "alert" => text.parse().is_ok_and(|it| !visible.owns_alert(&it)),
                 _ => false,
@@ -78,7 +77,7 @@ impl CommandBody {
         };
         let mut checked =
             (values.get("servers").into_iter().flatten()).filter(|_| spec.path == "server check");
-        if let Some(name) = checked.find(|text| !text.parse().is_ok_and(is_known)) {
+        if let Some(name) = checked.find(|text| !is_known(ServerName::derive(text))) {
             return Err(ApiError::not_found("server", name));
         }
         let arguments = spec.parse(&values).map_err(|it| it.error)?;

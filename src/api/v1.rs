@@ -48,7 +48,6 @@ const TIMELINE_QUERY: [(&str, &str); 3] = [
 #[rustfmt::skip]
 pub fn routes() -> Vec<Route> {
     let get = |path| (Method::GET, path);
-    let post = |path| (Method::POST, path);
     vec![
         Route::new(get("/v1/token"), ("getToken", "Show the caller's role, scope and quota"), token),
         Route::new(get("/v1/servers"), ("listServers", "List servers"), servers).cached(),
@@ -65,9 +64,10 @@ pub fn routes() -> Vec<Route> {
         Route::new(get("/v1/runs"), ("listRuns", "List runs, newest first"), runs).cached(),
         Route::new(get("/v1/runs/{run}"), ("getRun", "Show a run and its steps"), run),
         Route::new(get("/v1/runs/{run}/events"), ("listRunEvents", "List a run's events, or follow them with `Accept: text/event-stream`"), events::list).streaming_events(),
-        Route::new(post("/v1/pools/{pool}/kubeconfig"), ("downloadKubeconfig", "Download the cluster-admin kubeconfig, which cannot be revoked"), kubeconfig).for_operators(),
-        Route::post("/v1/pools/{pool}/grants", ("createGrant", "Issue a limited, expiring kubeconfig"), issue).for_operators(),
-        Route::new(get("/v1/pools/{pool}/grants"), ("listGrants", "List the limited kubeconfigs"), grants).for_operators(),
+        Route::post("/v1/pools/{pool}/admin-kubeconfig", ("downloadAdminKubeconfig", "Download the permanent admin certificate, which cannot be revoked; needs the admin role"), admin_kubeconfig).for_operators(),
+        Route::new(get("/v1/pools/{pool}/oidc-kubeconfig"), ("getOidcKubeconfig", "Get a kubeconfig for single sign-on with kubelogin"), oidc_kubeconfig).for_operators(),
+        Route::post("/v1/pools/{pool}/grants", ("createGrant", "Issue a personal, expiring and revocable kubeconfig"), issue).for_operators(),
+        Route::new(get("/v1/pools/{pool}/grants"), ("listGrants", "List the issued kubeconfigs"), grants).for_operators(),
         Route::new(get("/v1/pools/{pool}/grants/{subject}"), ("findGrants", "Show one grant, or all grants of a user"), grants).for_operators(),
         Route::new((Method::DELETE, "/v1/pools/{pool}/grants/{subject}"), ("revokeGrants", "Revoke one grant, or all grants of a user"), revoke).for_operators(),
     ]
@@ -181,20 +181,26 @@ fn run(call: &Call) -> ApiResult<RunDetailJson> {
     Ok(call.run()?.into())
 }
 
-/// Limited access to a pool's cluster.
+/// Personal access to a pool's cluster.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct GrantRequest {
-    user: String,
+    /// The default is the token's name.
+    user: Option<String>,
     role: AccessRole,
     /// By default all; `edit` and `admin` exclude the system namespaces.
     namespace: Option<String>,
-    /// From 600 (10 minutes) to 2592000 (30 days). The default is 8 hours.
+    /// From 600 (10 minutes) to 2592000 (30 days). The default is 8 hours. It ends with the token
+    /// at the latest.
     ttl_seconds: Option<u32>,
 }
 
-fn kubeconfig(call: &Call) -> ApiResult<KubeconfigJson> {
-    access(call, |access| access.kubeconfig(None))
+fn admin_kubeconfig(call: &Call, body: plans::ConfirmRequest) -> ApiResult<KubeconfigJson> {
+    access(call, |access| access.admin(body.confirm))
+}
+
+fn oidc_kubeconfig(call: &Call) -> ApiResult<KubeconfigJson> {
+    access(call, |access| access.single_sign_on())
 }
 
 fn issue(call: &Call, body: GrantRequest) -> ApiResult<KubeconfigJson> {
@@ -202,8 +208,12 @@ fn issue(call: &Call, body: GrantRequest) -> ApiResult<KubeconfigJson> {
         .ttl_seconds
         .map(|it| SignedDuration::from_secs(it.into()));
     let ttl = ttl.unwrap_or(AccessRequest::DEFAULT_TTL);
-    let request = AccessRequest::new(&body.user, body.role, body.namespace.as_deref(), ttl)?;
-    access(call, |access| access.kubeconfig(Some(&request)))
+    let user = body
+        .user
+        .unwrap_or_else(|| AccessRequest::user_for(call.token.name.as_str()));
+    let request = AccessRequest::new(&user, body.role, body.namespace.as_deref(), ttl)?;
+    let request = request.limited_to(call.token.expires.duration_since(jiff::Timestamp::now()));
+    access(call, |access| access.issue(&request))
 }
 
 fn grants(call: &Call) -> ApiResult<GrantListJson> {

@@ -10,7 +10,9 @@ use tokio::{
 };
 
 use super::{
-    ExitReason, automation,
+    ExitReason,
+    audit_export::AuditExport,
+    automation,
     backup_schedule::BackupSchedule,
     cache_writer::CacheWriter,
     channel::ControllerInput,
@@ -33,6 +35,7 @@ use super::{
     power::PowerControl,
     prober::{ProbeResult, Prober, merge_probe},
     reconcile, retention,
+    revocations::Revocations,
     serving_certificates::ServingCertificates,
     standby,
     state::ControllerState,
@@ -90,6 +93,8 @@ pub struct Controller {
     backup: StateUploads,
     pool_backups: BackupSchedule,
     serving_certificates: ServingCertificates,
+    revocations: Revocations,
+    audit: AuditExport,
     notifier: Option<Notifier>,
     captains: Option<standby::CaptainWatch>,
     certificates: LocalCertificates,
@@ -129,6 +134,8 @@ impl Controller {
             timeline: Recorder::new(&state.snapshot, (options.clock)()),
             pool_backups: BackupSchedule::new(&state),
             serving_certificates: ServingCertificates::default(),
+            revocations: Revocations::default(),
+            audit: AuditExport::resume(&state.snapshot),
             state,
             engine: Engine::new(Arc::clone(&transport), sender.clone(), &options),
             prober: Prober::new(
@@ -375,7 +382,10 @@ impl Controller {
         if self.state.conditions().hold(JobKind::NewRun).is_none() {
             reconcile::start_next_run(&mut self.state, now)?;
         }
-        expiry::prune_commands(&mut self.state, now)?;
+        self.revocations
+            .tick(&mut self.state, &self.transport, &self.options.holder, now)?;
+        self.audit.tick(&self.state.snapshot, &self.options);
+        expiry::prune_commands(&mut self.state, self.audit.status.as_ref(), now)?;
         expiry::prune_notes(&mut self.state, now)?;
         retention::prune_one_run(&mut self.state, self.options.retention)?;
         self.backup
@@ -561,6 +571,7 @@ impl Controller {
             notification_error: self.notifier.as_ref().and_then(Notifier::error),
             store_free: self.state.store.free_bytes().map(Bytes),
             store_files: self.state.store.files(),
+            audit_export: self.audit.status.clone(),
         }
     }
 

@@ -282,7 +282,11 @@ impl Engine {
         let control_plane = if needs_control_plane {
             // A resumed attempt must use the control plane where its unit runs.
             let previous = progress.executor.as_ref().filter(|_| resumed);
-            Some(pick_control_plane(state, run, previous)?)
+            Some(pick_control_plane(
+                state,
+                run,
+                step.policy.secret_source.as_ref().or(previous),
+            )?)
         } else {
             None
         };

@@ -7,14 +7,19 @@ use crate::store::{
     Commit, StoreError,
     audit::{AUDIT_PREFIX, expired},
     command::CommandResult,
+    heartbeat::AuditExportStatus,
     metadata,
 };
 
 /// How long a result stays in the store for the client to read.
 const RESULT_RETENTION: SignedDuration = SignedDuration::from_hours(1);
 
-/// Deletes expired command results and audit entries.
-pub fn prune_commands(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+/// Deletes expired command results and audit entries, except those that `export` has yet to write.
+pub fn prune_commands(
+    state: &mut ControllerState,
+    export: Option<&AuditExportStatus>,
+    now: Timestamp,
+) -> Result<(), StoreError> {
     let commands = state.snapshot.commands.iter();
     let old = commands.filter(|(_, command)| {
         command.result.is_some() && RESULT_RETENTION < now.duration_since(command.at)
@@ -37,6 +42,20 @@ pub fn prune_commands(state: &mut ControllerState, now: Timestamp) -> Result<(),
     let expired_entries = expired(&state.snapshot.audit_log, now).into_iter();
     let expired_entries = expired_entries.map(|name| (format!("{AUDIT_PREFIX}{name}"), None));
     commit.writes.extend(expired_entries);
+    if let Some(export) = export.filter(|export| export.error.is_some()) {
+        // A command that started a run is exported too.
+        let is_audited = |name: &String| {
+            state
+                .snapshot
+                .commands
+                .get(name)
+                .is_none_or(|command| matches!(command.result, Some(CommandResult::Run(_))))
+        };
+        let revisions = &state.snapshot.revisions;
+        commit
+            .writes
+            .retain(|name, _| !is_audited(name) || revisions.get(name) <= Some(&export.revision));
+    }
     if commit.writes.is_empty() {
         return Ok(());
     }

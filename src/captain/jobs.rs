@@ -27,13 +27,14 @@ const fn limits(kind: JobKind) -> (usize, Duration) {
         // These must not compete with steps for connections.
         Kind::ManualUpload | Kind::CertificateApproval | Kind::PackageCheck => (8, 10 * 60),
         // Each pool has at most two.
-        Kind::StateBackup => (Semaphore::MAX_PERMITS, 10 * 60),
+        Kind::StateBackup | Kind::GrantRevocation => (Semaphore::MAX_PERMITS, 10 * 60),
         // Each pool has at most one, and the schedule staggers them.
         Kind::ScheduledBackup => (Semaphore::MAX_PERMITS, 6 * 3600),
         Kind::BmcQuery => (64, 10 * 60),
         // This expires before a command's client stops waiting.
         Kind::ProxmoxQuery => (16, 35),
         Kind::PowerChange
+        | Kind::TokenKubeconfig
         | Kind::VmChange
         | Kind::VmStep
         | Kind::AutomaticVmStep

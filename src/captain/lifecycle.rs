@@ -84,7 +84,7 @@ pub fn pause_stale_runs(
     Ok(())
 }
 
-/// Whether there is no active run, pending command or changing VM, and no client within `idle_after`.
+/// Whether there is no active run, pending command, revocation or changing VM, and no client within `idle_after`.
 pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
     let busy = snapshot
@@ -99,7 +99,11 @@ pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) ->
     let mut vms = snapshot.vms.values();
     let has_vms = snapshot.proxmox().is_ok()
         && vms.any(|vm| vm.is_being_created() || vm.is_changing() && vm.error.is_none());
-    if busy || has_commands || has_vms {
+    let has_revocations = snapshot
+        .grants
+        .values()
+        .any(|grant| grant.revoked.is_some() && now < grant.expires);
+    if busy || has_commands || has_vms || has_revocations {
         return false;
     }
     if snapshot.fleet.settings.warm_spares > 0

@@ -4,6 +4,7 @@
 //! `controller` is the event loop, `engine` schedules steps and `step_task` runs one.
 
 mod allocator;
+mod audit_export;
 mod automation;
 mod backup_schedule;
 mod cache_writer;
@@ -27,11 +28,13 @@ pub mod options;
 mod package_checks;
 mod partition;
 mod paused_runs;
+mod pool_script;
 mod power;
 mod power_cut;
 mod prober;
 mod reconcile;
 mod retention;
+mod revocations;
 mod serving_certificates;
 mod source_checks;
 mod standby;
@@ -46,7 +49,7 @@ mod workload_outcome;
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 pub use self::allocator::use_one_malloc_arena;
-pub use self::options::{Clock, ControllerOptions, InventoryProvider, Retention};
+pub use self::options::{AuditSink, Clock, ControllerOptions, InventoryProvider, Retention};
 use crate::{
     external::{k8s::ClusterApi, ssh::Transport},
     model::Epoch,

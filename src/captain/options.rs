@@ -26,6 +26,26 @@ pub enum InventoryProvider {
     Dynamic(watch::Receiver<Result<BTreeMap<ServerName, Server>, Vec<String>>>),
 }
 
+/// Where audit entries are copied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AuditSink {
+    /// The captain's standard error, which systemd sends to the journal.
+    Journal,
+    File(PathBuf),
+}
+
+impl std::str::FromStr for AuditSink {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "journal" => Ok(Self::Journal),
+            _ if text.starts_with('/') => Ok(Self::File(text.into())),
+            _ => Err("use `journal` or an absolute path"),
+        }
+    }
+}
+
 pub const DEFAULT_UNREACHABLE_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The time source; virtual in the simulator.
@@ -87,12 +107,14 @@ pub struct ControllerOptions {
     pub recovery_key: Option<PathBuf>,
     /// The TLS certificate of the HTTP API, whose expiry is reported.
     pub api_certificate: Option<PathBuf>,
+    pub audit_log: Option<AuditSink>,
     pub clock: Clock,
     pub gateway: GatewayProbe,
     pub bmcs: Arc<dyn BmcConnector>,
     pub proxmox: Arc<dyn ProxmoxConnector>,
     pub downloader: Arc<dyn Downloader>,
-    /// Receives a line whenever the role changes on a replicated store, and a standby's warnings.
+    /// Receives a line whenever the role changes on a replicated store, a standby's warnings,
+    /// and the entries for [`AuditSink::Journal`].
     pub log: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
@@ -124,6 +146,7 @@ impl ControllerOptions {
             retention: Retention::default(),
             recovery_key: None,
             api_certificate: None,
+            audit_log: None,
             clock: Arc::new(Timestamp::now),
             gateway: Arc::new(gateway::probe_default_gateway),
             bmcs: Arc::new(NetworkBmcs),

@@ -6,11 +6,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{jobs::Job, state::ControllerState};
+use super::{jobs::Job, pool_script, state::ControllerState};
 use crate::{
     external::ssh::Transport,
-    model::{Diagnostic, Pool, PoolName, Role, RunId, Script, ScriptVerb, Server},
-    plan::RunsOn,
+    model::{Pool, PoolName},
     rules::hold::JobKind,
 };
 
@@ -51,21 +50,18 @@ impl ServingCertificates {
             if requests.is_empty() {
                 continue;
             }
-            let attempts = attempts(state, pool, &requests, (holder, now));
-            let transport = Arc::clone(transport);
+            let variables = [("POOLDECK_REQUESTS", requests.clone())];
+            let approval = pool_script::run(
+                state,
+                transport,
+                pool,
+                ("approve-certificates", &variables),
+                (holder, now),
+            );
             let job = state.start_job(JobKind::CertificateApproval, async move {
-                let mut result = Ok(());
-                for (server, script) in attempts {
-                    let approved = transport.fetch(&server, &script).await;
-                    result = approved
-                        .map(drop)
-                        .map_err(|it| Diagnostic::from(it).context(&server.name));
-                    if result.is_ok() {
-                        tracing::info!("approved serving certificates: {requests}");
-                        break;
-                    }
-                }
-                result
+                approval.await?;
+                tracing::info!("approved serving certificates: {requests}");
+                Ok(())
             });
             self.0
                 .extend(job.map(|job| (pool.name.clone(), (now, Some(job)))));
@@ -85,26 +81,4 @@ fn approvable(state: &ControllerState, pool: &Pool) -> String {
         .take(MAX_BATCH)
         .map(|it| format!("{}/{}", it.name, it.uid));
     words.collect::<Vec<_>>().join(" ")
-}
-
-/// Returns the control planes to try, each with its script.
-fn attempts(
-    state: &ControllerState,
-    pool: &Pool,
-    requests: &str,
-    (holder, now): (&str, Timestamp),
-) -> Vec<(Server, Script)> {
-    let snapshot = &state.snapshot;
-    let env = state.env(RunId(0), Some(pool.name.clone()), holder, now);
-    let (script, verb) = ("approve-certificates", ScriptVerb::Fetch);
-    pool.with_role(Role::ControlPlane)
-        .filter(|(name, _)| snapshot.allows_background_work(name, now))
-        .filter_map(|(name, _)| {
-            let script = env
-                .script(script, verb, name, RunsOn::ControlPlane)
-                .with("POOLDECK_REQUESTS", &requests);
-            let server = snapshot.fleet.servers.get(name)?.clone();
-            Some((server, state.bind_to_machine(script, name)))
-        })
-        .collect()
 }

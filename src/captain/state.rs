@@ -416,10 +416,11 @@ impl ControllerState {
                         || old.last_inventory_entry.as_ref().map(address) == Some(address(server))
                         || old.hardware != HardwareId::default() && old.hardware == new.hardware
                 };
-                let mut listed = fleet
-                    .servers
-                    .values()
-                    .filter_map(|server| Some((server, records.get(&server.name)?)));
+                // The new name has no record until its first probe.
+                let unprobed = ServerRecord::default();
+                let servers = fleet.servers.values();
+                let mut listed =
+                    servers.map(|server| (server, records.get(&server.name).unwrap_or(&unprobed)));
                 let (server, new) = listed.find(|(server, new)| is_same(server, new))?;
                 let mut moved = new.clone();
                 moved

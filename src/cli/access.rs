@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{
-    CliContext, CliError, CliResult, pool, session,
+    CliContext, CliError, CliResult, confirm, pool, session,
     table::{Align::Left, field, table},
 };
 use crate::{
@@ -15,55 +15,90 @@ use crate::{
     json::AccessPreviewJson,
     model::{
         Diagnostic, PoolName,
-        access::{AccessRequest, AccessRole, Grant},
+        access::{AccessChange, AccessRequest, AccessRole, Grant},
         automation::parse_duration,
     },
-    store::actor::actor,
+    store::{
+        actor::{actor, login},
+        command::CommandKind,
+    },
 };
 
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
     /// Pool name
     name: PoolName,
-    /// Issue limited, expiring access for this user instead of full access
+    /// User that the cluster's audit log names [default: your login, or the API token's name]
     #[arg(long, requires = "role")]
     user: Option<String>,
-    /// Built-in ClusterRole to grant
-    #[arg(long, requires = "user")]
+    /// Built-in ClusterRole to grant [default: cluster-admin; required with --user]
+    #[arg(long)]
     role: Option<AccessRole>,
     /// Limit the access to this namespace [default: all; edit and admin exclude system namespaces]
-    #[arg(long, requires = "user")]
+    #[arg(long, requires = "role")]
     namespace: Option<String>,
     /// Time until the access expires, from 10m to 720h [default: 8h]
-    #[arg(long, requires = "user")]
+    #[arg(long)]
     #[arg(value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<SignedDuration>,
+    /// Sign in through the pool's OIDC provider, with kubelogin; the file has no secret
+    #[arg(long, conflicts_with_all = ["user", "role", "ttl"])]
+    oidc: bool,
+    /// Download the permanent admin certificate, which cannot be revoked; for emergencies
+    #[arg(long, conflicts_with_all = ["user", "role", "ttl", "oidc"])]
+    admin: bool,
     /// Add a context to the first file in $KUBECONFIG, or to ~/.kube/config, instead of printing
     #[arg(long)]
     merge: bool,
-    /// Name for the context and cluster that --merge adds; with --user, the context is USER@NAME [default: the pool name]
+    /// Name for the context and cluster that --merge adds; with --user, --role, --oidc or --admin, the context is USER@NAME [default: the pool name]
     #[arg(long, value_name = "NAME", requires = "merge", value_parser = NonEmptyStringValueParser::new())]
     context: Option<String>,
 }
 
 pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult {
     let name = &args.name;
-    let request = args.user.as_ref().zip(args.role).map(|(user, role)| {
-        let ttl = args.ttl.unwrap_or(AccessRequest::DEFAULT_TTL);
-        AccessRequest::new(user, role, args.namespace.as_deref(), ttl)
-    });
-    let request = request.transpose().map_err(CliError::Usage)?;
+    let user = args
+        .user
+        .clone()
+        .unwrap_or_else(|| AccessRequest::user_for(&login()));
+    let (role, ttl) = (
+        args.role.unwrap_or(AccessRole::ClusterAdmin),
+        args.ttl.unwrap_or(AccessRequest::DEFAULT_TTL),
+    );
+    let request =
+        AccessRequest::new(&user, role, args.namespace.as_deref(), ttl).map_err(CliError::Usage)?;
     if ctx.flags.plan_only {
-        let request = request.ok_or_else(|| {
-            CliError::usage(
-                "the admin kubeconfig has no preview",
-                "use `--plan-only` with `--user`",
-            )
-        })?;
+        if args.admin || args.oidc {
+            return Err(CliError::usage(
+                "`--admin` and `--oidc` have no preview",
+                "omit `--plan-only`",
+            ));
+        }
         return preview(ctx, name, &request);
     }
     let file = args.merge.then(UserKubeconfig::from_env).transpose()?;
-    let issued = issue(ctx, name, request.as_ref())?;
+    let issued = if args.admin {
+        download_admin(ctx, name)?
+    } else if args.oidc {
+        perform(
+            ctx,
+            name,
+            (Method::GET, "oidc-kubeconfig", None),
+            |access| access.single_sign_on(),
+        )?
+    } else {
+        let body = json!({"user": args.user, "role": role, "namespace": args.namespace, "ttl_seconds": ttl.as_secs()});
+        perform(ctx, name, (Method::POST, "grants", Some(body)), |access| {
+            access.issue(&request)
+        })?
+    };
+    if let Some(grant) = &issued.grant {
+        ctx.note(format!("issued {grant}"))?;
+    }
+    issued
+        .warnings
+        .iter()
+        .try_for_each(|warning| ctx.warn(warning))?;
     let Some(file) = file else {
         if ctx.flags.json {
             return ctx.print_json(&issued);
@@ -71,7 +106,15 @@ pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult 
         return ctx.print_all([issued.kubeconfig.trim_end()]);
     };
     let cluster = args.context.as_deref().unwrap_or(name.as_str());
-    let context = file.merge(&issued.kubeconfig, cluster, args.user.as_deref())?;
+    // Only one's own full access gets the pool's plain name.
+    let owner = match (&issued.grant, args.admin) {
+        (None, true) => Some("kubernetes-admin"),
+        (None, false) => Some("oidc"),
+        (Some(grant), _) => {
+            Some(&*grant.user).filter(|_| args.user.is_some() || role != AccessRole::ClusterAdmin)
+        }
+    };
+    let context = file.merge(&issued.kubeconfig, cluster, owner)?;
     let (name, path) = (&context.name, file.path().display());
     let exit = ctx.done(format!("merged context \"{name}\" into {path}"))?;
     if !context.is_current {
@@ -112,31 +155,21 @@ fn perform<T: DeserializeOwned>(
     })?)
 }
 
-/// Returns a kubeconfig for `request`, or else the admin kubeconfig.
-fn issue(
-    ctx: &mut CliContext<'_>,
-    name: &PoolName,
-    request: Option<&AccessRequest>,
-) -> CliResult<KubeconfigJson> {
-    let body = request.map(|it| {
-        json!({
-            "user": it.user,
-            "role": it.role,
-            "namespace": it.namespace,
-            "ttl_seconds": it.ttl.as_secs(),
-        })
-    });
+/// Downloads the permanent admin certificate, once the pool's name has been typed.
+fn download_admin(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult<KubeconfigJson> {
+    let kind = CommandKind::Access(name.clone(), AccessChange::DownloadAdmin);
+    let opened = session::open_writable(ctx)?;
+    let preview = super::command::authorized_preview(ctx, &opened, &kind)?;
+    let typed = preview
+        .required_name()
+        .map(|(name, reason)| confirm::name(ctx, name, reason))
+        .transpose()?;
     let call = (
         Method::POST,
-        request.map_or("kubeconfig", |_| "grants"),
-        body,
+        "admin-kubeconfig",
+        Some(json!({"confirm": typed})),
     );
-    let issued: KubeconfigJson = perform(ctx, name, call, |access| access.kubeconfig(request))?;
-    if let Some(grant) = &issued.grant {
-        ctx.note(format!("issued {grant}"))?;
-    }
-    issued.warnings.iter().try_for_each(|it| ctx.warn(it))?;
-    Ok(issued)
+    perform(ctx, name, call, |access| access.admin(typed))
 }
 
 /// Prints the grants of `subject`, or all if it is empty.
@@ -159,10 +192,23 @@ pub fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResu
             it.user.clone(),
             it.role.to_string(),
             expires,
+            found
+                .issuers
+                .get(&it.id)
+                .map_or("-", String::as_str)
+                .to_owned(),
             it.scope(),
         ]
     };
-    let heading = ["GRANT", "USER", "ROLE", "EXPIRES", "NAMESPACES"].map(|title| (title, Left));
+    let heading = [
+        "GRANT",
+        "USER",
+        "ROLE",
+        "EXPIRES",
+        "ISSUED BY",
+        "NAMESPACES",
+    ]
+    .map(|title| (title, Left));
     ctx.print_all(table(
         heading,
         &found.grants.iter().map(cells).collect::<Vec<_>>(),
@@ -176,7 +222,13 @@ pub fn revoke(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliRe
     }
     let call = (Method::DELETE, &*format!("grants/{subject}"), None);
     let revoked: GrantListJson = perform(ctx, name, call, |access| access.revoke(subject))?;
-    revoked.warnings.iter().try_for_each(|it| ctx.warn(it))?;
+    if revoked
+        .grants
+        .iter()
+        .any(|grant| grant.role != AccessRole::View)
+    {
+        ctx.warn("whatever the user has created stays, including other credentials; see \"After a leak\" in the security guide")?;
+    }
     if ctx.flags.json {
         return ctx.print_json(&revoked);
     }

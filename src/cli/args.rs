@@ -329,17 +329,17 @@ pub enum PoolCommand {
     /// 1 if none can be read.
     #[command(arg = flags::output(), after_help = example("pool logs web --since 30m"))]
     Logs(super::pool_logs::PoolLogsArgs),
-    /// Print or merge the admin kubeconfig, or one with limited, expiring access
-    #[command(args = [flags::plan_only(), flags::output()])]
+    /// Print or merge a personal, expiring and revocable kubeconfig
+    #[command(args = [flags::plan_only(), flags::confirm(), flags::output()])]
     #[command(after_help = example("pool kubeconfig web --user alice --role edit --namespace shop --ttl 8h"))]
     Kubeconfig(super::access::KubeconfigArgs),
-    /// List the limited access that `pool kubeconfig --user` has issued
+    /// List the access that `pool kubeconfig` has issued
     #[command(arg = flags::output(), after_help = example("pool list-grants web"))]
     ListGrants {
         /// Pool name
         name: PoolName,
     },
-    /// Revoke one grant of limited access, or all grants of a user
+    /// Revoke one grant, or all grants of a user
     #[command(args = [flags::plan_only(), flags::output()])]
     #[command(after_help = example("pool revoke-grant web alice"))]
     RevokeGrant {
@@ -596,6 +596,10 @@ pub struct CaptainArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=20))]
     #[arg(env = "POOLDECK_PROBE_INTERVAL", hide_env_values = true)]
     pub probe_interval: u64,
+    /// Copy each audit entry, as a line of JSON, to `journal` (standard error) or to a file
+    #[arg(long, value_name = "journal|FILE")]
+    #[arg(env = "POOLDECK_AUDIT_LOG", hide_env_values = true)]
+    pub audit_log: Option<String>,
     /// Detach from the terminal (used when another command starts the captain)
     #[arg(long, hide = true)]
     pub detached: bool,

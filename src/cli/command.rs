@@ -84,13 +84,26 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
             if let CommandKind::SetPool(update) = &kind {
                 pool::explain_settings(ctx, &opened, &update.pool)?;
             }
+            let has_revocations = || -> CliResult<bool> {
+                Ok(opened
+                    .snapshot()?
+                    .grants
+                    .values()
+                    .any(|grant| grant.revoked.is_some()))
+            };
+            if matches!(kind, CommandKind::RevokeToken(_))
+                && has_revocations()?
+                && !session::try_ensure_captain(ctx, &opened)?
+            {
+                ctx.warn("its grants stay valid until a captain runs")?;
+            }
             ctx.done(accepted.to_string())
         }
     }
 }
 
 /// Previews the command if the caller may submit it. Starts a captain if the command needs one.
-fn authorized_preview(
+pub fn authorized_preview(
     ctx: &mut CliContext<'_>,
     opened: &OpenStore,
     kind: &CommandKind,

@@ -8,7 +8,9 @@ use super::{
     runs,
 };
 use crate::{
-    model::{Actor, Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
+    model::{
+        Actor, Diagnostic, ErrorKind, access::AccessChange, power::PowerAction, vm::VmCommand,
+    },
     ops::Plan,
     plan::{Confirmation, Site},
     rules::hold::{Conditions, JobKind},
@@ -16,6 +18,7 @@ use crate::{
         Store, StoreError,
         audit::AuditEntry,
         command::{BackupQuery, Command, CommandKind},
+        json,
         record::{key, unique_name},
         snapshot::Snapshot,
     },
@@ -98,6 +101,13 @@ pub fn permit(conditions: &Conditions<'_>, command: &Command) -> Result<(), Diag
             Diagnostic::new(ErrorKind::PermissionDenied, message)
         })?;
         Authorizer { token, snapshot }.command(&command.kind)?;
+        // Operators keep their access during an emergency stop, because they have to investigate.
+        if matches!(
+            command.kind,
+            CommandKind::Access(_, AccessChange::Issue { .. } | AccessChange::DownloadAdmin)
+        ) {
+            conditions.gate(JobKind::TokenKubeconfig)?;
+        }
     }
     gate(conditions, &command.kind)
 }
@@ -134,13 +144,24 @@ pub fn execute(store: &dyn Store, command: &Command) -> Result<String, Diagnosti
                 "the command needs a captain",
             ));
         };
-        if commit.writes.is_empty() {
+        // The audit entry may be the only record of a change to credentials.
+        if commit.writes.is_empty() && !matches!(command.kind, CommandKind::Access(..)) {
             return Ok(message);
         }
-        if let Some(token) = command.by.token().map(key::token) {
+        if let Some(name) = command.by.token() {
             // Conflict with a concurrent revocation.
+            let token = key::token(name);
             let revision = snapshot.revisions.get(&token).copied().unwrap_or(0);
-            commit.reads.insert(token, revision);
+            commit.reads.insert(token.clone(), revision);
+            // Rewriting the token makes a revocation that has not seen this grant conflict in turn.
+            if matches!(
+                command.kind,
+                CommandKind::Access(_, AccessChange::Issue { .. })
+            ) {
+                commit
+                    .writes
+                    .insert(token, snapshot.tokens.get(name).map(json).transpose()?);
+            }
         }
         AuditEntry::new(&command.by, at, message.clone(), None)
             .about_command(&command.kind, &snapshot)
@@ -205,6 +226,7 @@ fn gate(conditions: &Conditions<'_>, kind: &CommandKind) -> Result<(), Diagnosti
         | Kind::SetDefaultAddons(..)
         | Kind::DefineAddon(_)
         | Kind::RemoveAddon(_)
+        | Kind::Access(..)
         | Kind::CreateToken(_)
         | Kind::RevokeToken(_) => return Ok(()),
     })

@@ -142,6 +142,8 @@ pub struct Create {
     endpoint: EndpointRequest,
     #[command(flatten)]
     addons: AddonSelection,
+    #[command(flatten)]
+    security: crate::model::security::SecurityRequest,
     /// Accept up to 5% less than the requested size
     #[arg(long)]
     accept_less: bool,
@@ -166,6 +168,7 @@ impl Arguments for Create {
             endpoint: self.endpoint.clone(),
             addons: self.addons.clone(),
             sources: None,
+            security: self.security.clone(),
             accept_less: self.accept_less,
         }))
     }

@@ -8,6 +8,7 @@ use super::visibility::Visibility;
 use crate::{
     model::{
         Diagnostic, ErrorKind, Pool, PoolName, RunId, ServerName,
+        access::AccessChange,
         addon::{AddonName, Assignment},
         logs::LogRequest,
         pool_update::BackupUpdate,
@@ -134,7 +135,11 @@ impl Authorizer<'_> {
                 }
                 Ok(())
             }
+            CommandKind::Access(_, AccessChange::DownloadAdmin) => {
+                self.admin("download the permanent admin certificate")
+            }
             CommandKind::CheckPackages(pool)
+            | CommandKind::Access(pool, _)
             | CommandKind::CollectLogs(LogRequest {
                 pool: Some(pool), ..
             }) => self.token.require_pool(pool),

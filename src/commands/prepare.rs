@@ -9,7 +9,12 @@ use super::{
     runs,
 };
 use crate::{
-    model::{Actor, Diagnostic, Pool, PoolUpdate, Role, RunId, token::TokenRole, vm::VmCommand},
+    model::{
+        Actor, Diagnostic, Pool, PoolUpdate, Role, RunId,
+        access::AccessChange,
+        token::{Token, TokenRole},
+        vm::VmCommand,
+    },
     ops::Plan,
     plan::{Confirmation, Site, format},
     run::EventKind,
@@ -183,6 +188,13 @@ pub(super) fn prepare(
             preview.confirm = Some(Confirmation::Yes);
             writer.forget_host(host, members.as_ref())?
         }
+        CommandKind::Access(pool, change) => {
+            if *change == AccessChange::DownloadAdmin {
+                preview.require_name(pool, "the admin certificate gives full control for up to a year, names nobody in the audit log, and cannot be revoked");
+            }
+            writer.change_access(pool, change)?;
+            kind.describe().unwrap_or_default()
+        }
         CommandKind::CreateToken(token) => writer.create_token(token)?,
         CommandKind::RevokeToken(name) => {
             let token = snapshot.tokens.get(name);
@@ -190,15 +202,29 @@ pub(super) fn prepare(
                 let (limit, scope) = (it.limit(), it.scope());
                 format!("its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` unless another quota applies")
             }));
-            if token.is_some_and(|it| it.role >= TokenRole::Operator) {
-                let warning = "kubeconfigs that it downloaded stay valid, and its runs continue";
-                preview.warnings.push(warning.to_owned());
-            }
+            preview.warnings.extend(
+                token
+                    .into_iter()
+                    .flat_map(|token| surviving_access(snapshot, token)),
+            );
             preview.confirm = Some(Confirmation::Yes);
             writer.revoke_token(name)?
         }
     };
     Ok((preview, Work::Write(writer.commit, message)))
+}
+
+/// Describes what the holder of `token` can still do once it is revoked.
+fn surviving_access(snapshot: &Snapshot, token: &Token) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if token.role >= TokenRole::Operator {
+        warnings.push("its grants are revoked, but its runs continue, and whatever it created in a cluster stays; see \"After a leak\" in the security guide".to_owned());
+    }
+    if token.role == TokenRole::Admin && !snapshot.kubeconfigs.is_empty() {
+        let pools = format::list(snapshot.kubeconfigs.keys(), 8);
+        warnings.push(format!("the admin certificates of {pools} were downloaded and stay valid; `pooldeck timeline` shows by whom"));
+    }
+    warnings
 }
 
 /// Warns if the update changes settings that work only while a captain runs, and no service starts one.

@@ -9,7 +9,8 @@ use serde::Serialize;
 use crate::{
     model::{
         Actor, AutomationMode, ConnectErrorKind, Diagnostic, ErrorKind, Fleet, FleetSettingsUpdate,
-        Maintenance, Note, PendingCleanup, Pool, PoolUpdate, RunId, ServerName,
+        Maintenance, Note, PendingCleanup, Pool, PoolName, PoolUpdate, RunId, ServerName,
+        access::{AccessChange, GrantRecord, parse_subject},
         addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
         name::TokenName,
         token::Token,
@@ -22,6 +23,9 @@ use crate::{
         snapshot::Snapshot,
     },
 };
+
+/// Each grant has a record until it expires, so this bounds a token's share of the store.
+const MAX_GRANTS_PER_TOKEN: usize = 500;
 
 type Message = Result<String, Diagnostic>;
 
@@ -157,6 +161,7 @@ impl Writer<'_> {
             .get(name)
             .ok_or_else(|| Diagnostic::not_found("token", name))?;
         self.delete(key::token(name));
+        let revoked = self.revoke_grants(|_, grant| grant.by.token() == Some(name))?;
         let mut switched = Vec::new();
         for pool in fleet.pools.values() {
             let limits = |token: &Token| token.has_quota() && token.covers(pool.name.as_str());
@@ -168,10 +173,83 @@ impl Writer<'_> {
                 switched.push(pool.name.to_string());
             }
         }
-        Ok(match &*switched.join(", ") {
-            "" => format!("revoked token {name}"),
-            pools => format!("revoked token {name}; autoscaling is now `propose` in {pools}"),
-        })
+        let mut parts = vec![format!("revoked token {name}")];
+        parts.extend((revoked > 0).then(|| {
+            format!(
+                "the captain deletes its {} from the clusters",
+                format::count(revoked, "grant")
+            )
+        }));
+        parts.extend(
+            (!switched.is_empty())
+                .then(|| format!("autoscaling is now `propose` in {}", switched.join(", "))),
+        );
+        Ok(parts.join("; "))
+    }
+
+    /// Records a grant or its revocation. The audit entry is the record of an admin download.
+    pub fn change_access(
+        &mut self,
+        pool: &PoolName,
+        change: &AccessChange,
+    ) -> Result<(), Diagnostic> {
+        let pool = super::find_pool(self.snapshot, pool)?;
+        match change {
+            AccessChange::DownloadAdmin => Ok(()),
+            AccessChange::Revoke(subject) => {
+                let subject = &parse_subject(subject)?;
+                let matches = |id: &String, grant: &GrantRecord| {
+                    grant.pool == pool.name && (id == subject || grant.user == *subject)
+                };
+                self.revoke_grants(matches).map(drop)
+            }
+            AccessChange::Issue { id, request } => {
+                request.validate()?;
+                let grants = &self.snapshot.grants;
+                if grants.contains_key(&parse_subject(id)?) {
+                    return Err(Diagnostic::new(
+                        ErrorKind::Conflict,
+                        format!("the grant {id} already exists"),
+                    )
+                    .with_hint("retry"));
+                }
+                let issued = grants.values().filter(|grant| grant.by == *self.by);
+                if self.by.token().is_some() && issued.count() >= MAX_GRANTS_PER_TOKEN {
+                    let message = format!("the token has {MAX_GRANTS_PER_TOKEN} grants");
+                    return Err(Diagnostic::new(ErrorKind::FailedPrecondition, message)
+                        .with_hint("revoke some with `pooldeck pool revoke-grant`"));
+                }
+                let record = GrantRecord {
+                    pool: pool.name.clone(),
+                    user: request.user.clone(),
+                    by: self.by.clone(),
+                    expires: self.now + request.ttl,
+                    revoked: None,
+                };
+                self.put(key::grant(id), &record)
+            }
+        }
+    }
+
+    /// Marks the selected grants as revoked, and returns their number.
+    fn revoke_grants(
+        &mut self,
+        is_selected: impl Fn(&String, &GrantRecord) -> bool,
+    ) -> Result<usize, Diagnostic> {
+        let grants = self.snapshot.grants.iter();
+        let selected: Vec<_> = grants
+            .filter(|(id, grant)| grant.revoked.is_none() && is_selected(id, grant))
+            .collect();
+        for (id, grant) in &selected {
+            self.put(
+                key::grant(id),
+                &GrantRecord {
+                    revoked: Some(self.now),
+                    ..(*grant).clone()
+                },
+            )?;
+        }
+        Ok(selected.len())
     }
 
     pub fn update_metadata(&mut self, update: &MetadataUpdate) -> Message {

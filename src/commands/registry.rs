@@ -53,7 +53,8 @@ fn commands() -> Vec<Spec> {
         operation::<ops::SetEndpoint>("pool set-endpoint", "Serve a pool's API on a virtual IP or through a load balancer\n\nWithout --vip or --endpoint, applies the current endpoint to every node again.", "web --vip 10.0.0.100").menu("Set API endpoint of").current(endpoint),
         operation::<ops::SetSources>("pool set-sources", "Apply the inventory's repositories, proxy, CAs and registry settings to a pool", "web --plan-only").menu("Set sources of"),
         operation::<ops::SetScheduling>("pool set-scheduling", "Apply the inventory's labels and taints to a pool's nodes, or change whether its control planes run workloads", "web --schedule-on-control-planes").menu("Set labels and taints of"),
-        operation::<ops::Reconfigure>("pool reconfigure", "Roll the inventory's kubeadm, kubelet, kube-proxy and containerd settings through a pool", "web --plan-only").menu("Reconfigure"),
+        operation::<ops::Reconfigure>("pool reconfigure", "Roll the inventory's kubeadm, kubelet, kube-proxy and containerd settings through a pool, or change its hardening or single sign-on", "web --plan-only").menu("Reconfigure").current(security),
+        operation::<ops::RotateEncryptionKey>("pool rotate-encryption-key", "Encrypt every Secret with a new key, without restarting anything", "web --plan-only").menu("Rotate the encryption key of"),
         Spec::new::<args::Upgrade>("pool upgrade", PLAN, "Upgrade Kubernetes, containerd, runc, Flannel or the API's load balancer, with a canary worker", "web --version 1.37.4 --plan-only").menu("Upgrade").current(version),
         operation::<ops::Drill>("pool drill", "Reboot a server or cut its power under load, and report errors, latency and recovery time", "web --server s03 --wait").menu("Run a drill on"),
         operation::<ops::Destroy>("pool destroy", "Delete a pool's cluster and return its servers to the spares", "web --confirm web").menu("Destroy"),
@@ -101,6 +102,18 @@ fn backups(pool: &Pool) -> String {
 
 fn endpoint(pool: &Pool) -> String {
     format!("{} ({})", pool.api(), pool.endpoint.label())
+}
+
+fn security(pool: &Pool) -> String {
+    let hardened = if pool.security.hardened {
+        "hardened"
+    } else {
+        "not hardened"
+    };
+    format!(
+        "{hardened}; single sign-on {}",
+        pool.security.describe_oidc()
+    )
 }
 
 fn version(pool: &Pool) -> String {

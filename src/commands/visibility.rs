@@ -213,6 +213,7 @@ impl<'a> Visibility<'a> {
                 captain.store_files.clear();
                 captain.store_members.clear();
                 captain.certificates.clear();
+                captain.audit_export = None;
                 json(&captain)?
             }
             "addons" => {

@@ -23,6 +23,7 @@ use crate::model::{
     credentials::{Credentials, PasswordSource},
     release::{self, Release, Releases},
     repos::Proxy,
+    security::{OidcProvider, POOL_PLACEHOLDER},
 };
 
 const PLACEHOLDERS: [&str; 6] = [
@@ -75,6 +76,7 @@ pub(super) fn parse_repos(key: &str, node: &YamlNode, errors: &mut Errors) -> Op
         cluster_configuration: fields.get("cluster_configuration", parse_overrides),
         kubelet_configuration: fields.get("kubelet_configuration", parse_overrides),
         kube_proxy_configuration: fields.get("kube_proxy_configuration", parse_overrides),
+        oidc: fields.get("oidc", oidc),
     };
     fields.reject_unknown();
     // A key that is invalid would otherwise be reported as missing too.
@@ -411,6 +413,63 @@ fn proxy(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<Proxy> {
         no_proxy,
         credentials,
     })
+}
+
+fn oidc(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<OidcProvider> {
+    let errors_before = errors.len();
+    let mut fields = Fields::new(key, node, errors)?;
+    let issuer = fields.get("issuer", |key, node, errors| {
+        let issuer = url(key, node, errors, &[])?;
+        if issuer.starts_with("https://") && !issuer.contains('?') {
+            return Some(issuer);
+        }
+        let hint = "copy `issuer` from the provider's /.well-known/openid-configuration";
+        reject(
+            node,
+            errors,
+            format!("`{key}` must be an HTTPS URL without a query"),
+            hint,
+        )
+    });
+    let client_id = fields.get("client_id", oidc_name);
+    let username_claim = fields.get("username_claim", oidc_name);
+    let groups_claim = fields.get("groups_claim", oidc_name);
+    let scopes = fields.get("scopes", |key, node, errors| {
+        let scopes = items(key, node, errors).iter();
+        Some(
+            scopes
+                .filter_map(|item| oidc_name(key, item, errors))
+                .collect(),
+        )
+    });
+    let ca_certificates = fields.get("ca_certificates", certificates);
+    fields.reject_unknown();
+    if (issuer.is_none() || client_id.is_none()) && errors.len() == errors_before {
+        let hint = "add `issuer: https://HOST/PATH` and `client_id: NAME`";
+        return reject(node, errors, format!("`{key}` is incomplete"), hint);
+    }
+    Some(OidcProvider {
+        issuer: issuer?,
+        client_id: client_id?,
+        username_claim: username_claim.unwrap_or_else(|| "email".to_owned()),
+        groups_claim: groups_claim.unwrap_or_else(|| "groups".to_owned()),
+        scopes: scopes.unwrap_or_else(|| vec!["email".to_owned()]),
+        ca_certificates,
+    })
+}
+
+/// Reads a client ID, a claim or a scope.
+fn oidc_name(key: &str, node: &YamlNode, errors: &mut Errors) -> Option<String> {
+    let name = text(key, node, errors)?;
+    if is_word(&name.replace(POOL_PLACEHOLDER, "x"), "-._:/@") {
+        return Some(name);
+    }
+    reject(
+        node,
+        errors,
+        format!("invalid `{key}`"),
+        "use letters, digits and `-._:/@`",
+    )
 }
 
 fn no_proxy(key: &str, node: &YamlNode, errors: &mut Errors) -> Vec<String> {

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::model::access::{AccessRequest, AccessRole};
 
-/// Output of `pool kubeconfig --user --plan-only`.
+/// Output of `pool kubeconfig --plan-only`.
 #[derive(Serialize, JsonSchema)]
 pub struct AccessPreviewJson {
     user: String,

@@ -171,6 +171,12 @@ pub struct PoolDetailJson {
     /// The faults of the pool, and then those of its members.
     faults: Vec<FaultJson>,
     protected: bool,
+    /// Whether Pod Security `baseline`, the default seccomp profile and NetworkPolicy are enforced.
+    hardened: bool,
+    /// The OIDC provider that the pool trusts, if any.
+    oidc_issuer: Option<String>,
+    /// The roles of its groups, each as `GROUP=ROLE` or `GROUP=ROLE@NAMESPACE`.
+    oidc_groups: Vec<String>,
     /// The label selector for new workers. Empty if any server may join.
     selector: String,
     control_plane_selector: String,
@@ -224,6 +230,13 @@ impl PoolDetailJson {
             patching: crate::model::patching::PatchingUpdate::to(&pool.patching),
             upgrades: crate::status::upgrades::AvailableUpgrades::new(&status.snapshot, pool),
             protected: pool.protected,
+            hardened: pool.security.hardened,
+            oidc_issuer: pool
+                .security
+                .oidc
+                .as_ref()
+                .map(|oidc| oidc.provider.issuer.clone()),
+            oidc_groups: pool.security.groups().map(ToString::to_string).collect(),
             selector: pool.scheduling.selector.to_string(),
             control_plane_selector: pool.scheduling.control_plane_selector.to_string(),
             schedule_on_control_planes: pool.scheduling.schedule_on_control_planes,

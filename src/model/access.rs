@@ -1,4 +1,4 @@
-//! Limited, expiring access to a pool's cluster. `assets/steps/access.sh` implements it.
+//! Personal, expiring and revocable access to a pool's cluster. `assets/steps/access.sh` implements it.
 
 use std::{fmt, str::FromStr};
 
@@ -6,13 +6,14 @@ use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Diagnostic, name::is_label};
+use super::{Actor, Diagnostic, PoolName, name::is_label};
 
 /// The TokenRequest API rejects shorter lifetimes.
 const MIN_TTL: SignedDuration = SignedDuration::from_mins(10);
 const MAX_TTL: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// Leaves room for a grant's suffix in a label value, which has at most 63 characters.
 const MAX_USER_LENGTH: usize = 50;
+const MAX_ID_LENGTH: usize = 63;
 /// Namespaces whose ServiceAccounts have rights elsewhere, or belong to other grants.
 const SYSTEM_PREFIXES: [&str; 2] = ["kube-", "pooldeck-"];
 
@@ -23,18 +24,22 @@ const SYSTEM_PREFIXES: [&str; 2] = ["kube-", "pooldeck-"];
     Copy,
     PartialEq,
     Eq,
+    PartialOrd,
+    Ord,
+    Hash,
     Serialize,
     Deserialize,
     JsonSchema,
     clap::ValueEnum,
     strum::Display,
 )]
-#[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum AccessRole {
     View,
     Edit,
     Admin,
+    ClusterAdmin,
 }
 
 impl FromStr for AccessRole {
@@ -42,13 +47,16 @@ impl FromStr for AccessRole {
 
     fn from_str(text: &str) -> Result<Self, Diagnostic> {
         clap::ValueEnum::from_str(text, false).map_err(|_| {
-            Diagnostic::invalid_input(format!("invalid role `{text}`"), "use view, edit or admin")
+            Diagnostic::invalid_input(
+                format!("invalid role `{text}`"),
+                "use view, edit, admin or cluster-admin",
+            )
         })
     }
 }
 
-/// A valid request for access.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A request for access. Call [`Self::validate`] on one that was deserialized.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AccessRequest {
     pub user: String,
@@ -94,16 +102,44 @@ impl AccessRequest {
         })
     }
 
+    /// Repeats the checks of [`Self::new`].
+    pub fn validate(&self) -> Result<(), Diagnostic> {
+        Self::new(&self.user, self.role, self.namespace.as_deref(), self.ttl).map(drop)
+    }
+
+    /// Converts a login or token name to a valid user name, such as `Ann_Lee` to `ann-lee`.
+    pub fn user_for(name: &str) -> String {
+        let words = name
+            .split(|c: char| !c.is_ascii_alphanumeric())
+            .filter(|word| !word.is_empty());
+        let mut user = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+        user.truncate(MAX_USER_LENGTH);
+        match user.trim_end_matches('-') {
+            "" => "unknown".to_owned(),
+            user => user.to_owned(),
+        }
+    }
+
+    /// Shortens the lifetime to `limit`, or as close to it as Kubernetes allows.
+    pub fn limited_to(self, limit: SignedDuration) -> Self {
+        let seconds = self.ttl.min(limit).max(MIN_TTL).as_secs();
+        Self {
+            ttl: SignedDuration::from_secs(seconds),
+            ..self
+        }
+    }
+
     /// Describes the access for a preview, as labels and values.
     pub fn preview(&self) -> [(&'static str, String); 4] {
         let rights = match self.role {
             AccessRole::View => "reads most objects, but not Secrets",
             AccessRole::Edit => "changes workloads and reads Secrets",
             AccessRole::Admin => "changes workloads and RoleBindings, and reads Secrets",
+            AccessRole::ClusterAdmin => "everything, including root on the nodes",
         };
         let scope = match (&self.namespace, self.role) {
             (Some(namespace), _) => namespace,
-            (None, AccessRole::View) => "all",
+            (None, AccessRole::View | AccessRole::ClusterAdmin) => "all",
             (None, _) => "all that exist now, except kube-*, pooldeck-* and add-ons'",
         };
         [
@@ -126,7 +162,14 @@ impl AccessRequest {
     }
 }
 
-fn check_namespace(namespace: &str, role: AccessRole) -> Result<(), Diagnostic> {
+/// Fails unless `role` may be bound in `namespace`.
+pub(super) fn check_namespace(namespace: &str, role: AccessRole) -> Result<(), Diagnostic> {
+    if role == AccessRole::ClusterAdmin {
+        return Err(Diagnostic::invalid_input(
+            "`cluster-admin` cannot be limited to a namespace",
+            "use the role `view`, `edit` or `admin`",
+        ));
+    }
     if !is_label(namespace) {
         return Err(Diagnostic::invalid_input(
             format!("invalid namespace `{namespace}`"),
@@ -136,7 +179,7 @@ fn check_namespace(namespace: &str, role: AccessRole) -> Result<(), Diagnostic> 
     if role != AccessRole::View && SYSTEM_PREFIXES.iter().any(|it| namespace.starts_with(it)) {
         return Err(Diagnostic::invalid_input(
             format!("`{role}` in {namespace} could act as more privileged ServiceAccounts"),
-            "use the role `view`, another namespace, or the admin kubeconfig",
+            "use the role `view` or `cluster-admin`, or another namespace",
         ));
     }
     Ok(())
@@ -153,8 +196,32 @@ pub fn parse_subject(text: &str) -> Result<String, Diagnostic> {
             "list the grants with `pooldeck pool list-grants NAME`",
         )
     };
-    let is_valid = text.split('.').all(is_label);
+    let is_valid = text.len() <= MAX_ID_LENGTH && text.split('.').all(is_label);
     is_valid.then(|| text.to_owned()).ok_or_else(invalid)
+}
+
+/// The store's record of a grant. It is written before the grant exists, so that a revocation cannot miss one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantRecord {
+    pub pool: PoolName,
+    pub user: String,
+    /// Who issued it.
+    pub by: Actor,
+    pub expires: Timestamp,
+    /// When it was revoked. The record stays until the grant has been deleted from the cluster.
+    pub revoked: Option<Timestamp>,
+}
+
+/// A change to the credentials of a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AccessChange {
+    /// Issue the grant with this ID, which starts with the user's name.
+    Issue { id: String, request: AccessRequest },
+    /// Revoke the grant with this ID, or all grants of this user.
+    Revoke(String),
+    /// Download the permanent admin certificate.
+    DownloadAdmin,
 }
 
 /// Access that was issued.
@@ -215,6 +282,9 @@ mod tests {
         assert!(!is_valid("ann", Admin, Some("pooldeck-access"), 60));
         assert!(!is_valid("ann\nkind: x", View, None, 60));
         assert!(!is_valid("ann", View, Some("a,b"), 60));
+        assert!(!is_valid("ann", ClusterAdmin, Some("shop"), 60));
+        let user = AccessRequest::user_for("_Ann Lee@CORP$");
+        assert!(AccessRequest::new(&user, ClusterAdmin, None, AccessRequest::DEFAULT_TTL).is_ok());
         assert!(!is_valid("", View, None, 60));
         assert!(!is_valid("ann", View, None, 9));
         assert!(!is_valid("ann", View, None, 31 * 24 * 60));

@@ -54,6 +54,7 @@ pub mod repos;
 pub mod scheduling;
 pub mod script;
 pub mod script_output;
+pub mod security;
 pub mod server;
 pub mod server_state;
 pub mod serving_request;

@@ -19,6 +19,7 @@ use super::{
     pool_usage::DEFAULT_LABEL,
     repos::Repos,
     scheduling::is_default,
+    security::PoolSecurity,
 };
 
 /// A member's Kubernetes node role.
@@ -88,6 +89,8 @@ pub struct Pool {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub addons: Addons,
     pub repos: Repos,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub security: PoolSecurity,
     /// Environment tag shown next to the name, such as `PROD`.
     pub env: Option<String>,
     /// Whether removing servers requires typing the pool name. On by default.

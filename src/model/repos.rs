@@ -87,6 +87,9 @@ pub struct Repos {
     pub kubelet_configuration: Overrides,
     #[serde(skip_serializing_if = "is_default")]
     pub kube_proxy_configuration: Overrides,
+    /// The provider that pools can trust. The one that a pool does trust is in its security settings.
+    #[serde(skip_serializing_if = "is_default")]
+    pub oidc: Option<super::security::OidcProvider>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -134,12 +137,13 @@ impl Repos {
     }
 
     /// Describes the settings that differ from the defaults, by dotted name such as `proxy.url`.
-    /// Omits `version` and `releases`, which concern only new pools and upgrades.
+    /// Omits `version`, `releases` and `oidc`, which a pool does not follow by itself.
     pub fn settings(&self) -> BTreeMap<String, String> {
         let digest = |pem: &String| format!("PEM digest {}", short_digest(pem));
         let shown = Self {
             version: None,
             releases: Releases::default(),
+            oidc: None,
             ca_certificates: self.ca_certificates.iter().map(digest).collect(),
             ..self.clone()
         };

@@ -256,6 +256,7 @@ impl Adopt {
             backups: None,
             scheduling: PoolScheduling::default(),
             usage_label: None,
+            security: crate::model::security::PoolSecurity::default(),
             generation: 0,
             members,
         };

@@ -24,6 +24,7 @@ pub mod resize;
 pub mod resize_control_planes;
 pub mod restart;
 pub mod restore;
+pub mod rotate_encryption_key;
 pub mod set_endpoint;
 pub mod set_scheduling;
 pub mod set_sources;
@@ -149,6 +150,7 @@ operations! {
     test_pool::TestPool: Operator,
     drill::Drill: Operator,
     renew_certs::RenewCerts: Operator,
+    rotate_encryption_key::RotateEncryptionKey: Operator,
     upgrade::Upgrade: Operator,
     reconfigure::Reconfigure: Admin,
     repair::Repair: Operator,

@@ -1,5 +1,5 @@
 //! `pool reconfigure`: rolls the inventory's kubeadm, kube-proxy, kubelet and containerd settings
-//! through a pool, in that order.
+//! through a pool, in that order, together with the pool's security settings.
 //!
 //! The pool's record says which overrides to revert, so each kind is recorded only once it has been
 //! applied. The steps on the nodes are always planned and change only what differs. That lets a
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{Draft, Operation, reboot::parse_batch_size};
 use crate::{
-    model::{Pool, PoolName, Repos, ServerName},
+    model::{Pool, PoolName, Repos, ServerName, security::SecurityRequest},
     plan::{
         OnFailure, PlanContext, PlanError, StateChange, StepId,
         builder::{self, StepBuilder},
@@ -24,6 +24,7 @@ use crate::{
         pods::PodImpact,
         repos::{ResolvedRepos, parse_version},
         rollout::Rollout,
+        security,
     },
     steps::Action,
 };
@@ -53,6 +54,20 @@ pub struct Reconfigure {
     /// Number of workers to reconfigure at a time, after the canary
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse_batch_size)]
     pub max_unavailable: NonZeroUsize,
+    #[command(flatten)]
+    #[serde(default, skip_serializing_if = "crate::model::scheduling::is_default")]
+    pub security: SecurityRequest,
+}
+
+impl Reconfigure {
+    /// Returns a request that changes one worker at a time, and keeps the security settings.
+    pub fn new(pool: PoolName) -> Self {
+        Self {
+            pool,
+            max_unavailable: NonZeroUsize::MIN,
+            security: SecurityRequest::default(),
+        }
+    }
 }
 
 impl Operation for Reconfigure {
@@ -74,14 +89,25 @@ impl Operation for Reconfigure {
             ..with_containerd_settings(old, wanted)
         };
         let repos = ResolvedRepos::of(&new, &parse_version(&pool.version)?)?;
+        let target = Pool {
+            security: security::resolve(&pool, &self.security, wanted)?,
+            repos: new.clone(),
+            ..pool.clone()
+        };
+        let hint = format!(
+            "run `pooldeck addon enable {} {}` first",
+            pool.name,
+            security::POLICY_ADDON
+        );
+        security::require_network_policy(&target, hint)?;
         // Restarting containerd keeps pods running, but a restarted kubelet may reject them.
-        let pods = (old.kubelet_configuration != new.kubelet_configuration)
+        let pods = (security::kubelet_overrides(&pool) != security::kubelet_overrides(&target))
             .then(|| PodImpact::temporary(context, &pool, &rollout.batches()));
 
         let mut builder = StepBuilder::new(OnFailure::Pause);
-        let needs = reconfigure_control_planes(&mut builder, &rollout, &new, &repos);
+        let needs = reconfigure_control_planes(&mut builder, &rollout, &target, &repos);
         let needs = reconfigure_kube_proxy(&mut builder, &rollout, &needs, &new);
-        let needs = reconfigure_nodes(&mut builder, &rollout, &needs, &new, pods.as_ref());
+        let needs = reconfigure_nodes(&mut builder, &rollout, &needs, &target, pods.as_ref());
         let verified = rollout.verify(&mut builder, &needs, &pool.version, true);
         record(&mut builder, verified, new.clone());
 
@@ -100,13 +126,16 @@ impl Operation for Reconfigure {
             "settings are those of {} in the inventory",
             rollout.coordinator
         ));
-        summary.cautions.extend(effects(&pool, &new, wanted));
+        security::describe(summary, context, &pool.security, &target);
+        summary.cautions.extend(effects(&pool, &target, wanted));
         Ok(draft)
     }
 
     fn command(&self) -> CommandLine {
         let max_unavailable = Some(self.max_unavailable).filter(|count| count.get() > 1);
-        CommandLine::new("pool reconfigure", &self.pool).option("max-unavailable", max_unavailable)
+        let command = CommandLine::new("pool reconfigure", &self.pool)
+            .option("max-unavailable", max_unavailable);
+        security::add_options(command, &self.security)
     }
 
     fn pool(&self) -> Option<&PoolName> {
@@ -149,11 +178,11 @@ fn update_config_map(
 fn reconfigure_control_planes(
     builder: &mut StepBuilder,
     rollout: &Rollout<'_>,
-    new: &Repos,
+    target: &Pool,
     repos: &ResolvedRepos,
 ) -> Vec<StepId> {
     let pool = rollout.pool;
-    let [before, after] = [&pool.repos, new].map(|it| &it.cluster_configuration);
+    let [before, after] = &[pool, target].map(security::cluster_overrides);
     let mut needs = Vec::new();
     if before != after {
         let certificates = CERTIFICATES
@@ -169,25 +198,66 @@ fn reconfigure_control_planes(
             ("MANAGED", managed_settings(&after.0).join(" ")),
         ]);
         let backup = rollout.check_and_back_up(builder, &checks);
+        let prepared = prepare_api_servers(builder, rollout, &backup, target);
         let generated = if pool.adopted {
             Value::Null
         } else {
             kubeadm::cluster_configuration(pool, &pool.members[&rollout.coordinator], repos)
         };
         let edit = config_patch::between(&generated, before, after);
-        let updated = update_config_map(builder, rollout, &backup, "kubeadm-config", edit);
+        let updated = update_config_map(builder, rollout, &prepared, "kubeadm-config", edit);
         let recorded = Repos {
-            cluster_configuration: after.clone(),
+            cluster_configuration: target.repos.cluster_configuration.clone(),
             ..pool.repos.clone()
         };
         record(builder, updated, recorded);
         needs = vec![updated];
+    }
+    let updated = needs.first().copied();
+    if pool.security.oidc.is_some() || target.security.oidc.is_some() {
+        needs = vec![security::bind_groups(
+            builder,
+            target,
+            (&rollout.coordinator, &needs),
+            Env::new(),
+        )];
+    }
+    if let Some(step) = updated
+        .or(needs.first().copied())
+        .filter(|_| pool.security != target.security)
+    {
+        let change = StateChange::SetSecurity(Box::new(target.security.clone()));
+        builder.policy(step).on_success.push(change);
     }
     for name in rollout.control_planes.iter().flatten() {
         let step = (Action::ReconfigureControlPlane, rollout.node_env(name));
         needs = builder.chain(name, &needs, [step]);
     }
     needs
+}
+
+/// Adds the steps that write the files for the new flags, once they have checked that those will work.
+fn prepare_api_servers(
+    builder: &mut StepBuilder,
+    rollout: &Rollout<'_>,
+    needs: &[StepId],
+    target: &Pool,
+) -> Vec<StepId> {
+    let (old, mut variables) = (rollout.pool, security::files_env(target));
+    if variables.is_empty() {
+        return needs.to_vec();
+    }
+    // An outage of the provider must not block other changes.
+    if security::provider_env(old) != security::provider_env(target) {
+        variables.extend(security::provider_env(target));
+    }
+    if target.security.hardened && !old.security.hardened {
+        variables.extend(env::env([("ENFORCES", "baseline".to_owned())]));
+    }
+    let names = target.with_role(crate::model::Role::ControlPlane);
+    names
+        .map(|(name, _)| builder.add(Action::PrepareApiServer, name, needs, variables.clone()))
+        .collect()
 }
 
 /// Returns the flags and mount paths that a `ClusterConfiguration` gives the static pods.
@@ -236,10 +306,10 @@ fn reconfigure_nodes(
     builder: &mut StepBuilder,
     rollout: &Rollout<'_>,
     needs: &[StepId],
-    new: &Repos,
+    target: &Pool,
     pods: Option<&PodImpact>,
 ) -> Vec<StepId> {
-    let pool = rollout.pool;
+    let (pool, new) = (rollout.pool, &target.repos);
     // pooldeck takes over the containerd configuration of an adopted node only on request.
     let updates_containerd =
         !pool.adopted || with_containerd_settings(&pool.repos, new) != pool.repos;
@@ -247,8 +317,8 @@ fn reconfigure_nodes(
         let member = &pool.members[name];
         let mut kubelet = rollout.node_env(name);
         kubelet.extend(env::env([
-            ("KUBELET_PATCH", kubeadm::kubelet_drop_in(member, new)),
-            ("KUBELET_OVERRIDES", kubeadm::kubelet_overrides(new)),
+            ("KUBELET_PATCH", kubeadm::kubelet_drop_in(member, target)),
+            ("KUBELET_OVERRIDES", kubeadm::kubelet_overrides(target)),
         ]));
         let containerd =
             updates_containerd.then(|| (Action::UpdateSources, env::prepare(pool, member)));
@@ -277,15 +347,19 @@ fn encryption_file(configuration: &Value) -> Option<&Value> {
     arguments.find(|it| it["name"] == "encryption-provider-config")
 }
 
-/// `wanted` is what the inventory has, and `new` is the part of it that takes effect.
-fn effects(pool: &Pool, new: &Repos, wanted: &Repos) -> Vec<String> {
-    let old = &pool.repos;
+/// `wanted` is what the inventory has, and `target` has the part of it that takes effect.
+fn effects(pool: &Pool, target: &Pool, wanted: &Repos) -> Vec<String> {
+    let (old, new) = (&pool.repos, &target.repos);
     let mut lines = old.changes(new);
-    let [before, after] = [old, new].map(|it| &it.cluster_configuration.0);
+    let [before, after] = &[pool, target].map(|pool| security::cluster_overrides(pool).0);
     let effects = [
         (
-            lines.is_empty(),
+            lines.is_empty() && pool.security == target.security,
             "no setting changes; only nodes that differ from the current settings are updated",
+        ),
+        (
+            target.security.has_default_flags && !pool.security.has_default_flags,
+            "applies the current secure defaults: profiling is off, and a pod's ServiceAccount token expires after an hour, so clients must read it again",
         ),
         (
             before != after,
@@ -304,7 +378,7 @@ fn effects(pool: &Pool, new: &Repos, wanted: &Repos) -> Vec<String> {
             "restarts kube-proxy, one node at a time",
         ),
         (
-            old.kubelet_configuration != new.kubelet_configuration,
+            security::kubelet_overrides(pool) != security::kubelet_overrides(target),
             "drains each node and restarts its kubelet",
         ),
         (

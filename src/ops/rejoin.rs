@@ -117,7 +117,7 @@ impl<'a> Rejoin<'a> {
             etcd.push(member.address);
         }
         let is_tainted = !is_control_plane && !context.observed.awaits_cni(pool);
-        let mut join = env::join(name, member, &etcd, &pool.repos, is_tainted);
+        let mut join = env::join(name, member, &etcd, pool, is_tainted);
         join.extend(env::env([("REJOIN", "1".to_owned())]));
         let mut ready = env::await_ready(context, pool, name, member);
         ready.extend(env::etcd_members(&etcd));

@@ -215,7 +215,7 @@ impl<'a> Targets<'a> {
             ));
         }
         summary.cautions.push(format!(
-            "copies of admin.conf keep their old expiry; fetch a new one with `pooldeck pool kubeconfig {}`",
+            "copies of admin.conf keep their old expiry; fetch a new one with `pooldeck pool kubeconfig {} --admin`",
             pool.name
         ));
         summary.cautions.extend(pool.external_etcd.then(|| {

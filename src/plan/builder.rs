@@ -400,7 +400,7 @@ pub(crate) fn join_servers(
             ),
             _ => (
                 Action::Join,
-                env::join(name, member, others, &change.pool.repos, false),
+                env::join(name, member, others, change.pool, false),
             ),
         };
         let joined = builder.add(action, name, &needs, env);
@@ -428,7 +428,7 @@ pub(crate) fn join_servers(
     for (name, member) in joining(change, Role::Worker) {
         let mut needs = prepare(builder, change.pool, name, member);
         needs.extend(&gate);
-        let env = env::join(name, member, &[], &change.pool.repos, !change.awaits_cni);
+        let env = env::join(name, member, &[], change.pool, !change.awaits_cni);
         let join = builder.add(Action::Join, name, &needs, env);
         let node_ready = builder.add(
             Action::AwaitReady,

@@ -63,6 +63,9 @@ pub fn regressions<R: PlanRequest>(old: &Plan<R>, new: &Plan<R>) -> Vec<String> 
     }
     if let (Some(old), Some(new)) = (old.target_pool(), new.target_pool()) {
         found.extend(old.repos.changes(&new.repos));
+        if old.security != new.security {
+            found.push("the security settings or the OIDC provider have changed".to_owned());
+        }
         if old.addons != new.addons {
             found.push("an add-on or its definition has changed".to_owned());
         }

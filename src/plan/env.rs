@@ -9,6 +9,7 @@ use serde_json::json;
 use super::{
     PlanContext, Step, flannel, kubeadm,
     repos::{ResolvedRepos, parse_version},
+    security,
 };
 use crate::model::{
     Cni, MIN_DISK, Member, Pool, Repos, Role, RunId, ServerName, credentials::PROXY_CREDENTIALS,
@@ -94,11 +95,7 @@ pub(crate) fn prepare(pool: &Pool, member: &Member) -> Env {
 }
 
 pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &ResolvedRepos) -> Env {
-    let mut variables = bootstrap(
-        kubeadm::init(pool, name, member, repos),
-        member,
-        &pool.repos,
-    );
+    let mut variables = bootstrap(kubeadm::init(pool, name, member, repos), member, pool);
     variables.extend(env([("API", pool.api().to_string())]));
     variables
 }
@@ -106,23 +103,30 @@ pub(crate) fn init(pool: &Pool, name: &ServerName, member: &Member, repos: &Reso
 /// Returns what `load-backup.sh` needs to adapt a backup's kubeadm configuration to a control plane.
 pub(crate) fn restore_configuration(pool: &Pool, name: &ServerName, repos: &ResolvedRepos) -> Env {
     let [init, patch, fallback] = kubeadm::restore(pool, name, &pool.members[name], repos);
-    env([
+    let mut variables = env([
         ("INIT", init),
         ("CLUSTER_PATCH", patch),
         ("CLUSTER_FALLBACK", fallback),
         ("ADOPTED", if pool.adopted { "1" } else { "" }.to_owned()),
-    ])
+    ]);
+    let generated = kubeadm::cluster_configuration(pool, &pool.members[name], repos);
+    variables.extend(security::restore_env(pool, &generated));
+    variables
 }
 
-fn bootstrap(configuration: String, member: &Member, repos: &Repos) -> Env {
-    env([
+fn bootstrap(configuration: String, member: &Member, pool: &Pool) -> Env {
+    let mut variables = env([
         ("KUBEADM", configuration),
-        ("KUBELET_PATCH", kubeadm::kubelet_drop_in(member, repos)),
+        ("KUBELET_PATCH", kubeadm::kubelet_drop_in(member, pool)),
         (
             "ALLOW_CGROUP_V1",
-            u8::from(repos.allow_cgroup_v1).to_string(),
+            u8::from(pool.repos.allow_cgroup_v1).to_string(),
         ),
-    ])
+    ]);
+    if member.role == Role::ControlPlane {
+        variables.extend(security::files_env(pool));
+    }
+    variables
 }
 
 /// `etcd` lists the etcd members after the join, and is empty for a worker. A `tainted` node
@@ -131,10 +135,10 @@ pub(crate) fn join(
     name: &ServerName,
     member: &Member,
     etcd: &[IpAddr],
-    repos: &Repos,
+    pool: &Pool,
     tainted: bool,
 ) -> Env {
-    let mut env = bootstrap(kubeadm::join(name, member, tainted), member, repos);
+    let mut env = bootstrap(kubeadm::join(name, member, tainted), member, pool);
     env.extend(etcd_members(etcd));
     env
 }

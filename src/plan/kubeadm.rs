@@ -5,14 +5,15 @@
 
 use serde_json::{Value, json};
 
-use super::{repos::ResolvedRepos, reservation::Reservation};
-use crate::model::{
-    Endpoint, Member, Pool, Repos, Role, STARTUP_TAINT, ServerName, endpoint::API_PORT,
-};
+use super::{repos::ResolvedRepos, reservation::Reservation, security};
+use crate::model::{Endpoint, Member, Pool, Role, STARTUP_TAINT, ServerName, endpoint::API_PORT};
 
 const API: &str = "kubeadm.k8s.io/v1beta4";
 const SOCKET: &str = "unix:///run/containerd/containerd.sock";
 const KUBELET_API: &str = "kubelet.config.k8s.io/v1beta1";
+
+/// The directory of the API server's configuration files.
+pub(super) const API_SERVER_FILES: &str = "/etc/kubernetes/apiserver";
 
 /// The secure defaults. `assets/steps/init.sh` writes the files. The audit log takes at most 1.1 GB.
 const API_SERVER_ARGS: [(&str, &str); 7] = [
@@ -42,6 +43,10 @@ fn host_directory(name: &str, path: &str, read_only: bool) -> Value {
         "readOnly": read_only,
         "pathType": "DirectoryOrCreate",
     })
+}
+
+pub(super) fn api_server_files_volume() -> Value {
+    host_directory("pooldeck-config", API_SERVER_FILES, true)
 }
 
 /// Returns the configuration documents for `kubeadm init`.
@@ -107,7 +112,7 @@ fn init_documents(
         "kind": "KubeProxyConfiguration",
     }));
     let cluster = cluster_configuration(pool, member, repos);
-    let cluster = pool.repos.cluster_configuration.apply(cluster);
+    let cluster = security::cluster_overrides(pool).apply(cluster);
     [init, cluster, kubelet, kube_proxy]
 }
 
@@ -124,7 +129,7 @@ pub(crate) fn cluster_configuration(pool: &Pool, member: &Member, repos: &Resolv
             "certSANs": [pool.internal_name(), member.address],
             "extraArgs": API_SERVER_ARGS.map(|(name, value)| json!({"name": name, "value": value})),
             "extraVolumes": [
-                host_directory("pooldeck-config", "/etc/kubernetes/apiserver", true),
+                api_server_files_volume(),
                 host_directory("pooldeck-audit-log", "/var/log/kube-apiserver", false),
             ],
         },
@@ -151,19 +156,19 @@ pub(crate) fn cluster_configuration(pool: &Pool, member: &Member, repos: &Resolv
 /// Returns a node's reservations and the operator's overrides, for the kubelet's `--config-dir`.
 ///
 /// `kubeadm upgrade` rewrites the kubelet's main configuration file, but keeps its flags.
-pub(crate) fn kubelet_drop_in(member: &Member, repos: &Repos) -> String {
+pub(crate) fn kubelet_drop_in(member: &Member, pool: &Pool) -> String {
     let mut kubelet = Reservation::of(member.capacity).patch();
     kubelet["apiVersion"] = json!(KUBELET_API);
     kubelet["kind"] = json!("KubeletConfiguration");
     // The setting may have changed since the cluster was created.
-    kubelet["failCgroupV1"] = json!(!repos.allow_cgroup_v1);
-    repos.kubelet_configuration.apply(kubelet).to_string()
+    kubelet["failCgroupV1"] = json!(!pool.repos.allow_cgroup_v1);
+    security::kubelet_overrides(pool).apply(kubelet).to_string()
 }
 
 /// Returns a drop-in with only the operator's overrides, or an empty string if there are none.
-pub(crate) fn kubelet_overrides(repos: &Repos) -> String {
+pub(crate) fn kubelet_overrides(pool: &Pool) -> String {
     let empty = json!({"apiVersion": KUBELET_API, "kind": "KubeletConfiguration"});
-    let kubelet = repos.kubelet_configuration.apply(empty.clone());
+    let kubelet = security::kubelet_overrides(pool).apply(empty.clone());
     if kubelet == empty {
         String::new()
     } else {

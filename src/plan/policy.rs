@@ -126,6 +126,9 @@ pub struct StepPolicy {
     /// Before the first `apply`, the captain keeps the target powered off for this many seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub power_off_s: Option<u32>,
+    /// The control plane on which the step's own script prints its secret input, instead of a join token.
+    #[serde(skip_serializing_if = "is_default")]
+    pub secret_source: Option<ServerName>,
     #[serde(skip_serializing_if = "is_default")]
     pub transfer: Option<Box<Transfer>>,
     #[serde(skip_serializing_if = "is_default")]
@@ -252,6 +255,7 @@ pub enum StateChange {
     /// Sets the pool's Kubernetes version, such as `v1.37.3`.
     SetVersion(String),
     SetRepos(Box<Repos>),
+    SetSecurity(Box<crate::model::security::PoolSecurity>),
     SetFlannel(FlannelRelease),
     SetEndpoint(Endpoint),
     /// Sets the desired number of control planes.
@@ -268,6 +272,7 @@ impl StateChange {
         match self {
             Self::SetVersion(version) => pool.version.clone_from(version),
             Self::SetRepos(repos) => pool.repos.clone_from(repos),
+            Self::SetSecurity(security) => pool.security.clone_from(security),
             Self::SetFlannel(release) => pool.flannel = *release,
             Self::SetEndpoint(endpoint) => pool.endpoint = endpoint.clone(),
             Self::SetControlPlanes(count) => pool.control_planes = *count,

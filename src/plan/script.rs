@@ -125,11 +125,19 @@ pub fn script<R: PlanRequest>(
     script
 }
 
-/// Returns the script that creates a step's join token on a control plane, if the step needs one.
+/// Returns the script that prints a step's join token or other secret on a control plane, if it needs one.
 pub fn secret(step: &Step, env: &RunEnv) -> Option<Script> {
     // Longer than the join timeout, but short enough to limit the damage of a leak.
     const TOKEN_SECONDS: u32 = 900;
     step.action.spec().needs_token.then(|| {
+        if step.policy.secret_source.is_some() {
+            return env.script(
+                step.action.script(),
+                ScriptVerb::Fetch,
+                &step.target,
+                RunsOn::ControlPlane,
+            );
+        }
         let role = if step.env.contains_key(ETCD) {
             Role::ControlPlane
         } else {

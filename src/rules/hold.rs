@@ -35,6 +35,9 @@ pub enum JobKind {
     VmStep,
     AutomaticVmStep,
     PowerChange,
+    /// Issuing a kubeconfig to an API token.
+    TokenKubeconfig,
+    GrantRevocation,
     ScheduledBackup,
     CertificateApproval,
     PackageCheck,
@@ -61,10 +64,13 @@ impl JobKind {
             }
             // A power outage looks like a partition, and powering servers on is how it ends.
             Self::PowerChange => &[Stop, InvalidInventory],
+            Self::TokenKubeconfig => &[Stop],
             Self::PackageCheck => &[StopAll, Partition],
             Self::BackupInspection | Self::LogCollection => &[LowDisk],
-            // The first two record the fleet's state, including a stop. The others only read.
-            Self::StateBackup
+            // A revocation is part of an emergency. The next two record the fleet's state, including a
+            // stop. The others only read.
+            Self::GrantRevocation
+            | Self::StateBackup
             | Self::ManualUpload
             | Self::BackupListing
             | Self::DownloadCheck

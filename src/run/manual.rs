@@ -196,7 +196,11 @@ impl<'a> ManualProcedure<'a> {
     }
 
     fn manual_step(&self, id: String, step: Step, undo: bool) -> ManualStep {
-        let control_plane = self.source.plan().control_planes.first();
+        let control_plane = step.policy.secret_source.as_ref().or(self
+            .source
+            .plan()
+            .control_planes
+            .first());
         let needs_token = !undo && step.action.spec().needs_token;
         // An etcd member cannot remove itself.
         let can_run =
@@ -262,8 +266,13 @@ impl<'a> ManualProcedure<'a> {
             for step in section.steps.iter().filter(|step| step.is_selected(only)) {
                 let (id, target) = (&step.id, &step.target);
                 if let Some(host) = &step.token_host {
+                    let secret = if step.step.policy.secret_source.is_some() {
+                        "secret"
+                    } else {
+                        "join token"
+                    };
                     lines.push(format!(
-                        "  on {host}: sh manual.sh token {id:<3} # join token for {target}"
+                        "  on {host}: sh manual.sh token {id:<3} # {secret} for {target}"
                     ));
                 }
                 let (verb, prefix) = if step.undo {

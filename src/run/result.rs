@@ -4,12 +4,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Run, StepState};
 use crate::{
-    model::{
-        drill::DrillReport,
-        script_output::{self, RecordTag},
-        unavailable_workload::UnavailableWorkload,
-    },
-    plan::gates::WORKLOAD_REPORTERS,
+    model::script_output::{self, RecordTag},
+    plan::step_results,
     steps::{Action, NodeEffect},
 };
 
@@ -32,16 +28,9 @@ impl StepResult {
     pub fn parse(action: Action, output: &str) -> Option<Self> {
         let record = script_output::records(output, RecordTag::Result).last();
         let record = record.filter(|it| it.len() <= MAX_RESULT_BYTES)?;
-        let value = match action {
-            Action::MeasureDrill => normalize::<DrillReport>(record)?,
-            _ if WORKLOAD_REPORTERS.contains(&action) => {
-                normalize::<Vec<UnavailableWorkload>>(record)?
-            }
-            _ => return None,
-        };
         Some(Self {
             action,
-            value,
+            value: step_results::normalize(action, record)?,
             reboot_seconds: None,
         })
     }
@@ -50,10 +39,6 @@ impl StepResult {
     pub fn decode<T: DeserializeOwned>(&self) -> Option<T> {
         T::deserialize(&self.value).ok()
     }
-}
-
-fn normalize<T: DeserializeOwned + Serialize>(text: &str) -> Option<serde_json::Value> {
-    serde_json::to_value(serde_json::from_str::<T>(text).ok()?).ok()
 }
 
 impl Run {
@@ -68,25 +53,5 @@ impl Run {
             return None;
         }
         end.duration_since(start).as_secs().try_into().ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nested_values_never_reach_the_journal() {
-        let nested = "[".repeat(125) + &"]".repeat(125);
-        for action in Action::ALL {
-            assert_eq!(
-                StepResult::parse(action, &format!("::result:: {nested}")),
-                None
-            );
-        }
-        let fields = r#""workload":"a/b/c","available":0,"needed":1,"failing":true,"reason":"""#;
-        let output = format!(r#"::result:: [{{{fields},"extra":{nested}}}]"#);
-        let result = StepResult::parse(Action::Gate, &output).unwrap();
-        assert!(!result.value.to_string().contains("extra"));
     }
 }

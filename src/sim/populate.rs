@@ -161,6 +161,11 @@ fn pool(
         backups: None,
         scheduling: PoolScheduling::default(),
         usage_label: None,
+        security: crate::model::security::PoolSecurity {
+            has_default_flags: true,
+            hardened: false,
+            oidc: None,
+        },
         generation: 1,
         members,
     };

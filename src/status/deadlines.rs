@@ -310,7 +310,7 @@ impl List<'_> {
         };
         let notice = (self.now.duration_since(at) <= UNUSED_AFTER).then_some(RENEW_BEFORE);
         let hint = format!(
-            "once the pool's certificates are renewed, replace every copy with `pooldeck pool kubeconfig {}`",
+            "once the pool's certificates are renewed, replace every copy with `pooldeck pool kubeconfig {} --admin`",
             pool.name
         );
         self.add(

@@ -25,6 +25,7 @@ mod node;
 mod provision;
 mod repair;
 mod rollout;
+mod security;
 mod sources;
 mod spec;
 mod teardown;
@@ -95,6 +96,11 @@ registry! {
     UpdateConfigMap => rollout::UPDATE_CONFIG_MAP,
     ReconfigureControlPlane => rollout::RECONFIGURE_CONTROL_PLANE,
     ReconfigureKubelet => rollout::RECONFIGURE_KUBELET,
+    PrepareApiServer => security::PREPARE_API_SERVER,
+    BindGroups => security::BIND_GROUPS,
+    ChangeEncryptionKeys => security::CHANGE_ENCRYPTION_KEYS,
+    CopyEncryptionKeys => security::COPY_ENCRYPTION_KEYS,
+    VerifyEncryption => security::VERIFY_ENCRYPTION,
     RetestNode => rollout::RETEST_NODE,
     VerifyRollout => rollout::VERIFY_ROLLOUT,
     RestartKubelet => repair::RESTART_KUBELET,

@@ -21,7 +21,8 @@ pub struct StepSpec {
     pub phase: Phase,
     pub effect: NodeEffect,
     pub outage: Outage,
-    /// Whether `apply` needs a join token from a control plane.
+    /// Whether `apply` needs a secret from a control plane: a join token, unless the step's policy has a
+    /// `secret_source`.
     pub needs_token: bool,
     /// Time limit of `apply`, in seconds. At least ten times the duration measured in the lab.
     pub timeout_s: u32,

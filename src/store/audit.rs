@@ -83,6 +83,7 @@ impl AuditEntry {
             }
             Kind::Decide(answer) => (of_run(&answer.run), Some(&answer.server)),
             Kind::SetPool(update) => (Some(&update.pool), None),
+            Kind::Access(pool, _) => (Some(pool), None),
             Kind::CollectLogs(request) => (request.pool.as_ref(), None),
             Kind::Trust(server)
             | Kind::Forget(server)

@@ -13,6 +13,7 @@ use crate::{
     model::{
         Actor, BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, PoolUpdate, RunId,
         ServerName, StoredBackup,
+        access::AccessChange,
         addon::{AddonDefinition, AddonName, Assignment},
         logs::LogRequest,
         name::TokenName,
@@ -192,6 +193,8 @@ pub enum CommandKind {
     RemoveAddon(AddonName),
     CreateToken(Token),
     RevokeToken(TokenName),
+    /// Authorize and record a change to a pool's credentials. The client then makes it over SSH.
+    Access(PoolName, AccessChange),
     /// Forget a retired captain or member of the store's etcd.
     ForgetHost {
         host: String,
@@ -218,6 +221,7 @@ impl CommandKind {
                 | Self::RemoveAddon(_)
                 | Self::CreateToken(_)
                 | Self::RevokeToken(_)
+                | Self::Access(..)
                 | Self::ForgetHost { .. }
         )
     }
@@ -310,6 +314,20 @@ impl CommandKind {
             Self::RemoveAddon(name) => format!("remove add-on {name}"),
             Self::CreateToken(token) => format!("create token {}", token.name),
             Self::RevokeToken(name) => format!("revoke token {name}"),
+            Self::Access(pool, AccessChange::Issue { id, request }) => {
+                let scope = request.namespace.as_ref().map(|name| format!(" in {name}"));
+                let (role, ttl) = (request.role, request.ttl);
+                format!(
+                    "grant access to {pool} as {id}: {role}{} for {ttl:#}",
+                    scope.unwrap_or_default()
+                )
+            }
+            Self::Access(pool, AccessChange::Revoke(subject)) => {
+                format!("revoke access to {pool}: {subject}")
+            }
+            Self::Access(pool, AccessChange::DownloadAdmin) => {
+                format!("download the permanent admin certificate of {pool}")
+            }
         })
     }
 

@@ -88,6 +88,18 @@ pub struct ControllerStatus {
     /// Empty unless the store is local.
     #[serde(default)]
     pub store_files: Vec<StoreFile>,
+    /// `None` unless the captain copies audit entries to a file or the journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub audit_export: Option<AuditExportStatus>,
+}
+
+/// The progress of the export of audit entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditExportStatus {
+    /// The entries up to this commit have been written.
+    pub revision: super::Revision,
+    /// Why the latest attempt failed, if it did.
+    pub error: Option<String>,
 }
 
 impl ControllerStatus {

@@ -26,6 +26,7 @@ pub enum RecordKind {
     Incident,
     Token,
     Kubeconfig,
+    Grant,
     Captain,
     Reader,
     Bmc,
@@ -107,6 +108,7 @@ impl RecordKind {
             Self::Audit => (Audience::Actor, Lost("the audit log")),
             Self::Incident => (Audience::Incident, Lost("past outages and alerts")),
             Self::Token => (Audience::Owner, WithKey("API tokens and their quotas")),
+            Self::Grant => (Audience::Unscoped, WithKey("who issued each kubeconfig")),
             Self::Kubeconfig => (
                 Audience::Pool,
                 WithKey("the expiry of downloaded kubeconfigs"),

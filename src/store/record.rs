@@ -62,6 +62,11 @@ pub mod key {
         format!("kubeconfig/{pool}")
     }
 
+    /// Key of a [`crate::model::access::GrantRecord`].
+    pub fn grant(id: &str) -> String {
+        format!("grant/{id}")
+    }
+
     /// Prefix of [`crate::model::vm::Vm`] records.
     pub const VMS: &str = "vm/";
 

@@ -21,6 +21,7 @@ use super::{
 use crate::{
     model::{
         ConnectErrorKind, Diagnostic, Fleet, Observed, PoolName, RunId, ServerName,
+        access::GrantRecord,
         name::TokenName,
         tenancy::Scope,
         token::Token,
@@ -70,6 +71,8 @@ pub struct Snapshot {
     pub tokens: BTreeMap<TokenName, Token>,
     /// When each pool's last downloaded admin kubeconfig expires.
     pub kubeconfigs: BTreeMap<PoolName, Timestamp>,
+    /// The grants that may exist in a cluster, by ID.
+    pub grants: BTreeMap<String, GrantRecord>,
     /// The store's location, for display.
     pub location: String,
     /// The latest commit included.
@@ -205,6 +208,7 @@ impl Snapshot {
             RecordKind::Incident => apply(&mut self.incidents, name, rest, value)?,
             RecordKind::Token => apply(&mut self.tokens, name, rest, value)?,
             RecordKind::Kubeconfig => apply(&mut self.kubeconfigs, name, rest, value)?,
+            RecordKind::Grant => apply(&mut self.grants, name, rest, value)?,
             RecordKind::Run => self.apply_run_record(name, rest, value)?,
             // The others are read where they are used, or are in the cache.
             _ => (),
@@ -494,6 +498,7 @@ impl Snapshot {
             incidents: BTreeMap::new(),
             tokens: BTreeMap::new(),
             kubeconfigs: BTreeMap::new(),
+            grants: BTreeMap::new(),
             location: store.location(),
             revision: 0,
             revisions: BTreeMap::new(),

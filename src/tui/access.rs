@@ -1,4 +1,4 @@
-//! Menu actions that save the admin kubeconfig, and issue and revoke limited ones.
+//! Menu actions that save your own kubeconfig, and issue and revoke those of others.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ use crate::model::{
 };
 
 pub fn actions(pool: &PoolName) -> [Action; 3] {
-    [admin(pool), issue(pool.clone()), revoke(pool.clone())]
+    [own(pool), issue(pool.clone()), revoke(pool.clone())]
 }
 
 /// Shows the file, the real expiry and any warning, which a one-line notice would cut off.
@@ -30,9 +30,9 @@ pub fn issued(notes: String) -> TextPage {
     })
 }
 
-fn admin(pool: &PoolName) -> Action {
-    let (name, title) = (pool.clone(), format!("Save the admin kubeconfig of {pool}"));
-    let text = "Writes a new file that gives full control of the cluster and cannot be revoked. For other people, issue a limited kubeconfig instead.";
+fn own(pool: &PoolName) -> Action {
+    let (name, title) = (pool.clone(), format!("Save your kubeconfig for {pool}"));
+    let text = "Writes a new file that gives you full control of the cluster for 8 hours, under your own name. For other people, issue a kubeconfig instead.";
     let dialog = Dialog::new(title, text, move |_, values| {
         Ok(Outcome::Apply(Effect::IssueKubeconfig(
             name.clone(),
@@ -40,7 +40,7 @@ fn admin(pool: &PoolName) -> Action {
             values[0].into(),
         )))
     });
-    let file = Field::text("File", "").with_value(&format!("{pool}-admin.conf"));
+    let file = Field::text("File", "").with_value(&format!("{pool}.conf"));
     Action::dialog(dialog.field(file.required(true))).key(Command::Kubeconfig)
 }
 

@@ -40,7 +40,7 @@ pub enum Effect {
     Mouse(bool),
     /// Runs k9s or a kubectl shell in the foreground.
     LaunchTool(PoolName),
-    /// Writes a limited kubeconfig, or the admin's if there is no request, to a new file.
+    /// Writes a kubeconfig, or the operator's own if there is no request, to a new file.
     IssueKubeconfig(PoolName, Option<AccessRequest>, PathBuf),
     /// Revokes the grants of this user, or the grant with this ID.
     RevokeAccess(PoolName, String),

@@ -60,7 +60,7 @@ commands! {
     Resize "R" "Resize the pool",
     Upgrade "U" "Upgrade the pool",
     Addons "I" "Install or change the pool's add-ons",
-    Kubeconfig "K" "Save the pool's admin kubeconfig",
+    Kubeconfig "K" "Save your kubeconfig for the pool",
     AutoHeal "H" "Configure the pool's auto-heal",
     Backup "B" "Back up the pool",
     Maintenance "M" "Start or end a server's maintenance",

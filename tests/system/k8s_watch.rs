@@ -52,6 +52,7 @@ async fn watch_reports_closed_ssh_connection() {
         backups: None,
         scheduling: PoolScheduling::default(),
         usage_label: None,
+        security: pooldeck::model::security::PoolSecurity::default(),
         generation: 1,
         members: std::collections::BTreeMap::new(),
     };

@@ -12,7 +12,7 @@ use crate::{
     external::{certificate, ssh},
     model::{
         Diagnostic, Endpoint, ErrorKind, Fleet, HostPort, Member, Pool, PoolName, Role, Server,
-        script_output,
+        script_output, security::OidcProvider,
     },
 };
 
@@ -63,6 +63,42 @@ pub fn with_token(
     })
 }
 
+/// Builds a kubeconfig whose user runs kubelogin, the `oidc-login` plugin of kubectl. Returns `None` if the
+/// CA certificate is not base64. See <https://github.com/int128/kubelogin/blob/master/docs/usage.md>.
+pub fn with_kubelogin(
+    pool: &Pool,
+    control_plane: &Member,
+    authority: &str,
+    provider: &OidcProvider,
+) -> Option<String> {
+    let mut arguments = vec![
+        "oidc-login".to_owned(),
+        "get-token".to_owned(),
+        format!("--oidc-issuer-url={}", provider.issuer),
+        format!("--oidc-client-id={}", provider.client_id),
+    ];
+    arguments.extend(
+        provider
+            .scopes
+            .iter()
+            .map(|scope| format!("--oidc-extra-scope={scope}")),
+    );
+    arguments.extend(
+        provider
+            .authority()
+            .map(|pem| format!("--certificate-authority-data={}", STANDARD.encode(pem))),
+    );
+    let exec = serde_json::json!({
+        "apiVersion": "client.authentication.k8s.io/v1",
+        "command": "kubectl",
+        "args": arguments,
+        "interactiveMode": "IfAvailable",
+    });
+    let server = server_fields(&pool.api(), direct_address(pool, control_plane));
+    let user = (&*format!("oidc@{}", pool.name), &*format!("exec: {exec}"));
+    is_base64(authority).then(|| render(&pool.name, &server, authority, user, None))
+}
+
 /// Returns the address to connect to if only pool members can resolve the endpoint.
 fn direct_address(pool: &Pool, control_plane: &Member) -> Option<IpAddr> {
     (pool.endpoint == Endpoint::Hosts).then_some(control_plane.address)
@@ -110,9 +146,10 @@ fn read_admin_conf(server: &Server) -> Result<String, Diagnostic> {
     let text = format!("timeout 30 cat /etc/kubernetes/admin.conf && echo '{MARKER}'");
     let output = run_as_root(server, &text, MARKER)?;
     if !output.status.success() {
-        return Err(script_output::diagnose(&String::from_utf8_lossy(
-            &output.stderr,
-        )));
+        return Err(script_output::diagnose_on(
+            &server.name,
+            &String::from_utf8_lossy(&output.stderr),
+        ));
     }
     let text = String::from_utf8_lossy(&output.stdout);
     Ok(text.split(MARKER).nth(1).unwrap_or_default().to_owned())

@@ -7,28 +7,37 @@ mod capture;
 mod kubeconfig;
 pub mod merge;
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::capture::run_as_root;
 use crate::{
+    commands::{self, Authorizer},
     external::ssh,
     model::{
         Diagnostic, ErrorKind, Member, Pool, RunId, Script, ScriptVerb, Server,
-        access::{AccessRequest, Grant},
-        script_output,
+        access::{AccessChange, AccessRequest, Grant, GrantRecord},
+        checksum, script_output,
     },
     plan::{RunsOn, script::RunEnv},
-    store::{Commit, Store, audit::AuditEntry, json, record::key, snapshot::Snapshot},
+    store::{
+        Commit, Store,
+        command::{Command, CommandKind},
+        host, json,
+        record::key,
+        snapshot::{Snapshot, decode},
+    },
 };
 
-/// Output of `pool kubeconfig`. It contains a secret.
+/// Output of `pool kubeconfig`. It contains a secret, unless it is for single sign-on.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct KubeconfigJson {
     /// The file's content, as YAML.
     pub kubeconfig: String,
-    /// `null` for the admin kubeconfig.
+    /// `null` for the admin certificate and for single sign-on.
     pub grant: Option<Grant>,
     pub warnings: Vec<Diagnostic>,
 }
@@ -37,7 +46,8 @@ pub struct KubeconfigJson {
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct GrantListJson {
     pub grants: Vec<Grant>,
-    pub warnings: Vec<Diagnostic>,
+    /// Who issued each grant, by its ID. Omits those that the store has no record of.
+    pub issuers: BTreeMap<String, String>,
 }
 
 /// Manages the access to one pool.
@@ -45,28 +55,16 @@ pub struct PoolAccess<'a> {
     pub store: &'a dyn Store,
     pub snapshot: &'a Snapshot,
     pub pool: &'a Pool,
-    /// The actor for the audit log.
+    /// The actor whose commands are admitted and audited.
     pub by: &'a crate::model::Actor,
 }
 
 impl PoolAccess<'_> {
-    /// Returns a kubeconfig with limited access or, without a `request`, the admin kubeconfig.
-    pub fn kubeconfig(
-        &self,
-        request: Option<&AccessRequest>,
-    ) -> Result<KubeconfigJson, Diagnostic> {
-        match request {
-            Some(request) => self.issue(request),
-            None => self.admin_kubeconfig(),
-        }
-    }
-
-    /// Downloads the admin kubeconfig. Failing to audit that is only a warning, because the
-    /// credentials may be needed in an emergency.
-    fn admin_kubeconfig(&self) -> Result<KubeconfigJson, Diagnostic> {
+    /// Downloads the permanent admin certificate. `typed` must be the pool's name.
+    pub fn admin(&self, typed: Option<String>) -> Result<KubeconfigJson, Diagnostic> {
+        self.admit(AccessChange::DownloadAdmin, typed)?;
         let kubeconfig = kubeconfig::admin(&self.snapshot.fleet, self.pool)?;
-        let audited = self.audit(format!("download the kubeconfig of {}", self.pool.name));
-        let recorded = audited.and_then(|()| self.record_expiry(&kubeconfig));
+        let recorded = self.record_expiry(&kubeconfig);
         Ok(KubeconfigJson {
             kubeconfig,
             grant: None,
@@ -86,18 +84,97 @@ impl PoolAccess<'_> {
         Ok(self.store.commit(&commit)?)
     }
 
-    /// Issues limited, expiring access.
-    fn issue(&self, request: &AccessRequest) -> Result<KubeconfigJson, Diagnostic> {
+    /// Returns a kubeconfig that signs in through kubelogin. It contains no secret.
+    pub fn single_sign_on(&self) -> Result<KubeconfigJson, Diagnostic> {
+        let name = &self.pool.name;
+        let sign_on = self.pool.security.oidc.as_ref().ok_or_else(|| {
+            Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("pool \"{name}\" has no single sign-on"),
+            )
+            .with_hint(format!(
+                "run `pooldeck pool reconfigure {name} --oidc-group GROUP=ROLE`"
+            ))
+        })?;
+        let parse = |output: &str, pool: &Pool, member: &Member| {
+            kubeconfig::with_kubelogin(
+                pool,
+                member,
+                results(output, "authority").next()?,
+                &sign_on.provider,
+            )
+        };
+        let variables = [("POOLDECK_ACCESS", "authority")];
+        Ok(KubeconfigJson {
+            kubeconfig: run(
+                self.snapshot,
+                self.pool,
+                "read the CA of",
+                &variables,
+                parse,
+            )?,
+            grant: None,
+            warnings: Vec::new(),
+        })
+    }
+
+    /// Issues personal, expiring access.
+    pub fn issue(&self, request: &AccessRequest) -> Result<KubeconfigJson, Diagnostic> {
+        let id = format!(
+            "{}-{}",
+            request.user,
+            &checksum::sha256(host::random::<32>()?)[..8]
+        );
+        self.admit(
+            AccessChange::Issue {
+                id: id.clone(),
+                request: request.clone(),
+            },
+            None,
+        )?;
+        let issued = self.create_grant(&id, request).and_then(|issued| {
+            // The captain may have processed a revocation before the grant existed.
+            self.store.sync()?;
+            let record = self.store.get(&key::grant(&id))?;
+            match record
+                .map(|record| decode::<GrantRecord>(&id, &record.value))
+                .transpose()?
+            {
+                Some(GrantRecord { revoked: None, .. }) => Ok(issued),
+                _ => Err(Diagnostic::new(
+                    ErrorKind::PermissionDenied,
+                    "the grant was revoked while it was issued",
+                )),
+            }
+        });
+        // Nobody has seen the token. This keeps the audit log true, and has the captain clean up.
+        issued.inspect_err(|_| drop(self.admit(AccessChange::Revoke(id.clone()), None)))
+    }
+
+    fn create_grant(
+        &self,
+        id: &str,
+        request: &AccessRequest,
+    ) -> Result<KubeconfigJson, Diagnostic> {
         let namespace = request.namespace.as_deref();
         let variables = [
             ("POOLDECK_ACCESS", "issue"),
+            ("POOLDECK_GRANT", id),
             ("POOLDECK_USER", &request.user),
             ("POOLDECK_CLUSTER_ROLE", &request.role.to_string()),
             ("POOLDECK_NAMESPACE", namespace.unwrap_or_default()),
             ("POOLDECK_TTL", &request.ttl.as_secs().to_string()),
+            (
+                "POOLDECK_POD_SECURITY",
+                if self.pool.security.hardened {
+                    "baseline"
+                } else {
+                    "privileged"
+                },
+            ),
         ];
         let parse = |output: &str, pool: &Pool, member: &Member| {
-            let grant = grants(output).pop()?;
+            let grant = grants(output).pop().filter(|grant| grant.id == id)?;
             let (authority, token) = results(output, "credentials").next()?.split_once(' ')?;
             let text =
                 kubeconfig::with_token(pool, member, authority, (&grant.id, token), namespace)?;
@@ -107,8 +184,6 @@ impl PoolAccess<'_> {
         let action = "issue a kubeconfig for";
         let (grant, kubeconfig, unconfined) =
             run(self.snapshot, self.pool, action, &variables, parse)?;
-        // If this fails, nobody ever sees the token.
-        self.audit(format!("grant access to {} as {grant}", self.pool.name))?;
         let warning = unconfined.map(|namespaces| {
             let message = format!(
                 "{} can become root on a node with a privileged pod, because Pod Security is not enforced in {namespaces}",
@@ -127,29 +202,49 @@ impl PoolAccess<'_> {
 
     /// Lists the grants of `subject`, a user or a grant ID. Lists all if it is empty.
     pub fn list(&self, subject: &str) -> Result<GrantListJson, Diagnostic> {
-        Ok(GrantListJson {
-            grants: self.select("list", "list the grants of", subject)?,
-            warnings: Vec::new(),
-        })
+        Ok(self.with_issuers(self.select("list", "list the grants of", subject)?))
     }
 
-    /// Revokes the grants of `subject`, a user or a grant ID, and returns them.
+    /// Revokes the grants of `subject`, a user or a grant ID, and returns them. If the cluster is
+    /// unreachable, this fails, and the captain deletes them later.
     pub fn revoke(&self, subject: &str) -> Result<GrantListJson, Diagnostic> {
-        let (name, grants) = (
-            &self.pool.name,
-            self.select("revoke", "revoke access to", subject)?,
-        );
-        if grants.is_empty() {
+        let name = &self.pool.name;
+        let mut recorded = self.snapshot.grants.iter();
+        let is_recorded = recorded
+            .any(|(id, grant)| grant.pool == *name && (id == subject || grant.user == subject));
+        // Listing first keeps the result complete, although the captain starts to delete them too.
+        let listed = self.select("list", "list the grants of", subject);
+        if !is_recorded && listed.as_ref().map_err(Clone::clone)?.is_empty() {
             let message = format!("pool \"{name}\" has no grant for `{subject}`");
             return Err(Diagnostic::new(ErrorKind::NotFound, message)
                 .with_hint(format!("see `pooldeck pool list-grants {name}`")));
         }
-        let ids: Vec<&str> = grants.iter().map(|it| it.id.as_str()).collect();
-        let audited = self.audit(format!("revoke access to {name}: {}", ids.join(", ")));
-        Ok(GrantListJson {
-            grants,
-            warnings: audited.err().into_iter().collect(),
+        self.admit(AccessChange::Revoke(subject.to_owned()), None)?;
+        let revoked = listed.and_then(|grants| {
+            self.select("revoke", "revoke access to", subject)
+                .map(|_| grants)
+        });
+        revoked.map(|grants| self.with_issuers(grants)).map_err(|error| {
+            if !is_recorded {
+                return error;
+            }
+            error.with_hint("the revocation is recorded; a running captain completes it once the cluster responds")
         })
+    }
+
+    fn with_issuers(&self, grants: Vec<Grant>) -> GrantListJson {
+        let issuer = |grant: &Grant| {
+            let record = self
+                .snapshot
+                .grants
+                .get(&grant.id)
+                .filter(|record| record.pool == self.pool.name)?;
+            Some((grant.id.clone(), record.by.to_string()))
+        };
+        GrantListJson {
+            issuers: grants.iter().filter_map(issuer).collect(),
+            grants,
+        }
     }
 
     /// Runs the access script in `mode` (`list` or `revoke`) and returns the grants that it prints.
@@ -160,13 +255,28 @@ impl PoolAccess<'_> {
         run(self.snapshot, self.pool, action, &variables, parse)
     }
 
-    fn audit(&self, action: String) -> Result<(), Diagnostic> {
-        // Unlike the audit log, the captain's log has no entry limit.
-        tracing::info!("{}: {action}", self.by);
-        let written = AuditEntry::new(self.by, Timestamp::now(), action, None)
-            .about(Some(&self.pool.name), None)
-            .write(self.store);
-        written.map_err(|error| Diagnostic::from(error).context("failed to write the audit log"))
+    /// Has the change authorized, recorded and audited, before any of it is made.
+    fn admit(&self, change: AccessChange, typed: Option<String>) -> Result<(), Diagnostic> {
+        let (kind, now) = (
+            CommandKind::Access(self.pool.name.clone(), change),
+            Timestamp::now(),
+        );
+        if let Some(token) = self
+            .by
+            .token()
+            .and_then(|name| self.snapshot.tokens.get(name))
+        {
+            Authorizer {
+                token,
+                snapshot: self.snapshot,
+            }
+            .submission(&kind, now)?;
+        }
+        commands::execute(
+            self.store,
+            &Command::new(self.by.clone(), now, kind.typed(typed)),
+        )
+        .map(drop)
     }
 }
 
@@ -226,8 +336,9 @@ fn fetch(server: &Server, script: &Script) -> Result<String, Diagnostic> {
     let stdout = String::from_utf8_lossy(&output.stdout);
     match stdout.split_once(MARKER) {
         Some((_, text)) if output.status.success() => Ok(text.to_owned()),
-        _ => Err(script_output::diagnose(&String::from_utf8_lossy(
-            &output.stderr,
-        ))),
+        _ => Err(script_output::diagnose_on(
+            &server.name,
+            &String::from_utf8_lossy(&output.stderr),
+        )),
     }
 }

@@ -22,8 +22,8 @@ use crate::{
         release,
     },
     ops::{
-        Create, DisableAddons, EnableAddons, Request, Resize, ResizeControlPlanes, SetEndpoint,
-        SetScheduling, Upgrade,
+        Create, DisableAddons, EnableAddons, Reconfigure, Request, Resize, ResizeControlPlanes,
+        SetEndpoint, SetScheduling, Upgrade,
     },
     plan::{addons::AddonSelection, endpoint::EndpointRequest, workers::near_match_floor},
 };
@@ -52,6 +52,7 @@ pub enum ChangeKind {
     Shrink,
     EnableAddons,
     DisableAddons,
+    Security,
     Automation,
     Patching,
     Backups,
@@ -163,7 +164,10 @@ impl PoolSpec {
                 comparison.version(pool);
                 comparison.size(pool);
                 comparison.schedule_on_control_planes(pool, false);
+                // A hardened pool needs its add-on for NetworkPolicy, so that comes first and goes last.
+                comparison.security(pool, false);
                 comparison.addons(pool);
+                comparison.security(pool, true);
             }
         }
         comparison.protection(pool);
@@ -177,6 +181,16 @@ impl PoolSpec {
             vip: self.vip,
             vrrp_id: self.vrrp_id,
             endpoint: self.endpoint.clone(),
+        }
+    }
+
+    fn security_request(&self) -> crate::model::security::SecurityRequest {
+        crate::model::security::SecurityRequest {
+            hardened: self.hardened,
+            oidc_groups: self
+                .oidc_groups
+                .as_ref()
+                .map(|groups| groups.iter().map(ToString::to_string).collect()),
         }
     }
 
@@ -276,6 +290,7 @@ impl Comparison<'_> {
                 no_default_addons: spec.addons.is_some(),
             },
             sources: None,
+            security: spec.security_request(),
             accept_less: spec.accept_less == Some(true),
         };
         let differences = vec![Difference::added("pool", desired.format_desired())];
@@ -447,7 +462,8 @@ impl Comparison<'_> {
         );
     }
 
-    /// Adds the runs that enable the listed add-ons and disable the others, except for the CNI.
+    /// Adds the runs that enable the listed add-ons and disable the others, except for the CNI and what
+    /// hardening needs.
     fn addons(&mut self, pool: &Pool) {
         let listed = self.spec.addons.as_ref();
         let (mut unwanted, mut removals) = (Vec::new(), Vec::new());
@@ -455,7 +471,10 @@ impl Comparison<'_> {
             if listed.is_some_and(|it| it.contains_key(name)) {
                 continue;
             }
-            if listed.is_some() && !addon.provides.contains(&Capability::Cni) {
+            let is_required = addon.provides.contains(&Capability::Cni)
+                || addon.provides.contains(&Capability::NetworkPolicy)
+                    && self.spec.hardened.unwrap_or(pool.security.hardened);
+            if listed.is_some() && !is_required {
                 unwanted.push(name.clone());
                 removals.push(Difference {
                     field: format!("addons.{name}"),
@@ -572,6 +591,31 @@ impl Comparison<'_> {
             };
             self.run(ChangeKind::Scheduling, differences, request);
         }
+    }
+
+    /// Adds the run that changes the security settings, if the pool then is as `hardened` says.
+    fn security(&mut self, pool: &Pool, hardened: bool) {
+        let (spec, current) = (self.spec, &pool.security);
+        if spec.hardened.unwrap_or(current.hardened) != hardened {
+            return;
+        }
+        let mut differences = Vec::from_iter(
+            (current.hardened != hardened)
+                .then(|| Difference::changed("hardened", !hardened, hardened)),
+        );
+        if let Some(desired) = &spec.oidc_groups {
+            let groups: [BTreeSet<_>; 2] = [current.groups().collect(), desired.iter().collect()];
+            let [current, desired] =
+                groups.map(|groups| format!("[{}]", crate::plan::format::list(groups, usize::MAX)));
+            differences.extend(
+                (current != desired).then(|| Difference::changed("oidc_groups", current, desired)),
+            );
+        }
+        let request = Reconfigure {
+            security: spec.security_request(),
+            ..Reconfigure::new(pool.name.clone())
+        };
+        self.run(ChangeKind::Security, differences, request);
     }
 
     fn protection(&mut self, pool: Option<&Pool>) {

@@ -86,6 +86,12 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
         pod_cidr: Some(pool.pod_cidr.trunc()),
         service_cidr: Some(pool.service_cidr.trunc()),
         protected: Some(pool.protected),
+        hardened: pool.security.hardened.then_some(true),
+        oidc_groups: pool
+            .security
+            .oidc
+            .as_ref()
+            .map(|oidc| oidc.groups.iter().cloned().collect()),
         addons: Some(addons.collect()),
         automation: Some(AutomationUpdate {
             min_gpus: Some(pool.automation.min.gpus).filter(|it| *it > 0),

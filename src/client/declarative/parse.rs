@@ -134,6 +134,8 @@ impl Reader {
             pod_cidr: self.field(fields, "pod_cidr", cidr),
             service_cidr: self.field(fields, "service_cidr", cidr),
             protected: self.field(fields, "protected", boolean),
+            hardened: self.field(fields, "hardened", boolean),
+            oidc_groups: self.take(fields, "oidc_groups").map(|node| self.list(node)),
             addons: self.take(fields, "addons").map(|it| self.addons(it)),
             automation: self
                 .take(fields, "automation")

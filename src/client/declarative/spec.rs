@@ -79,6 +79,12 @@ pub struct PoolSpec {
     pub(super) service_cidr: Option<Ipv4Net>,
     /// Require the pool name to confirm every server removal.
     pub(super) protected: Option<bool>,
+    /// Enforce Pod Security `baseline`, the default seccomp profile and NetworkPolicy.
+    pub(super) hardened: Option<bool>,
+    /// All roles of the OIDC provider's groups, each as `GROUP=ROLE` or `GROUP=ROLE@NAMESPACE`. An empty
+    /// list ends single sign-on.
+    #[schemars(with = "Option<Vec<String>>")]
+    pub(super) oidc_groups: Option<Vec<crate::model::security::GroupBinding>>,
     /// All add-ons of the pool, with their settings. Others are disabled, except for the CNI. An
     /// empty string restores a setting's default.
     #[schemars(extend("additionalProperties" = {

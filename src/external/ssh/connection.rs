@@ -431,4 +431,16 @@ mod tests {
         assert!(has_proxy_option("proxycommand nc %h %p"));
         assert!(!has_proxy_option("user ops\nproxyjump none\nport 22"));
     }
+
+    #[tokio::test]
+    async fn endless_banner_is_not_buffered() {
+        use tokio::io::AsyncReadExt;
+
+        let mut banner = BufReader::new(tokio::io::repeat(b'x').take(21 << 20));
+        let mut line = Vec::new();
+        while super::super::remote_command::bounded_line(&mut banner, &mut line).await {
+            assert!(line.capacity() < 1 << 20);
+            line.clear();
+        }
+    }
 }

@@ -41,6 +41,12 @@ impl Operation for DisableAddons {
             require_removable(&after, name, addon)?;
         }
 
+        let hint = format!(
+            "run `pooldeck pool reconfigure {} --hardened=false` first",
+            self.pool
+        );
+        crate::plan::security::require_network_policy(&after, hint)?;
+
         let mut needs = Vec::new();
         for (name, addon) in &removed {
             let env = env::env([("ADDON", name.to_string())]);

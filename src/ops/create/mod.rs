@@ -18,6 +18,7 @@ use crate::{
         devices::GpuVendor,
         error::ErrorKind,
         labels::{LabelSelector, PoolScheduling},
+        security::{PoolSecurity, SecurityRequest},
     },
     plan::{
         OnFailure, PlanError, ServerGroup, StepScope,
@@ -31,7 +32,7 @@ use crate::{
         endpoint::{self, EndpointRequest},
         format, gpus,
         placement::{self, worker_option},
-        workers,
+        security, workers,
     },
 };
 
@@ -61,6 +62,8 @@ pub struct Create {
     pub endpoint: EndpointRequest,
     #[serde(default)]
     pub addons: AddonSelection,
+    #[serde(default, skip_serializing_if = "crate::model::scheduling::is_default")]
+    pub security: SecurityRequest,
     /// Overrides the inventory's repositories.
     pub sources: Option<Box<Repos>>,
     /// Accept up to 5% less capacity than requested.
@@ -131,6 +134,7 @@ impl Operation for Create {
             .option("service-cidr", self.service_cidr)
             .option("cni", (self.cni != Cni::default()).then_some(self.cni))
             .flag("accept-less", self.accept_less);
+        let command = security::add_options(command, &self.security);
         self.addons.add_options(self.endpoint.add_options(command))
     }
 
@@ -240,7 +244,8 @@ fn finish(
     survey: &Survey<'_>,
 ) -> Result<Draft, PlanError> {
     let (mut pool, incoming) = new_pool(context, request, &placement)?;
-    let addons = with_device_plugin(context, request, &pool)?.resolve(context, &mut pool)?;
+    pool.security = security::resolve(&pool, &request.security, &pool.repos)?;
+    let addons = with_required_addons(context, request, &pool)?.resolve(context, &mut pool)?;
     let desired = pool.desired;
     let awaits_cni = pool.cni == Cni::None;
     let steps = builder::change(&builder::MembershipChange {
@@ -257,6 +262,16 @@ fn finish(
     });
     let mut builder = StepBuilder::after(steps);
     if let Some(verify) = builder.steps.last().cloned() {
+        if pool.security.oidc.is_some() {
+            let step = security::bind_groups(
+                &mut builder,
+                &pool,
+                (&verify.target, &[verify.id]),
+                security::provider_env(&pool),
+            );
+            // An unreachable provider is no reason to remove a working cluster.
+            builder.policy(step).on_failure = OnFailure::Pause;
+        }
         addons.check_exports(&mut builder);
         let installed = addons.cni().map(Installation::name);
         addons.add_steps(
@@ -334,6 +349,7 @@ fn finish(
     control_planes::note_fault_tolerance(&mut draft, context, &pool);
     let protected = "new pools are protected: removing servers requires typing the pool name";
     draft.summary.notes.push(protected.to_owned());
+    security::describe(&mut draft.summary, context, &PoolSecurity::default(), &pool);
     addons.describe(&mut draft, context);
     if !addons.0.is_empty() {
         draft.note_rollback(
@@ -344,8 +360,9 @@ fn finish(
     Ok(draft)
 }
 
-/// Returns the requested add-ons, and NVIDIA's device plugin if the pool needs it.
-fn with_device_plugin(
+/// Returns the requested add-ons, with NVIDIA's device plugin and the enforcement of NetworkPolicy if the
+/// pool needs them.
+fn with_required_addons(
     context: &PlanContext<'_>,
     request: &Create,
     pool: &Pool,
@@ -357,16 +374,27 @@ fn with_device_plugin(
     let has_nvidia = facts
         .flat_map(|it| &it.devices.gpus)
         .any(|it| it.vendor == GpuVendor::Nvidia);
-    let mut chosen = selection
-        .addons
-        .iter()
-        .filter_map(|it| context.fleet.addons.get(it));
-    if has_nvidia
-        && pool.cni != Cni::None
-        && !chosen.any(|it| it.provides.contains(&Capability::Gpu))
-    {
-        selection.set = qualify(&selection.set, &selection.addons)?;
-        selection.addons.push(gpus::NVIDIA_ADDON.parse()?);
+    let needs_policy = pool.security.hardened && pool.cni == Cni::Flannel;
+    for (is_needed, capability, name) in [
+        (
+            has_nvidia && pool.cni != Cni::None,
+            Capability::Gpu,
+            gpus::NVIDIA_ADDON,
+        ),
+        (
+            needs_policy,
+            Capability::NetworkPolicy,
+            security::POLICY_ADDON,
+        ),
+    ] {
+        let mut chosen = selection
+            .addons
+            .iter()
+            .filter_map(|name| context.fleet.addons.get(name));
+        if is_needed && !chosen.any(|addon| addon.provides.contains(&capability)) {
+            selection.set = qualify(&selection.set, &selection.addons)?;
+            selection.addons.push(name.parse()?);
+        }
     }
     Ok(selection)
 }
@@ -410,6 +438,7 @@ fn new_pool(
         patching: crate::model::patching::PatchingSettings::default(),
         backups: None,
         usage_label: None,
+        security: PoolSecurity::default(),
         generation: 0,
         members: BTreeMap::new(),
     };

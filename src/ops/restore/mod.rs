@@ -318,6 +318,9 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
         "the API is down until the control planes are restored",
     );
     summary.notes.push("volume data is not restored".to_owned());
+    summary
+        .notes
+        .push("every grant is revoked, so issue kubeconfigs again afterwards".to_owned());
 
     let changed: Vec<_> = pool
         .with_role(Role::Worker)

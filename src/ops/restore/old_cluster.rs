@@ -269,6 +269,7 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
         backups: None,
         scheduling: archived.scheduling.clone(),
         usage_label: None,
+        security: crate::model::security::PoolSecurity::default(),
         generation: 0,
         members,
     };

@@ -42,6 +42,8 @@ pub struct Configuration {
     pub servers: BTreeMap<ServerName, ServerHistory>,
     #[serde(default)]
     pub kubeconfigs: BTreeMap<PoolName, Timestamp>,
+    #[serde(default)]
+    pub grants: BTreeMap<String, crate::model::access::GrantRecord>,
     /// Whether the captain had notification settings. The file itself has secrets, and is not saved.
     #[serde(default)]
     pub notifies: bool,
@@ -85,7 +87,7 @@ impl ServerHistory {
     }
 }
 
-/// The fields of a [`Pool`] that `pool set` changes.
+/// The fields of a [`Pool`] that `pool set` changes, and its security settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolConfiguration {
     env: Option<String>,
@@ -94,6 +96,8 @@ pub struct PoolConfiguration {
     patching: PatchingSettings,
     backups: Option<BackupSettings>,
     usage_label: Option<String>,
+    #[serde(default)]
+    security: crate::model::security::PoolSecurity,
 }
 
 /// A [`Configuration`], and the store revision and time at which it was saved.
@@ -122,6 +126,7 @@ impl Configuration {
                 .map(|(name, record)| (name.clone(), ServerHistory::of(record)))
                 .collect(),
             kubeconfigs: snapshot.kubeconfigs.clone(),
+            grants: snapshot.grants.clone(),
             notifies: snapshot
                 .captain
                 .as_ref()
@@ -158,6 +163,7 @@ impl PoolConfiguration {
             patching: pool.patching.clone(),
             backups: pool.backups.clone(),
             usage_label: pool.usage_label.clone(),
+            security: pool.security.clone(),
         }
     }
 
@@ -169,6 +175,7 @@ impl PoolConfiguration {
             patching: pool.patching,
             backups: pool.backups,
             usage_label: pool.usage_label,
+            security: pool.security,
         } = self;
     }
 }

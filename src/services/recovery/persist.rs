@@ -85,6 +85,9 @@ pub fn write(
         {
             records.insert(key::kubeconfig(pool), json(expires)?);
         }
+        for (id, grant) in &saved.grants {
+            records.insert(key::grant(id), json(grant)?);
+        }
         for (name, tenancy) in &saved.tenancies {
             servers.entry(name).or_default().tenancy = Some(tenancy.clone());
         }

@@ -51,6 +51,7 @@ const TIMED_OUT: i32 = 124;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ScriptKind {
     Step(Action),
+    Access,
     ApproveCertificates,
     CheckPackages,
     CollectLogs,
@@ -70,6 +71,7 @@ enum ScriptKind {
 impl ScriptKind {
     fn from_name(name: &str) -> Self {
         match name {
+            "access" => Self::Access,
             "approve-certificates" => Self::ApproveCertificates,
             "check-packages" => Self::CheckPackages,
             "collect-logs" => Self::CollectLogs,
@@ -231,6 +233,10 @@ pub async fn fetch(sim: &Simulator, call: &ScriptCall) -> Result<SecretString, S
     sim.with(|world| {
         begin_fetch(world, call)?;
         match call.kind {
+            // The simulated clusters have no accounts, so these need only a working API server.
+            ScriptKind::Access | ScriptKind::Step(Action::CopyEncryptionKeys) => {
+                node::cluster(world, call).map(|_| SecretString::from(String::new()))
+            }
             ScriptKind::ApproveCertificates => addons::approve(world, call),
             ScriptKind::CollectLogs => logs::collect(world, call),
             ScriptKind::Token => kubeadm::token(world, call),

@@ -40,6 +40,15 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
     if let Some(captain) = &snapshot.captain {
         let running = captain.captains.as_deref();
         alerts.extend(running.and_then(|it| failover::alert(snapshot, it, &captain.store_members)));
+        if let Some(error) = captain
+            .audit_export
+            .as_ref()
+            .and_then(|export| export.error.as_ref())
+        {
+            let message = format!("cannot write the audit log {error}");
+            let hint = "let the captain's user append to that file; the entries stay in the store until then";
+            alerts.push(Alert::new(Fleet, AlertKind::AuditExport, message, hint));
+        }
         if let Some(error) = &captain.notification_error {
             let message = format!("notifications are failing: {error}");
             let hint = "run `pooldeck notify test`; undelivered messages are retried";

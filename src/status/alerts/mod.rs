@@ -7,6 +7,7 @@ mod automation;
 mod consistency;
 mod deadlines;
 pub(super) mod fleet;
+mod grants;
 pub(super) mod overdue;
 mod pools;
 mod runs;
@@ -45,6 +46,7 @@ pub enum AlertKind {
     Partition,
     Notifications,
     NotificationsLost,
+    AuditExport,
     TokenExpiry,
     CaptainCertificate,
     StateBackup,
@@ -90,6 +92,7 @@ pub enum AlertKind {
     CaExpiry,
     KubeletCertificate,
     KubeconfigExpiry,
+    Revocation,
     VersionSkew,
     EndOfLife,
     Backup,
@@ -131,6 +134,7 @@ impl AlertKind {
             | Self::TokenExpiry
             | Self::CaptainCertificate
             | Self::NotificationsLost
+            | Self::AuditExport
             | Self::Notifications => Area::Captain,
             Self::StateBackup => Area::Backups,
             Self::Inventory | Self::InventoryOutdated | Self::SigningKey | Self::Sources => {
@@ -166,6 +170,7 @@ impl AlertKind {
             | Self::CaExpiry
             | Self::KubeletCertificate
             | Self::KubeconfigExpiry
+            | Self::Revocation
             | Self::VersionSkew
             | Self::EndOfLife
             | Self::Backup
@@ -289,6 +294,7 @@ pub(super) fn detect(
 ) -> Vec<Alert> {
     let mut alerts = fleet::detect(snapshot, servers);
     alerts.extend(deadlines::detect(snapshot, now));
+    alerts.extend(grants::detect(snapshot, now));
     alerts.extend(automation::detect(snapshot, now));
     alerts.extend(vms::detect(snapshot));
     alerts.extend(overdue::detect(snapshot, servers, now));

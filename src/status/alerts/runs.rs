@@ -105,7 +105,7 @@ fn failed_only_in_addons(run: &Run) -> bool {
 fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
     let (id, request) = (run.id(), &run.plan().request);
     let has_changed = match request {
-        Request::SetEndpoint(_) | Request::Reconfigure(_) => {
+        Request::SetEndpoint(_) | Request::Reconfigure(_) | Request::RotateEncryptionKey(_) => {
             (run.progress()).any(|(_, it)| it.changes && it.state != StepState::Undone)
         }
         Request::Upgrade(it) if it.flannel => run

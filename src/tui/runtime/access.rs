@@ -10,7 +10,7 @@ use std::{
 
 use crate::model::{Diagnostic, ErrorKind, PoolName, access::AccessRequest};
 
-/// Writes a limited kubeconfig, or the admin's if there is no `request`, to a new file with mode
+/// Writes a kubeconfig, or the operator's own if there is no `request`, to a new file with mode
 /// 0600. Returns a message for the operator.
 ///
 /// `command` holds the program and arguments of `pooldeck pool`, to which this appends `kubeconfig`.

@@ -1,5 +1,5 @@
 //! Runs programs that take over the terminal: `support-bundle`, and k9s or a shell with kubectl, which get
-//! a temporary admin kubeconfig.
+//! a temporary, personal kubeconfig.
 
 use std::{
     env,

@@ -605,6 +605,7 @@ impl Picker {
                     ..PoolScheduling::default()
                 },
                 sources: None,
+                security: crate::model::security::SecurityRequest::default(),
             }
             .into()
         };

@@ -477,6 +477,12 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
         text.field(label, &ctx.hint(&value));
     }
     text.field("Protected", if pool.protected { "yes" } else { "no" });
+    if pool.security.hardened {
+        text.field("Hardened", "yes");
+    }
+    if pool.security.oidc.is_some() {
+        text.field("Sign-on", &pool.security.describe_oidc());
+    }
     text.field(
         "Workers",
         &servers::zone_counts(status, pool.with_role(Role::Worker).map(|(name, _)| name)),

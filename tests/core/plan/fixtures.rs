@@ -226,6 +226,12 @@ impl TestFleet {
             *self.fleet.generations.entry(server.clone()).or_default() += 1;
         }
         if let Some(mut after) = plan.pool_after() {
+            let changes = plan.steps.iter().flat_map(|step| &step.policy.on_success);
+            for change in changes
+                .filter(|change| matches!(change, pooldeck::plan::StateChange::SetSecurity(_)))
+            {
+                change.apply_to(&mut after);
+            }
             after.generation += 1;
             let node = |(name, member): (&ServerName, &pooldeck::model::Member)| {
                 let node = NodeStatus {
@@ -310,6 +316,7 @@ pub fn create(text: &str, cores: u32, gib: u64) -> Create {
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         scheduling: PoolScheduling::default(),
         sources: None,
+        security: pooldeck::model::security::SecurityRequest::default(),
         accept_less: false,
     }
 }

@@ -38,6 +38,7 @@ fn upgrade(version: &str) -> Upgrade {
 
 fn reconfigure() -> Request {
     Request::Reconfigure(Reconfigure {
+        security: pooldeck::model::security::SecurityRequest::default(),
         pool: pool("web"),
         max_unavailable: 2.try_into().unwrap(),
     })

@@ -84,7 +84,7 @@ impl Etcd {
         }
         let header = format!(r#""header":{{"member_id":"{}","revision":"9"}}"#, member.id);
         let fields = match path {
-            "kv/range" => String::new(),
+            "kv/range" | "kv/deleterange" => String::new(),
             "maintenance/status" => r#","dbSize":"4096","dbSizeInUse":"2048""#.to_owned(),
             "maintenance/alarm" if request["action"] == "GET" => {
                 let alarms = self.alarms.iter();

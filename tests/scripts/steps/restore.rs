@@ -132,7 +132,9 @@ fn run_kubeadm_phase(call: &Call, _: &mut System, root: &Root) -> Option<Reply> 
 
 /// Starts the static pods with the kubelet, and closes their ports when they are killed.
 fn run_static_pods(call: &Call, system: &mut System, root: &Root) -> Option<Reply> {
-    if call.matches("systemctl start kubelet") {
+    // A running kubelet also starts a pod whose manifest has appeared since.
+    let awaits_api = call.has("--raw=/readyz") && system.systemd.is_active("kubelet");
+    if call.matches("systemctl start kubelet") || awaits_api {
         for name in STATIC_PODS {
             let has_manifest = root.exists(&format!("/etc/kubernetes/manifests/{name}.yaml"));
             if has_manifest && !system.runtime.tasks.contains_key(name) {

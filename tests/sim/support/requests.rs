@@ -23,6 +23,7 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         scheduling: PoolScheduling::default(),
         sources: None,
+        security: pooldeck::model::security::SecurityRequest::default(),
         accept_less: false,
     })
 }

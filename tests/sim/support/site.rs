@@ -223,6 +223,7 @@ impl TestSite {
             retention: self.retention,
             recovery_key: self.recovery_key.clone(),
             api_certificate: None,
+            audit_log: None,
             clock: Arc::new(move || clock.now()),
             bmcs: Arc::new(self.sim.clone()),
             proxmox: Arc::new(self.sim.clone()),

@@ -92,6 +92,7 @@ const COMMANDS: [(&str, Requires); 85] = [
     ("pool adopt legacy --from s04", Requires::TestedElsewhere),
     ("pool upgrade web --version 1.37.99", Requires::Name),
     ("pool reconfigure web", Requires::Name),
+    ("pool rotate-encryption-key web", Requires::Yes),
     ("pool destroy web", Requires::Name),
     ("run list", Requires::Nothing),
     ("timeline", Requires::Nothing),

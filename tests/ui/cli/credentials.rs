@@ -26,7 +26,8 @@ case "$(cat input)" in
   mv input script
   echo 'grant from-the-login-shell ann view * 2030-01-01T00:00:00Z'
   echo '#pooldeck-access'
-  echo 'grant ann-1234 ann edit shop 2031-01-01T00:00:00Z'
+  sed -n "s/^export POOLDECK_GRANT='\(.*\)'/\1/p" script | grep . >issued && mv issued id
+  echo "grant $(cat id) ann edit shop 2031-01-01T00:00:00Z"
   echo 'unconfined shop'
   echo "credentials QUJD $(cat token)"
   [ ! -e drop ]
@@ -48,7 +49,9 @@ fn fleet_with_fake_ssh() -> CliFleet {
 fn downloads_use_strict_ssh_and_are_audited() {
     let fleet = fleet_with_fake_ssh();
     let dir = fleet.dir.path();
-    let kubeconfig = fleet.run("pool kubeconfig web");
+    let unconfirmed = fleet.run("pool kubeconfig web --admin");
+    assert!(unconfirmed.code != 0 && !dir.join("ssh-args").exists());
+    let kubeconfig = fleet.run("pool kubeconfig web --admin --confirm web");
     assert!(
         kubeconfig.stdout.contains("server: https://10.20.1.1:6443"),
         "{kubeconfig:?}"
@@ -62,10 +65,7 @@ fn downloads_use_strict_ssh_and_are_audited() {
         assert!(args.contains(option), "{option}: {args}");
     }
     let history = fleet.run("timeline").stdout;
-    assert!(
-        history.contains("download the kubeconfig of web"),
-        "{history}"
-    );
+    assert!(history.contains("admin certificate of web"), "{history}");
     assert_eq!(fleet.run("pool kubeconfig web --read-only").code, 1);
 
     fs::write(dir.join("fail"), "").unwrap();
@@ -83,7 +83,7 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
 
     let preview = fleet.json(&format!("{ISSUE} --plan-only"));
     assert_eq!(preview["ttl_seconds"], 7200);
-    for flags in ["--role view", "--ttl 1h", "--user ann", "--context other"] {
+    for flags in ["--admin --ttl 1h", "--user ann", "--context other"] {
         assert_eq!(
             fleet.run(&format!("pool kubeconfig web {flags}")).code,
             2,
@@ -97,7 +97,8 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
     for part in [TOKEN, "namespace: \"shop\""] {
         assert!(issued.stdout.contains(part), "{issued:?}");
     }
-    for part in ["ann-1234 until 2031-01-01", "Pod Security"] {
+    let id = fs::read_to_string(file("id")).unwrap().trim().to_owned();
+    for part in [&format!("{id} until 2031-01-01"), "Pod Security"] {
         assert!(issued.stderr.contains(part), "{issued:?}");
     }
     let script = fs::read_to_string(file("script")).unwrap();
@@ -116,8 +117,8 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
     assert_eq!(revoked["grants"].as_array().unwrap().len(), 1);
     let history = fleet.run("timeline").stdout;
     for entry in [
-        "grant access to web as ann-1234",
-        "revoke access to web: ann-1234",
+        &format!("access to web as {id}"),
+        "revoke access to web: ann",
     ] {
         assert!(history.contains(entry), "{history}");
     }
@@ -137,6 +138,7 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
 #[test]
 fn merge_creates_a_private_kubeconfig_and_prints_no_secret() {
     let fleet = fleet_with_fake_ssh();
+    fs::write(fleet.dir.path().join("token"), "QUJF").unwrap();
     let merged = fleet.run("pool kubeconfig web --merge -o json");
     assert!(
         merged.code == 0 && !format!("{merged:?}").contains("QUJF"),

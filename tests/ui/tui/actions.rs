@@ -458,8 +458,8 @@ fn version_is_picked_from_those_that_the_repositories_offer() {
 }
 
 #[test]
-fn admin_kubeconfig_is_saved_to_a_file() {
-    let effect = Effect::IssueKubeconfig("web".parse().unwrap(), None, "web-admin.conf".into());
+fn personal_kubeconfig_is_saved_to_a_file() {
+    let effect = Effect::IssueKubeconfig("web".parse().unwrap(), None, "web.conf".into());
     assert_eq!(
         Driver::at("jj K").wrote_nothing().press("Enter").writes(),
         [effect]

@@ -124,6 +124,7 @@ fn requests() -> impl Strategy<Value = Request> {
             addons: pooldeck::plan::addons::AddonSelection::default(),
             scheduling: PoolScheduling::default(),
             sources: None,
+            security: pooldeck::model::security::SecurityRequest::default(),
             accept_less,
         })
     });
