@@ -153,6 +153,13 @@ class Lab:
     def kubectl(self, server: str, *args, stdin=None, code=0) -> str:
         return self.ctl("exec", server, *KUBECTL, *args, stdin=stdin, code=code)
 
+    def kubeconfig(self, pool: str, *args) -> str:
+        return self.json("pool", "kubeconfig", pool, *args)["kubeconfig"]
+
+    def admin_kubeconfig(self, pool: str) -> str:
+        """Returns the permanent certificate, which unlike a grant stays valid after a restore."""
+        return self.kubeconfig(pool, "--admin", "--confirm", pool)
+
     def nodes(self, server: str) -> dict[str, bool]:
         """The cluster's nodes and whether they are Ready."""
         found = {}

@@ -34,7 +34,7 @@ class Writer:
         self.stopped = None
 
     def spawn(self, mode: str):
-        kubeconfig = self.lab.pooldeck("pool", "kubeconfig", self.pool)
+        kubeconfig = self.lab.admin_kubeconfig(self.pool)
         command = [*self.lab.command()[:2], sys.executable, __file__, mode, self.id]
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=self.lab.environment())
         print(json.dumps(yaml.safe_load(kubeconfig)), file=process.stdin, flush=True)

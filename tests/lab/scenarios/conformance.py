@@ -24,7 +24,7 @@ class Conformance(Scenario):
     def test_1_create(self):
         self.lab.configure(yaml.safe_load(run(ARTIFACTS / "conformance/images", env=self.lab.env, timeout=7200)[0]))
         self.create("--server", "s02", "s07")
-        (self.lab.state / "kubeconfig").write_text(run(*self.lab.command("pool", "kubeconfig", "web"), env=self.lab.env)[0])
+        (self.lab.state / "kubeconfig").write_text(self.lab.admin_kubeconfig("web"))
 
     def test_2_conformance(self):
         programs, kubernetes = (run(ARTIFACTS / "compile", it)[0].strip() for it in ("conformance", "kubernetes"))

@@ -20,7 +20,7 @@ class PausedRun(HealthScenario):
 
     def test_1_create(self):
         self.create("--control-plane-server", "s01", "--server", FIRST, "--server", SECOND)
-        self.lab.pooldeck("pool", "kubeconfig", "web")
+        self.lab.admin_kubeconfig("web")
 
     def test_2_deadlines_are_observed(self):
         def known() -> set[str]:

@@ -47,7 +47,7 @@ class Service(FaultScenario):
         quota = self.cores("s01", "s02", "s03", "s04") - 1
         for name, *args in (
             ("shop", "--role", "operator", "--pool", "web*", "--quota-cores", quota),
-            ("other", "--role", "operator", "--pool", "other"),
+            ("other", "--role", "operator", "--pool", "other", "--no-quota"),
             ("wall", "--role", "viewer"),
         ):
             self.tokens[name] = self.lab.json("token", "create", name, *args)["secret"]
@@ -93,7 +93,7 @@ class Service(FaultScenario):
         self.assertIn("ann", self.remote("shop", "pool", "list-grants", "web"))
         self.remote("shop", "pool", "revoke-grant", "web", "ann")
         self.remote("wall", "pool", "kubeconfig", "web", code=1)
-        self.assertRegex(self.lab.pooldeck("timeline"), r"token:shop.*download the kubeconfig of web")
+        self.assertRegex(self.lab.pooldeck("timeline"), r"token:shop.*grant access to web as shop-")
         self.assertNotIn(self.tokens["shop"], self.log.read_text())
 
 

@@ -63,7 +63,7 @@ class SudoPassword(Scenario):
         self.lab.pooldeck("pool", "create", "web", *servers, "--yes", "--wait")
         self.assertEqual(self.lab.control_planes(), {"web": self.server})
         # The CLI connects by itself for this.
-        self.assertIn("client-key-data", self.lab.pooldeck("pool", "kubeconfig", "web"))
+        self.assertIn("token: ", self.lab.kubeconfig("web"))
         self.assert_not_in_journal()
 
     def test_5_reboot(self):
