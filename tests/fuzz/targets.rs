@@ -11,6 +11,7 @@ pub use self::{
     inventory::inventory,
     known_hosts::known_hosts,
     names::names,
+    node_output::node_output,
     probe::probe,
 };
 
@@ -20,19 +21,21 @@ mod events;
 mod inventory;
 mod known_hosts;
 mod names;
+mod node_output;
 mod probe;
 
 /// A fuzz target. It panics if an invariant is violated.
 pub type Target = fn(&[u8]);
 
 /// All targets, by corpus directory name.
-pub const TARGETS: [(&str, Target); 7] = [
+pub const TARGETS: [(&str, Target); 8] = [
     ("cluster_output", cluster_output),
     ("claims", claims),
     ("events", events),
     ("inventory", inventory),
     ("known_hosts", known_hosts),
     ("names", names),
+    ("node_output", node_output),
     ("probe", probe),
 ];
 

@@ -462,6 +462,9 @@ impl InvariantChecker {
             let (run, Some(number)) = (view.snapshot.runs.get(&id), event) else {
                 continue;
             };
+            if value.is_none() && view.snapshot.unreadable_runs.contains_key(&id) {
+                continue;
+            }
             if run.is_some_and(|run| !run.is_open()) {
                 let is_new = !view.snapshot.revisions.contains_key(name);
                 let is_allowed = serde_json::from_str::<Event>(text).is_ok_and(|it| {

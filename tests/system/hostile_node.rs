@@ -1,7 +1,8 @@
 //! Sends hostile data to the real SSH reader, archive reader and Kubernetes client.
 //!
 //! The captain and its SQLite store are real. The servers are simulated, except that the hostile
-//! pool's steps and backups go to a local sshd, and its watch to a stand-in API server over HTTP.
+//! pool's steps and backups go to a local sshd, and its watch to a stand-in API server over HTTP. That
+//! pool's token attacks the real HTTP API at the same time.
 
 use std::{
     collections::BTreeSet,
@@ -11,11 +12,13 @@ use std::{
     process::Command,
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
+    api::{ApiServer, ServerOptions},
     captain::{ControllerOptions, InventoryProvider, captain},
     external::{
         k8s::{ClusterApi, WatchError, watch::stream_snapshots},
@@ -25,8 +28,9 @@ use pooldeck::{
         },
     },
     model::{
-        BackupLocation, BackupSettings, BackupTarget, ClusterStatus, Pool, Script, ScriptVerb,
-        Server, ServerName,
+        BackupLocation, BackupSettings, BackupTarget, Capacity, ClusterStatus, Pool, Script,
+        ScriptVerb, Server, ServerName,
+        token::{Token, TokenRole},
     },
     ops::{Reboot, Request, Resize, plan},
     plan::{Confirmation, IfBlocked, Site},
@@ -44,6 +48,7 @@ use pooldeck::{
 };
 use secrecy::SecretString;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::ssh::sshd::{TestSshd, wait_until};
@@ -404,12 +409,77 @@ fn start_captain(sshd: &TestSshd, store: &Arc<dyn Store>) -> Arc<Rack> {
     rack
 }
 
+/// Starts the HTTP API, and 24 clients with an operator token for the hostile pool. They send large bodies,
+/// large commands and previews until `stop`. Each returns the status codes that it received.
+async fn start_hostile_token(
+    store: &Arc<dyn Store>,
+    stop: &CancellationToken,
+) -> (ApiServer, JoinSet<BTreeSet<u16>>) {
+    let (name, now) = ("tenant".parse().unwrap(), Timestamp::now());
+    let secret = Token::secret(&name, [1; 32]);
+    let token = Token {
+        name,
+        role: TokenRole::Operator,
+        pools: vec![HOSTILE_POOL.parse().unwrap()],
+        quota: Capacity::default(),
+        networks: Vec::new(),
+        created: now,
+        expires: now + SignedDuration::from_hours(1),
+        sha256: Token::digest(&secret),
+    };
+    pooldeck::client::send(
+        &**store,
+        &"ops1".into(),
+        CommandKind::CreateToken(token),
+        now,
+    )
+    .unwrap();
+    let address = ([127, 0, 0, 1], 0).into();
+    let server = ApiServer::start(Arc::clone(store), ServerOptions { address, tls: None }).unwrap();
+
+    drop(rustls::crypto::ring::default_provider().install_default());
+    let http = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+    let (http, mut clients) = (http.build().unwrap(), JoinSet::new());
+    let names = format!(
+        r#"{{"kind":{{"check":[{}"a"]}}}}"#,
+        r#""a","#.repeat(4_000_000)
+    );
+    let large = json!({"kind": {"cancel": 999}, "typed": "x".repeat(60_000)});
+    let destroy = json!({"destroy": {"pool": HOSTILE_POOL, "without_drain": true}});
+    // The clients share the bodies, because they run in the process whose memory is measured.
+    let attacks = [
+        ("changes", names),
+        ("changes", large.to_string()),
+        ("plans", destroy.to_string()),
+    ];
+    let attacks = attacks.map(|(path, body)| (path, &*body.leak()));
+    for (path, body) in attacks.into_iter().cycle().take(24) {
+        let request = http.post(format!("{}/internal/{path}", server.url()));
+        let request = request.bearer_auth(&secret).body(body);
+        let (request, stop) = (
+            request.header("pooldeck-version", env!("CARGO_PKG_VERSION")),
+            stop.clone(),
+        );
+        clients.spawn(async move {
+            let mut statuses = BTreeSet::new();
+            while !stop.is_cancelled() {
+                // The server may close the connection before an oversized body has been sent.
+                let response = request.try_clone().unwrap().send().await;
+                statuses.extend(response.map(|response| response.status().as_u16()));
+                tokio::time::sleep(Duration::from_millis(500)).await;
+            }
+            statuses
+        });
+    }
+    (server, clients)
+}
+
 async fn attack() {
     let (sshd, dir) = (TestSshd::start(), tempfile::tempdir().unwrap());
     write_bomb(&sshd);
     let store: Arc<dyn Store> = Arc::new(SqliteStore::open(&dir.path().join("store.db")).unwrap());
     let rack = start_captain(&sshd, &store);
-    let store = &*store;
+    let (shared, store) = (&store, &*store);
     let reboot = Request::Reboot(Reboot {
         pool: HOSTILE_POOL.parse().unwrap(),
         max_unavailable: 1.try_into().unwrap(),
@@ -425,6 +495,8 @@ async fn attack() {
     .await;
     rack.api_takeover.cancel();
     submit(store, backup_schedule(&sshd)).await;
+    let stop = CancellationToken::new();
+    let (server, clients) = start_hostile_token(shared, &stop).await;
 
     let resize = Request::Resize(Resize {
         pool: "batch".parse().unwrap(),
@@ -453,6 +525,19 @@ async fn attack() {
         });
         println!("{}", alert.await.message);
     }
+    let commands = || {
+        Snapshot::read(store)
+            .unwrap()
+            .command_bytes
+            .values()
+            .sum::<usize>()
+    };
+    wait_until("the token has used its budget", || commands() > 900_000).await;
+    stop.cancel();
+    let statuses: BTreeSet<_> = clients.join_all().await.into_iter().flatten().collect();
+    println!("status codes: {statuses:?}");
+    assert!(commands() < 2 << 20);
+    tokio::task::block_in_place(|| drop(server));
     let records = store.list(key::RUNS).unwrap();
     let stored: usize = records.values().map(|it| it.value.len()).sum();
     assert!(stored < 100_000, "{stored} bytes of runs");
@@ -475,5 +560,5 @@ fn hostile_pool_neither_exhausts_memory_nor_stops_other_pools() {
     let peak = status.lines().find_map(|it| it.strip_prefix("VmHWM:"));
     let kib: u64 = peak.unwrap().trim_end_matches("kB").trim().parse().unwrap();
     println!("peak RSS: {kib} KiB");
-    assert!(kib * 1024 < 200_000_000);
+    assert!(kib * 1024 < 300_000_000);
 }

@@ -20,6 +20,7 @@ mod resize;
 mod restore;
 mod rollout;
 mod scripts;
+mod security;
 mod settings;
 mod size;
 mod what_if;

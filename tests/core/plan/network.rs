@@ -98,3 +98,30 @@ fn node_networks_cover_spare_servers_without_changing_the_plan_id() {
     }));
     assert_eq!(plan(request.into(), "198.51.100.3/24").1, "192.0.0.0/16");
 }
+
+#[test]
+fn routes_of_another_pools_worker_do_not_block_a_new_pool() {
+    for routes in [
+        ["0.0.0.0/1", "128.0.0.0/1"],
+        ["10.0.0.0/8", "172.16.0.0/12"],
+    ] {
+        let control_planes = ["s01", "s03"].map(|name| server(name).size(2, 4));
+        let workers = ["s02", "s04"].map(server);
+        let fixture = fleet_of(control_planes.into_iter().chain(workers));
+        let mut fixture = fixture.pool("shop", "s01", &["s02"]);
+        let status = fixture.observed.servers.get_mut("s02").unwrap();
+        status
+            .facts
+            .as_mut()
+            .unwrap()
+            .routes
+            .extend(routes.map(str::to_owned));
+        let plan = fixture.plan(&create("web", 8, 0).into()).unwrap();
+        let warns = plan
+            .summary
+            .cautions
+            .iter()
+            .any(|line| line.contains("10.0.0.0/8 on s02"));
+        assert_eq!(warns, routes[0] == "10.0.0.0/8");
+    }
+}

@@ -11,6 +11,7 @@ mod diagnose_node;
 mod dnf;
 mod drain;
 mod drill;
+mod encryption_keys;
 mod endpoint;
 mod etcd_maintenance;
 mod etcd_members;

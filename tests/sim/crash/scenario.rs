@@ -65,6 +65,7 @@ pub enum Scenario {
     SurgeUpgrade,
     /// Changes the kubeadm, kube-proxy and kubelet overrides.
     HaReconfigure,
+    HaRotateKey,
     /// Cancels `HaCreate` once etcd has two voters.
     HaCancelled,
     /// Cancels a create halfway.
@@ -103,11 +104,12 @@ pub const REQUESTS: [Scenario; 15] = [
 ];
 
 /// Upgrades and reconfigurations.
-pub const ROLLOUTS: [Scenario; 4] = [
+pub const ROLLOUTS: [Scenario; 5] = [
     Scenario::HaUpgrade,
     Scenario::FiveUpgrade,
     Scenario::SurgeUpgrade,
     Scenario::HaReconfigure,
+    Scenario::HaRotateKey,
 ];
 
 /// Scenarios in which an operator intervenes in the run.
@@ -204,6 +206,7 @@ impl Scenario {
             | Self::HaShrink
             | Self::HaReboot
             | Self::HaUpgrade
+            | Self::HaRotateKey
             | Self::HaReconfigure => build_site(12, 3, 2, false),
             Self::ControlPlanes(change) => change.setup().await,
             Self::Recovery(recovery) => recovery.setup().await,
@@ -254,7 +257,7 @@ impl Scenario {
                 assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
                 captain.abort();
             }
-            Self::HaUpgrade | Self::FiveUpgrade | Self::HaReconfigure => {
+            Self::HaUpgrade | Self::FiveUpgrade | Self::HaReconfigure | Self::HaRotateKey => {
                 let (control_planes, cores) = if self == Self::FiveUpgrade {
                     (5, 4)
                 } else {
@@ -389,6 +392,7 @@ impl Scenario {
             Self::HaUpgrade | Self::FiveUpgrade => rollout::upgrade("fast", false),
             Self::SurgeUpgrade => rollout::upgrade("web", true),
             Self::HaReconfigure => rollout::reconfigure("fast"),
+            Self::HaRotateKey => rollout::rotate_key("fast"),
             Self::HaDestroy => destroy("fast"),
             Self::RenewCerts | Self::RenewExpired => certificates::renew("legacy"),
             Self::Adopt | Self::AdoptCancelled => {

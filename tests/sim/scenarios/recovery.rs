@@ -798,3 +798,29 @@ async fn lost_notification_settings_raise_an_alert() {
     tokio::time::sleep(Duration::from_mins(2)).await;
     assert!(site.has_alert("fleet/notifications-lost"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn recovery_key_exposes_an_impostor_control_plane() {
+    let mut site = TestSite::uniform(&[("web", 1), ("lab", 1)], 0);
+    let (web, impostor) = (
+        site.pool("web").unwrap(),
+        site.control_planes("lab").remove(0),
+    );
+    let real = site.control_planes("web").remove(0);
+    let directory = tempfile::tempdir().unwrap();
+    let key = back_up_and_lose_store(&mut site, &directory.path().join("key")).await;
+    site.sim.power_off(&real);
+    site.sim.machine(&impostor, |host| {
+        "web".clone_into(&mut host.disk.claim.as_mut().unwrap().pool);
+    });
+
+    let (mut evidence, _) = collect_and_rebuild(&site).await;
+    let (saved, _) = SavedConfiguration::newest(&evidence, &[key]).unwrap();
+    evidence.authenticate(&saved);
+    let reason = evidence.servers[&impostor].facts.as_ref().unwrap_err();
+    assert!(
+        reason.contains("claims to be a control plane of web"),
+        "{reason}"
+    );
+    assert_eq!(rebuild(&evidence).pools["web"].pool.members, web.members);
+}

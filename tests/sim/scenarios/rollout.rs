@@ -29,9 +29,15 @@ pub fn upgrade(pool: &str, surge: bool) -> Request {
 
 pub fn reconfigure(pool: &str) -> Request {
     Request::Reconfigure(Reconfigure {
+        security: pooldeck::model::security::SecurityRequest::default(),
         pool: pool.parse().unwrap(),
         max_unavailable: NonZeroUsize::MIN,
     })
+}
+
+pub fn rotate_key(pool: &str) -> Request {
+    let pool = pool.parse().unwrap();
+    pooldeck::ops::RotateEncryptionKey { pool }.into()
 }
 
 /// Returns one override of each kind.

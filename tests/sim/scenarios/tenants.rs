@@ -1,12 +1,16 @@
 //! What one pool, or the holder of a scoped token, cannot do to the others. Every server has 16 cores.
 
+use std::sync::Arc;
+
 use jiff::SignedDuration;
 use pooldeck::{
+    captain::{AuditSink, ControllerOptions},
     model::{
         Actor,
         Automation::{AutoHeal, Autoscale},
         AutomationMode, BackupSettings, Bytes, Capacity, ConnectErrorKind, PendingCleanup,
         PoolUpdate, RunId, ServerName,
+        access::{AccessChange, AccessRequest, AccessRole},
         logs::LogRequest,
         pool_update::BackupUpdate,
         token::{Token, TokenRole},
@@ -15,12 +19,15 @@ use pooldeck::{
     run::Outcome,
     sim::LinkFault,
     store::{
-        command::{CommandKind, CommandResult},
-        decision::DecisionState::{Blocked, Idle},
+        Commit, Store,
+        command::{Command, CommandKind, CommandResult},
+        decision::DecisionState::{Blocked, Idle, Proposed},
+        record::key,
     },
 };
 
 use crate::support::{
+    automation::sleep_minutes,
     backups::BackupDir,
     site::{TestSite, create, resize},
 };
@@ -430,4 +437,165 @@ async fn submit_as(site: &TestSite, token: &Token, kind: CommandKind) -> Command
         snapshot.commands.get(&key)?.result.clone()
     })
     .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreadable_run_affects_only_itself() {
+    let site = TestSite::uniform(&[("shop", 1), ("web", 1)], 2);
+    let captain = site.captain();
+    let run = site.start(resize("shop", "+16")).await;
+    captain.abort();
+    let nested = "[".repeat(125) + &"]".repeat(125);
+    let event = format!(
+        r#"{{"at":"2026-01-01T00:00:00Z","kind":{{"reported":{{"action":"claim","value":{nested},"reboot_seconds":null}}}}}}"#
+    );
+    let mut commit = Commit::default();
+    commit
+        .writes
+        .insert(key::event(run, site.run(run).events), Some(event));
+    assert!(commit.check_decodable(&*site.store).is_err());
+    site.store.commit(&commit).unwrap();
+
+    site.captain();
+    assert!(site.has_alert(&format!("fleet/run-{}-unreadable", run.0)));
+    succeed(&site, resize("web", "+16")).await;
+    site.submit(CommandKind::Cancel(run)).await;
+    assert!(site.snapshot().unreadable_runs.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn faked_failures_take_only_one_spare_above_the_quota() {
+    let site = TestSite::uniform(&[("shop", 2)], 3);
+    site.configure_fleet(|settings| settings.reserve_spares = 0);
+    site.captain();
+    let mut token = shop_token(&site).await;
+    token.quota.cores = 48;
+    site.write(key::token(&token.name), &token);
+    enable_auto_heal(&site, "shop");
+    let workers = site.workers("shop");
+    site.sim.break_down(&workers[0]);
+    site.expect_runs(&["heal: replace", "heal: release"]).await;
+    site.sim.break_down(&workers[1]);
+    site.expect_decision(AutoHeal, Proposed, "exceed its quota")
+        .await;
+    assert_eq!(site.automatic_runs().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_cannot_reserve_address_space_that_is_not_assigned_to_it() {
+    let site = TestSite::uniform(&[("shop", 1)], 2);
+    site.captain();
+    let mut token = shop_token(&site).await;
+    let Request::Create(mut request) = create("shop-b", 16, 1) else {
+        unreachable!()
+    };
+    request.pod_cidr = "100.64.0.0/10".parse().ok();
+    let (plan, fleet) = (
+        site.plan(&request.into()).await.unwrap(),
+        site.snapshot().fleet,
+    );
+    let error = token.check_quota(&fleet, plan.pools()).unwrap_err();
+    assert!(
+        error.message.contains("100.64.0.0/10 is not assigned"),
+        "{error}"
+    );
+    token.networks.push("100.64.0.0/10".parse().unwrap());
+    token.check_quota(&fleet, plan.pools()).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn restriction_follows_a_renamed_server() {
+    let mut site = TestSite::uniform(&[("shop", 2)], 0);
+    let captain = site.captain();
+    shop_token(&site).await;
+    let old = remove_worker(&site, "shop").await;
+    captain.abort();
+    let mut server = site.fleet.inventory.remove(&old).unwrap();
+    let new: ServerName = "renamed".parse().unwrap();
+    server.name = new.clone();
+    site.fleet.inventory.insert(new.clone(), server);
+    site.captain();
+    site.wait_until("the new name is restricted", |snapshot| {
+        snapshot.fleet.tenancies.contains_key(&new).then_some(())
+    })
+    .await;
+}
+
+fn grant(id: &str) -> CommandKind {
+    let ttl = AccessRequest::DEFAULT_TTL;
+    let request = AccessRequest::new("ann", AccessRole::ClusterAdmin, None, ttl).unwrap();
+    let change = AccessChange::Issue {
+        id: id.to_owned(),
+        request,
+    };
+    CommandKind::Access("shop".parse().unwrap(), change)
+}
+
+#[tokio::test(start_paused = true)]
+async fn grants_of_a_revoked_token_are_deleted_once_the_cluster_responds() {
+    let site = TestSite::uniform(&[("shop", 1)], 0);
+    site.captain();
+    let token = shop_token(&site).await;
+    let issue = |by: Actor, id| {
+        pooldeck::commands::execute(
+            &*site.store,
+            &Command::new(by, site.sim.clock.now(), grant(id)),
+        )
+    };
+    issue(token.actor(), "ann-1").unwrap();
+    apply(&site, CommandKind::Stop { all: false });
+    assert!(
+        issue(token.actor(), "ann-2").is_err(),
+        "a stop blocks tokens"
+    );
+    issue("ops1".into(), "ann-3").unwrap();
+
+    let control_plane = site.control_planes("shop").remove(0);
+    await_unreachable(&site, std::slice::from_ref(&control_plane)).await;
+    apply(&site, CommandKind::RevokeToken(token.name));
+    sleep_minutes(2).await;
+    assert!(site.has_alert("shop/revocation"));
+    site.sim.set_connect_error(&control_plane, None);
+    site.wait_until("only the operator's grant is left", |snapshot| {
+        snapshot.grants.keys().eq(["ann-3"]).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_cannot_displace_its_entries_from_the_exported_audit_log() {
+    let (site, directory) = (
+        TestSite::uniform(&[("shop", 1)], 0),
+        tempfile::tempdir().unwrap(),
+    );
+    let file = directory.path().join("logs/audit.log");
+    let options = ControllerOptions {
+        audit_log: Some(AuditSink::File(file.clone())),
+        ..site.options()
+    };
+    let sim = Arc::new(site.sim.clone());
+    tokio::spawn(pooldeck::captain::captain(
+        site.store.clone(),
+        sim.clone(),
+        sim,
+        options,
+    ));
+    let token = shop_token(&site).await;
+    let issue = |number| {
+        let command = Command::new(
+            token.actor(),
+            site.sim.clock.now(),
+            grant(&format!("ann-{number}")),
+        );
+        pooldeck::commands::execute(&*site.store, &command).unwrap();
+    };
+    (0..300).for_each(issue);
+    sleep_minutes(5).await;
+    assert!(site.has_alert("fleet/audit-export"));
+
+    std::fs::create_dir(file.parent().unwrap()).unwrap();
+    sleep_minutes(5).await;
+    let exported = std::fs::read_to_string(file).unwrap();
+    assert_eq!(exported.matches("grant access").count(), 300);
+    assert!(site.snapshot().audit_log.len() < 300 && !site.has_alert("fleet/audit-export"));
 }

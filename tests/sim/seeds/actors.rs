@@ -226,6 +226,7 @@ fn random_action(
             "renew certificates",
             run(pooldeck::ops::RenewCerts { pool: pool? }.into()),
         ),
+        20 if prng.chance(20) => ("rotate key", run(rollout::rotate_key(pool?.as_str()))),
         20 if prng.chance(30) => ("restart", run(restart(pool?))),
         19 | 20 => (
             "reboot",
@@ -379,6 +380,7 @@ fn random_create(prng: &mut Prng) -> Request {
         endpoint: pooldeck::plan::endpoint::EndpointRequest::default(),
         scheduling: PoolScheduling::default(),
         sources: None,
+        security: pooldeck::model::security::SecurityRequest::default(),
         accept_less: false,
     })
 }

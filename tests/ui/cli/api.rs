@@ -208,7 +208,8 @@ fn tokens_are_refused_outside_their_role_and_scope() {
     assert_eq!(api.post(&shop, &apply, &json!({})).0, 404);
     for token in [&viewer, &shop] {
         assert_eq!(
-            api.post(token, "/v1/pools/other/kubeconfig", &json!({})).0,
+            api.post(token, "/v1/pools/other/grants", &json!({"role": "view"}))
+                .0,
             403
         );
     }
@@ -392,7 +393,7 @@ fn bad_requests_change_nothing() {
         ),
         ("/v1/plans", &oversized, 413),
         ("/v1/plans/abcd/apply", "", 404),
-        ("/v1/pools/-/kubeconfig", "", 404),
+        ("/v1/pools/-/grants", r#"{"role":"view"}"#, 404),
         ("/v1/pools", "", 405),
         ("/internal/changes", r#"{"stop":1}"#, 400),
         ("/internal/changes", &large_command, 413),
@@ -557,4 +558,63 @@ fn commands_are_previewed_confirmed_and_authorized() {
     ] {
         assert_eq!(send(json!({"command": command})).0, expected, "{command}");
     }
+}
+
+#[test]
+fn operator_cannot_fill_the_store_or_the_memory() {
+    let api = Api::new();
+    api.create_other_pool();
+    let token = api.token("other --role operator --pool other --quota-cores 10");
+    let selector = vec!["!a"; 21_000].join(",");
+    let set = json!({"operation": "pool-set", "pool": "other", "selector": selector});
+    let (status, error) = api.post(&token, "/v1/plans", &set);
+    assert!(
+        status == 400 && error.to_string().contains("1024"),
+        "{status}"
+    );
+
+    let names = json!({"kind": {"check": vec!["a"; 100_000]}});
+    assert_eq!(api.post(&token, "/internal/changes", &names).0, 413);
+
+    let destroy = json!({"destroy": {"pool": "other", "without_drain": false}});
+    let (_, plan) = api.post(&token, "/internal/plans", &destroy);
+    let confirm = json!({"kind": {"confirm": plan}});
+    assert_eq!(api.post(&token, "/internal/changes", &confirm).0, 400);
+
+    let large = json!({"kind": {"cancel": 1}, "typed": "x".repeat(60_000)});
+    let accepted = (0..100).take_while(|_| api.post(&token, "/internal/changes", &large).0 == 200);
+    assert!((10..20).contains(&accepted.count()));
+}
+
+#[test]
+fn spelling_of_a_hidden_server_reveals_nothing() {
+    let api = Api::new();
+    api.create_other_pool();
+    let shop = api.token("shop --role operator --pool shop --no-quota");
+    for name in ["s03", "S03"] {
+        let repair = json!({"operation": "server-repair", "server": name});
+        let (status, error) = api.post(&shop, "/v1/plans", &repair);
+        assert!(
+            status == 404 && !error.to_string().contains("other"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn only_an_admin_who_types_the_name_gets_the_admin_certificate() {
+    let api = Api::new();
+    api.create_other_pool();
+    let [operator, admin] =
+        ["ops --role operator", "root --role admin"].map(|line| api.token(line));
+    let path = "/v1/pools/other/admin-kubeconfig";
+    assert_eq!(
+        api.post(&operator, path, &json!({"confirm": "other"})).0,
+        403
+    );
+    assert_eq!(api.post(&admin, path, &json!({})).0, 409);
+    let unlimited = api
+        .fleet
+        .run("token create shop --role operator --pool shop");
+    assert!(unlimited.stderr.contains("--no-quota"), "{unlimited:?}");
 }
