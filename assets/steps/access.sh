@@ -9,6 +9,7 @@
 # Facts: `edit` and `admin` can act as any ServiceAccount of a namespace in which they are bound, so they are never
 # bound cluster-wide or in a system namespace. Deleting a ServiceAccount invalidates its tokens. The API server may
 # shorten a token's lifetime (--service-account-max-token-expiration).
+# include: security-lib
 # include: access-namespaces.awk
 accounts=pooldeck-access
 
@@ -90,13 +91,8 @@ select_namespaces() {
         -o "jsonpath={range .items[*]}{.metadata.name} $level_path{\"\\n\"}{end}") ||
         api_failed 'failed to list the namespaces'
     if [ "$POOLDECK_CLUSTER_ROLE" != view ]; then
-        # An ingress controller's ServiceAccount, for example, can read every Secret.
-        addons=$(k get deployments,daemonsets,statefulsets -A -l pooldeck/addon \
-            -o 'jsonpath={range .items[*]}{.metadata.namespace}{"\n"}{end}') ||
-            api_failed 'failed to list the add-ons'
-        [ -z "$POOLDECK_NAMESPACE" ] || ! say "$addons" | grep -qxF "$POOLDECK_NAMESPACE" ||
-            fail "an add-on runs in the namespace \`$POOLDECK_NAMESPACE\`, and its privileges could be taken over" \
-                'use `--role view`, or another namespace'
+        addons=$(addon_namespaces) || api_failed 'failed to list the add-ons'
+        [ -z "$POOLDECK_NAMESPACE" ] || refuse_addon_namespace "$POOLDECK_NAMESPACE" "$addons"
         found=$({ say "$addons"; say -; say "$found"; } | awk "$ACCESS_NAMESPACES_AWK")
         unconfined=$(say "$found" |
             awk -v unlabelled="$POOLDECK_POD_SECURITY" '(NF > 1 ? $2 : unlabelled) == "privileged" { print $1 }')

@@ -1,6 +1,7 @@
 # shellcheck shell=sh
 # Makes the bindings with the label `pooldeck/oidc` equal to POOLDECK_BINDINGS, one `NAMESPACE/NAME JSON` per line. The
 # namespace of a ClusterRoleBinding is empty. A missing namespace is created, and none is ever deleted.
+# POOLDECK_WRITABLE: the namespaces in which a group newly gets `edit` or `admin`.
 # include: security-lib
 wanted() { say "$POOLDECK_BINDINGS" | cut -d ' ' -f 1 | sort; }
 existing() {
@@ -15,6 +16,10 @@ check() {
 
 apply() {
     current=$(existing) || keep_waiting 'cannot read from the API server'
+    [ -z "${POOLDECK_WRITABLE:-}" ] || addons=$(addon_namespaces) || keep_waiting 'cannot read from the API server'
+    for namespace in ${POOLDECK_WRITABLE:-}; do
+        refuse_addon_namespace "$namespace" "$addons"
+    done
     for binding in $(say "$current" | grep -vxF "$(wanted)"); do
         case $binding in
             /*) k_write 'delete a binding' delete clusterrolebinding "${binding#/}" --ignore-not-found ;;

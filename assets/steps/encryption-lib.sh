@@ -7,8 +7,9 @@
 ENCRYPTION=/etc/kubernetes/apiserver/encryption.yaml
 
 new_key() { say "$1 $(head -c 32 /dev/urandom | base64)"; }
-# The name of this run's key. Its length aligns the prefix of a stored value with the groups of base64.
-run_key_name() { printf 'run%08d' "$POOLDECK_RUN"; }
+# The name of this run's key, which differs from those of another store. Its length aligns the prefix of a stored value
+# with the groups of base64.
+run_key_name() { say "key$(say "$POOLDECK_FLEET $POOLDECK_RUN" | sha256sum | cut -c -8)"; }
 key_names() { say "$1" | cut -d ' ' -f 1; }
 
 # encryption_text KEYS: prints the EncryptionConfiguration. `identity` is last, so it only reads.

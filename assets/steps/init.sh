@@ -48,15 +48,6 @@ write_api_server_files() {
     files=/etc/kubernetes/apiserver
     write_keys "$(new_key key1)"
     write_security_files
-    write_file $files/admission.yaml 600 'apiVersion: apiserver.config.k8s.io/v1
-kind: AdmissionConfiguration
-plugins:
-  - name: PodSecurity
-    configuration:
-      apiVersion: pod-security.admission.config.k8s.io/v1
-      kind: PodSecurityConfiguration
-      defaults: {enforce: privileged, warn: baseline, audit: baseline}
-      exemptions: {namespaces: [kube-system]}'
     frequent_resources='{group: coordination.k8s.io, resources: [leases]}'
     frequent_resources="$frequent_resources, {group: \"\", resources: [events]}, {group: events.k8s.io}"
     # The Metadata level records who did what, and never the body of a request, which may be a Secret.

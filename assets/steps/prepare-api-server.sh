@@ -11,11 +11,21 @@ check() {
 
 apply() {
     require_our_cluster
+    require_no_other_provider
     require_oidc_provider
     [ -z "${POOLDECK_ENFORCES:-}" ] || require_compliant_pods
     write_security_files
     clear_marker 'api-server-files-.*'
     set_marker "api-server-files-$POOLDECK_RUN"
+}
+
+# An API server does not start with both kinds of flags, and replacing the cluster's own file would lock out its users.
+require_no_other_provider() {
+    say "$POOLDECK_API_SERVER_FILES" | grep -q ^authentication- || return 0
+    flag=$(grep -E -- '- --(oidc-|authentication-config=)' /etc/kubernetes/manifests/kube-apiserver.yaml |
+        grep -v /etc/kubernetes/apiserver/authentication- | head -n 1)
+    [ -z "$flag" ] || fail "the API server already has its own single sign-on: ${flag#*- }" \
+        'cancel the run, or remove its flags from the manifests and the ConfigMap kubeadm-config'
 }
 
 require_compliant_pods() {

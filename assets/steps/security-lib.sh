@@ -11,7 +11,21 @@ ${POOLDECK_API_SERVER_FILES:-}
 END
 }
 write_private_file() { write_file "$1" 600 "$2"; }
-write_security_files() { each_api_server_file write_private_file; }
+write_security_files() {
+    each_api_server_file write_private_file
+    # No flag of a hardened pool names this file, so joins and backups omit it. The operator may have edited it.
+    files=/etc/kubernetes/apiserver
+    [ -d $files ] && [ ! -e $files/admission.yaml ] || return 0
+    write_file $files/admission.yaml 600 'apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+  - name: PodSecurity
+    configuration:
+      apiVersion: pod-security.admission.config.k8s.io/v1
+      kind: PodSecurityConfiguration
+      defaults: {enforce: privileged, warn: baseline, audit: baseline}
+      exemptions: {namespaces: [kube-system]}'
+}
 
 # Ends the step unless the provider's discovery document can be read as the API server reads it: from this server,
 # without a proxy, and with the same issuer. kubectl serves as the HTTPS client, and prompts unless it has a token.
@@ -29,4 +43,16 @@ require_oidc_provider() {
 $(one_line "$document")" 'check `issuer` and `ca_certificates` under `oidc`, and that the control planes reach it'
     say "$document" | tr -d '\\[:space:]' | grep -qF "\"issuer\":\"$POOLDECK_OIDC_ISSUER\"" ||
         fail "the provider at $discovery has another issuer" 'copy `issuer` from that document, with any final slash'
+}
+
+addon_namespaces() {
+    k get deployments,daemonsets,statefulsets -A -l pooldeck/addon \
+        -o 'jsonpath={range .items[*]}{.metadata.namespace}{"\n"}{end}'
+}
+# refuse_addon_namespace NAME ADDON_NAMESPACES: `edit` and `admin` can act as any ServiceAccount of their namespace, and
+# that of an ingress controller, for example, can read every Secret.
+refuse_addon_namespace() {
+    ! say "$2" | grep -qxF "$1" ||
+        fail "an add-on runs in the namespace \`$1\`, and its privileges could be taken over" \
+            'use the role `view`, or another namespace'
 }

@@ -429,10 +429,7 @@ fn setting_lines(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<String
         field("Pod CIDR", pool.pod_cidr),
         field("Service CIDR", pool.service_cidr),
         field("Protected", if pool.protected { "yes" } else { "no" }),
-        field(
-            "Hardened",
-            if pool.security.hardened { "yes" } else { "no" },
-        ),
+        field("Hardened", pool.security.describe_hardened()),
         field("Sign-on", pool.security.describe_oidc()),
         field("Usage label", pool.usage_label()),
         field("Backups", BackupSettings::describe(pool.backups.as_ref())),

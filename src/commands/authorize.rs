@@ -50,6 +50,17 @@ impl Authorizer<'_> {
         }
         match request {
             Request::Create(it) if it.sources.is_some() => self.admin("set package sources"),
+            // Such access would outlast the token.
+            Request::Create(create)
+                if create
+                    .security
+                    .oidc_groups
+                    .iter()
+                    .flatten()
+                    .any(|group| !group.is_empty()) =>
+            {
+                self.admin("give OIDC groups access")
+            }
             Request::Create(it) => self.addons(&it.addons.addons, &it.addons.set),
             Request::EnableAddons(it) => self.addons(&it.addons, &it.set),
             Request::UpgradeAddons(it) if it.addons.is_empty() => {

@@ -105,15 +105,11 @@ fn endpoint(pool: &Pool) -> String {
 }
 
 fn security(pool: &Pool) -> String {
-    let hardened = if pool.security.hardened {
-        "hardened"
-    } else {
-        "not hardened"
-    };
-    format!(
-        "{hardened}; single sign-on {}",
-        pool.security.describe_oidc()
-    )
+    let (hardened, oidc) = (
+        pool.security.describe_hardened(),
+        pool.security.describe_oidc(),
+    );
+    format!("hardened: {hardened}; single sign-on: {oidc}")
 }
 
 fn version(pool: &Pool) -> String {

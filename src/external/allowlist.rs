@@ -9,10 +9,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::model::{Diagnostic, ErrorKind, Recipient};
+use crate::model::{Diagnostic, ErrorKind, Recipient, credentials::PasswordSource};
 
 /// Files and directories, separated by `:`.
 const SECRET_PATHS: &str = "POOLDECK_SECRET_PATHS";
+/// Like [`SECRET_PATHS`], for notifications, and with the names of environment variables.
+const NOTIFICATION_SECRETS: &str = "POOLDECK_NOTIFICATION_SECRETS";
 /// age public keys, separated by commas or spaces.
 const BACKUP_RECIPIENTS: &str = "POOLDECK_BACKUP_RECIPIENTS";
 
@@ -21,21 +23,55 @@ const BACKUP_RECIPIENTS: &str = "POOLDECK_BACKUP_RECIPIENTS";
 /// # Errors
 /// If `POOLDECK_SECRET_PATHS` is set, and the file is not in one of them once links are resolved.
 pub fn secret_file(path: &Path) -> Result<PathBuf, Diagnostic> {
-    resolve(env::var_os(SECRET_PATHS), path)
+    resolve(SECRET_PATHS, env::var_os(SECRET_PATHS), path)
 }
 
-fn resolve(allowed: Option<OsString>, path: &Path) -> Result<PathBuf, Diagnostic> {
+/// Returns the source from which to read a notification's secret. It is sent to a URL that the same
+/// file chooses, so it must not be one of the captain's other secrets.
+///
+/// # Errors
+/// If `POOLDECK_NOTIFICATION_SECRETS` is set and does not cover it.
+pub fn notification_secret(source: PasswordSource) -> Result<PasswordSource, Diagnostic> {
+    check_notification_secret(env::var_os(NOTIFICATION_SECRETS), source)
+}
+
+fn check_notification_secret(
+    allowed: Option<OsString>,
+    source: PasswordSource,
+) -> Result<PasswordSource, Diagnostic> {
+    let is_omitted = |name: &str, list: &OsString| {
+        !list.is_empty() && env::split_paths(list).all(|entry| entry.as_os_str() != name)
+    };
+    match source {
+        PasswordSource::File(path) => {
+            resolve(NOTIFICATION_SECRETS, allowed, &path).map(PasswordSource::File)
+        }
+        PasswordSource::Env(name) if allowed.is_some_and(|list| is_omitted(&name, &list)) => {
+            let message = format!("notifications may not read the variable {name}");
+            Err(
+                Diagnostic::new(ErrorKind::PermissionDenied, message).with_hint(format!(
+                    "add it to {NOTIFICATION_SECRETS} in /etc/default/pooldeck"
+                )),
+            )
+        }
+        variable @ PasswordSource::Env(_) => Ok(variable),
+    }
+}
+
+fn resolve(setting: &str, allowed: Option<OsString>, path: &Path) -> Result<PathBuf, Diagnostic> {
     let Some(allowed) = allowed.filter(|paths| !paths.is_empty()) else {
         return Ok(path.to_owned());
     };
-    let mut roots = env::split_paths(&allowed).filter_map(|root| root.canonicalize().ok());
+    let mut roots = env::split_paths(&allowed)
+        .filter(|root| root.is_absolute())
+        .filter_map(|root| root.canonicalize().ok());
     let resolved = path.canonicalize().ok();
     resolved
         .filter(|file| roots.any(|root| file.starts_with(root)))
         .ok_or_else(|| {
             let message = format!("{} is not a file in {}", path.display(), allowed.display());
             Diagnostic::new(ErrorKind::PermissionDenied, message).with_hint(format!(
-                "put it there, or extend {SECRET_PATHS} in /etc/default/pooldeck"
+                "put it there, or extend {setting} in /etc/default/pooldeck"
             ))
         })
 }
@@ -79,14 +115,23 @@ mod tests {
             fs::write(path(file), "secret").unwrap();
         }
         symlink(path("etc-key"), path("etc/link")).unwrap();
-        let is_allowed = |file| resolve(Some(path("etc").into()), &path(file)).is_ok();
+        let is_allowed = |file| resolve("", Some(path("etc").into()), &path(file)).is_ok();
         assert!(is_allowed("etc/password"));
         assert!(
             !["etc-key", "etc/link", "etc/../etc-key"]
                 .into_iter()
                 .any(is_allowed)
         );
-        assert!(resolve(None, &path("etc-key")).is_ok());
+        assert!(resolve("", None, &path("etc-key")).is_ok());
+    }
+
+    #[test]
+    fn notifications_read_only_their_own_secrets() {
+        let allowed = || Some("/nonexistent:SMTP_PASSWORD".into());
+        let is_allowed = |source| check_notification_secret(allowed(), source).is_ok();
+        assert!(is_allowed(PasswordSource::Env("SMTP_PASSWORD".into())));
+        assert!(!is_allowed(PasswordSource::Env("SUDO_PASSWORD".into())));
+        assert!(!is_allowed(PasswordSource::File("/etc/passwd".into())));
     }
 
     #[test]

@@ -172,7 +172,8 @@ pub struct PoolDetailJson {
     faults: Vec<FaultJson>,
     protected: bool,
     /// Whether Pod Security `baseline`, the default seccomp profile and NetworkPolicy are enforced.
-    hardened: bool,
+    /// `null` while a change is incomplete, or after a recovery without the key. That also applies to `oidc_groups`.
+    hardened: Option<bool>,
     /// The OIDC provider that the pool trusts, if any.
     oidc_issuer: Option<String>,
     /// The roles of its groups, each as `GROUP=ROLE` or `GROUP=ROLE@NAMESPACE`.
@@ -230,7 +231,7 @@ impl PoolDetailJson {
             patching: crate::model::patching::PatchingUpdate::to(&pool.patching),
             upgrades: crate::status::upgrades::AvailableUpgrades::new(&status.snapshot, pool),
             protected: pool.protected,
-            hardened: pool.security.hardened,
+            hardened: (!pool.security.is_unverified).then_some(pool.security.hardened),
             oidc_issuer: pool
                 .security
                 .oidc

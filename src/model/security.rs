@@ -28,6 +28,10 @@ pub struct PoolSecurity {
     pub hardened: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub oidc: Option<SingleSignOn>,
+    /// The cluster may have other settings, because a change is incomplete or the record was rebuilt.
+    /// The next reconfiguration applies all of them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_unverified: bool,
 }
 
 /// The provider that a pool trusts, and the rights of its groups.
@@ -173,13 +177,38 @@ impl SecurityRequest {
 }
 
 impl PoolSecurity {
+    /// The settings of a pool whose record was rebuilt from its cluster or from a backup.
+    pub const UNKNOWN: Self = Self {
+        has_default_flags: false,
+        hardened: false,
+        oidc: None,
+        is_unverified: true,
+    };
+
+    /// Returns whether the hardened profile is known to be in effect.
+    pub fn is_enforced(&self) -> bool {
+        self.hardened && !self.is_unverified
+    }
+
+    /// Returns `yes`, `no` or `unknown`.
+    pub fn describe_hardened(&self) -> &'static str {
+        match (self.is_unverified, self.hardened) {
+            (true, _) => "unknown",
+            (false, true) => "yes",
+            (false, false) => "no",
+        }
+    }
+
     /// Returns the groups of single sign-on, which are none if it is off.
     pub fn groups(&self) -> impl Iterator<Item = &GroupBinding> {
         self.oidc.iter().flat_map(|oidc| &oidc.groups)
     }
 
-    /// Formats the provider and the groups: `https://sso.example.org: admins=cluster-admin`, or `off`.
+    /// Formats the provider and the groups: `https://sso.example.org: admins=cluster-admin`, `off` or `unknown`.
     pub fn describe_oidc(&self) -> String {
+        if self.is_unverified {
+            return "unknown".to_owned();
+        }
         let groups: Vec<_> = self.groups().map(GroupBinding::to_string).collect();
         let describe =
             |oidc: &SingleSignOn| format!("{}: {}", oidc.provider.issuer, groups.join(", "));

@@ -12,7 +12,10 @@ use serde_json::Value;
 
 use super::{Draft, Operation, reboot::parse_batch_size};
 use crate::{
-    model::{Pool, PoolName, Repos, ServerName, security::SecurityRequest},
+    model::{
+        Pool, PoolName, Repos, ServerName,
+        security::{PoolSecurity, SecurityRequest},
+    },
     plan::{
         OnFailure, PlanContext, PlanError, StateChange, StepId,
         builder::{self, StepBuilder},
@@ -101,7 +104,8 @@ impl Operation for Reconfigure {
         );
         security::require_network_policy(&target, hint)?;
         // Restarting containerd keeps pods running, but a restarted kubelet may reject them.
-        let pods = (security::kubelet_overrides(&pool) != security::kubelet_overrides(&target))
+        let pods = (security::kubelet_overrides(&pool) != security::kubelet_overrides(&target)
+            || pool.security.is_unverified && target.security.hardened)
             .then(|| PodImpact::temporary(context, &pool, &rollout.batches()));
 
         let mut builder = StepBuilder::new(OnFailure::Pause);
@@ -110,6 +114,7 @@ impl Operation for Reconfigure {
         let needs = reconfigure_nodes(&mut builder, &rollout, &needs, &target, pods.as_ref());
         let verified = rollout.verify(&mut builder, &needs, &pool.version, true);
         record(&mut builder, verified, new.clone());
+        record_security(&mut builder, verified, target.security.clone());
 
         let mut draft = Draft::for_pool(self.clone().into(), pool.clone(), builder.steps);
         rollout.describe(&mut draft, context, pods);
@@ -164,6 +169,11 @@ fn record(builder: &mut StepBuilder, step: StepId, repos: Repos) {
     builder.policy(step).on_success.push(change);
 }
 
+fn record_security(builder: &mut StepBuilder, step: StepId, security: PoolSecurity) {
+    let change = StateChange::SetSecurity(Box::new(security));
+    builder.policy(step).on_success.push(change);
+}
+
 fn update_config_map(
     builder: &mut StepBuilder,
     rollout: &Rollout<'_>,
@@ -184,7 +194,7 @@ fn reconfigure_control_planes(
     let pool = rollout.pool;
     let [before, after] = &[pool, target].map(security::cluster_overrides);
     let mut needs = Vec::new();
-    if before != after {
+    if before != after || pool.security.is_unverified {
         let certificates = CERTIFICATES
             .into_iter()
             .filter(|(_, names)| before.0.pointer(names) != after.0.pointer(names));
@@ -204,30 +214,33 @@ fn reconfigure_control_planes(
         } else {
             kubeadm::cluster_configuration(pool, &pool.members[&rollout.coordinator], repos)
         };
-        let edit = config_patch::between(&generated, before, after);
+        let edit = security::edit(target, &generated, before, after);
         let updated = update_config_map(builder, rollout, &prepared, "kubeadm-config", edit);
         let recorded = Repos {
             cluster_configuration: target.repos.cluster_configuration.clone(),
             ..pool.repos.clone()
         };
         record(builder, updated, recorded);
+        if pool.security != target.security {
+            // A control plane that joins from now on needs the new files, but nothing is in effect yet.
+            let pending = PoolSecurity {
+                is_unverified: true,
+                ..target.security.clone()
+            };
+            record_security(builder, updated, pending);
+        }
         needs = vec![updated];
     }
-    let updated = needs.first().copied();
-    if pool.security.oidc.is_some() || target.security.oidc.is_some() {
-        needs = vec![security::bind_groups(
-            builder,
-            target,
-            (&rollout.coordinator, &needs),
-            Env::new(),
-        )];
-    }
-    if let Some(step) = updated
-        .or(needs.first().copied())
-        .filter(|_| pool.security != target.security)
-    {
-        let change = StateChange::SetSecurity(Box::new(target.security.clone()));
-        builder.policy(step).on_success.push(change);
+    let (old, new) = (&pool.security, &target.security);
+    if old.oidc.is_some() || new.oidc.is_some() || old.is_unverified {
+        let changes_only_groups = needs.is_empty();
+        let variables = security::writable_env(old, new);
+        let bound =
+            security::bind_groups(builder, target, (&rollout.coordinator, &needs), variables);
+        if changes_only_groups {
+            record_security(builder, bound, new.clone());
+        }
+        needs = vec![bound];
     }
     for name in rollout.control_planes.iter().flatten() {
         let step = (Action::ReconfigureControlPlane, rollout.node_env(name));
@@ -251,7 +264,7 @@ fn prepare_api_servers(
     if security::provider_env(old) != security::provider_env(target) {
         variables.extend(security::provider_env(target));
     }
-    if target.security.hardened && !old.security.hardened {
+    if target.security.hardened && !old.security.is_enforced() {
         variables.extend(env::env([("ENFORCES", "baseline".to_owned())]));
     }
     let names = target.with_role(crate::model::Role::ControlPlane);

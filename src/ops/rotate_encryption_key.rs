@@ -101,9 +101,9 @@ fn require_own_encryption(pool: &Pool) -> Result<(), PlanError> {
         let hint = "follow \"Rotate a decryption key\" in the Kubernetes documentation";
         return refuse("pooldeck does not manage its encryption", hint.to_owned());
     }
-    if !pool.security.has_default_flags {
+    if !pool.security.has_default_flags || pool.security.is_unverified {
         let hint = format!("run `pooldeck pool reconfigure {}` first", pool.name);
-        return refuse("its API servers do not reload their keys", hint);
+        return refuse("its API servers may not reload their keys", hint);
     }
     Ok(())
 }

@@ -16,6 +16,7 @@ use super::{
 };
 use crate::model::{
     Cni, Pool, Repos, ServerName,
+    access::AccessRole,
     addon::Capability,
     checksum,
     overrides::Overrides,
@@ -101,6 +102,7 @@ pub(crate) fn resolve(
         has_default_flags: !pool.adopted,
         hardened,
         oidc,
+        is_unverified: false,
     })
 }
 
@@ -246,20 +248,48 @@ pub(crate) fn files_env(pool: &Pool) -> Env {
     }
 }
 
+/// Returns the edit of a `ClusterConfiguration` from the overrides `old` to `new`. It also removes
+/// the security files that an incomplete change or a backup has left in the flags.
+pub(crate) fn edit(pool: &Pool, generated: &Value, old: &Overrides, new: &Overrides) -> Env {
+    let admission = (!pool.adopted).then(|| ("apiServer", ADMISSION_FLAG, String::new()));
+    let old = Overrides(old.apply(flags_of(pool, admission.into_iter())));
+    let mut variables = config_patch::between(generated, &old, new);
+    // An adopted cluster can have this flag with a file of its own, so the value decides.
+    if overridden(&pool.repos, "apiServer").all(|flag| flag != AUTHENTICATION_FLAG) {
+        let others = &variables["POOLDECK_LIST_EDITS"];
+        let edits = format!("apiServer.extraArgs\t\t{API_SERVER_FILES}/authentication-\n{others}");
+        variables.extend(env([("LIST_EDITS", edits)]));
+    }
+    variables
+}
+
 /// Returns the variables that give a backup's configuration the pool's current security settings, so
-/// that a restore neither ends its hardening nor trusts a former provider again.
+/// that a restore neither ends its hardening nor trusts a former provider again. If they are unknown,
+/// the backup keeps its own.
 pub(crate) fn restore_env(pool: &Pool, generated: &Value) -> Env {
-    let wanted = own_overrides(pool);
-    if wanted.is_null() {
+    if pool.security == PoolSecurity::UNKNOWN {
         return Env::new();
     }
-    let managed = [AUTHENTICATION_FLAG]
-        .into_iter()
-        .chain((!pool.adopted).then_some(ADMISSION_FLAG));
-    let former = flags_of(pool, managed.map(|flag| ("apiServer", flag, String::new())));
-    let mut variables = config_patch::between(generated, &Overrides(former), &Overrides(wanted));
+    let mut variables = edit(
+        pool,
+        generated,
+        &Overrides(Value::Null),
+        &Overrides(own_overrides(pool)),
+    );
     variables.extend(files_env(pool));
     variables
+}
+
+/// Returns the variable with the namespaces in which `new` lets more groups write than `old`.
+pub(crate) fn writable_env(old: &PoolSecurity, new: &PoolSecurity) -> Env {
+    let added = new.groups().filter(|group| {
+        group.role != AccessRole::View
+            && (old.is_unverified || old.groups().all(|other| other != *group))
+    });
+    let namespaces: Vec<_> = added
+        .filter_map(|group| group.namespace.as_deref())
+        .collect();
+    env([("WRITABLE", namespaces.join(" "))])
 }
 
 /// Returns the variables with which a step verifies that the pool's provider responds, if it has one.
@@ -330,12 +360,22 @@ pub(crate) fn describe(
     pool: &Pool,
 ) {
     let (new, lines) = (&pool.security, &mut summary.cautions);
+    if old.is_unverified {
+        lines.push(format!(
+            "the cluster's security settings are unknown, and are replaced; hardened: {}, single sign-on: {}",
+            new.describe_hardened(),
+            new.describe_oidc()
+        ));
+    }
     match (old.hardened, new.hardened) {
         (false, true) => lines.push(
             "hardened: rejects pods that violate Pod Security `baseline`, except in kube-system and in namespaces with their own level, and gives new containers the default seccomp profile".to_owned(),
         ),
         (true, false) => lines.push("no longer hardened: any user who can create pods can become root on a node".to_owned()),
         _ => (),
+    }
+    if !new.hardened && !writable_env(old, new)["POOLDECK_WRITABLE"].is_empty() {
+        lines.push("`edit` and `admin` can become root on a node, unless their namespace enforces Pod Security".to_owned());
     }
     if new.hardened && !old.hardened && pool.cni == Cni::None {
         lines.push("NetworkPolicy is enforced only if your CNI does so".to_owned());

@@ -162,6 +162,7 @@ fn pool(
         scheduling: PoolScheduling::default(),
         usage_label: None,
         security: crate::model::security::PoolSecurity {
+            is_unverified: false,
             has_default_flags: true,
             hardened: false,
             oidc: None,

@@ -166,7 +166,7 @@ impl PoolAccess<'_> {
             ("POOLDECK_TTL", &request.ttl.as_secs().to_string()),
             (
                 "POOLDECK_POD_SECURITY",
-                if self.pool.security.hardened {
+                if self.pool.security.is_enforced() {
                     "baseline"
                 } else {
                     "privileged"

@@ -611,6 +611,12 @@ impl Comparison<'_> {
                 (current != desired).then(|| Difference::changed("oidc_groups", current, desired)),
             );
         }
+        if current.is_unverified
+            && differences.is_empty()
+            && spec.security_request() != crate::model::security::SecurityRequest::default()
+        {
+            differences.push(Difference::changed("hardened", "unknown", hardened));
+        }
         let request = Reconfigure {
             security: spec.security_request(),
             ..Reconfigure::new(pool.name.clone())

@@ -267,7 +267,13 @@ fn finish(
                 &mut builder,
                 &pool,
                 (&verify.target, &[verify.id]),
-                security::provider_env(&pool),
+                security::provider_env(&pool)
+                    .into_iter()
+                    .chain(security::writable_env(
+                        &crate::model::security::PoolSecurity::UNKNOWN,
+                        &pool.security,
+                    ))
+                    .collect(),
             );
             // An unreachable provider is no reason to remove a working cluster.
             builder.policy(step).on_failure = OnFailure::Pause;

@@ -269,7 +269,7 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
         backups: None,
         scheduling: archived.scheduling.clone(),
         usage_label: None,
-        security: crate::model::security::PoolSecurity::default(),
+        security: crate::model::security::PoolSecurity::UNKNOWN,
         generation: 0,
         members,
     };

@@ -63,13 +63,17 @@ impl Restoration<'_> {
             &restored,
             self.reconcile_env(incoming),
         );
-        // The backup has the groups of its time.
-        let reconciled = crate::plan::security::bind_groups(
-            &mut builder,
-            self.pool,
-            (first, &[reconciled]),
-            Env::new(),
-        );
+        // The backup has the groups of its time, which are kept only if the current ones are unknown.
+        let reconciled = if self.pool.security == crate::model::security::PoolSecurity::UNKNOWN {
+            reconciled
+        } else {
+            crate::plan::security::bind_groups(
+                &mut builder,
+                self.pool,
+                (first, &[reconciled]),
+                Env::new(),
+            )
+        };
         let connected = self.reconnect(&mut builder, first, reconciled);
         let tested = self.test(&mut builder, incoming, &connected);
         let verified = builder.add(Action::VerifyPool, first, &tested, self.verify_env());

@@ -236,8 +236,11 @@ pub(super) fn read_secret(
 ) -> Result<Option<String>, Diagnostic> {
     let file = file.map(|it| PasswordSource::File(it.0.clone()));
     let source = file.or_else(|| variable.map(|it| PasswordSource::Env(it.0.clone())));
-    source
-        .map(|it| crate::external::secret::read(&it, subject))
+    let allowed = source
+        .map(crate::external::allowlist::notification_secret)
+        .transpose()?;
+    allowed
+        .map(|source| crate::external::secret::read(&source, subject))
         .transpose()
 }
 

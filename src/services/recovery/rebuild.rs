@@ -382,7 +382,7 @@ impl<'a> PoolEvidence<'a> {
             patching: crate::model::patching::PatchingSettings::default(),
             backups: None,
             usage_label: None,
-            security: crate::model::security::PoolSecurity::default(),
+            security: crate::model::security::PoolSecurity::UNKNOWN,
             generation: recovery.revision,
             members: BTreeMap::new(),
         };

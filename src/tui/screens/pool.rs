@@ -477,10 +477,10 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
         text.field(label, &ctx.hint(&value));
     }
     text.field("Protected", if pool.protected { "yes" } else { "no" });
-    if pool.security.hardened {
-        text.field("Hardened", "yes");
+    if pool.security.hardened || pool.security.is_unverified {
+        text.field("Hardened", pool.security.describe_hardened());
     }
-    if pool.security.oidc.is_some() {
+    if pool.security.oidc.is_some() || pool.security.is_unverified {
         text.field("Sign-on", &pool.security.describe_oidc());
     }
     text.field(

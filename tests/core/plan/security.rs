@@ -1,7 +1,7 @@
 //! Hardening, single sign-on and the rotation of the encryption key.
 
 use pooldeck::{
-    model::security::SecurityRequest,
+    model::security::{PoolSecurity, SecurityRequest},
     ops::{Create, Plan, Reconfigure, Request, RotateEncryptionKey},
     plan::{Action, lint::lint},
 };
@@ -143,7 +143,7 @@ fn pool_without_the_default_flags_is_reconfigured_before_its_key_is_rotated() {
         .has_default_flags = false;
     let rotate = RotateEncryptionKey { pool: pool("web") }.into();
     let error = fixture.plan(&rotate).unwrap_err().to_string();
-    assert!(error.contains("do not reload their keys"), "{error}");
+    assert!(error.contains("may not reload their keys"), "{error}");
 
     let reconfigured = plan(&fixture, &reconfigure(None, None));
     assert_eq!(count(&reconfigured, Action::ReconfigureControlPlane), 3);
@@ -151,4 +151,25 @@ fn pool_without_the_default_flags_is_reconfigured_before_its_key_is_rotated() {
     let rotated = plan(&fixture.apply(&reconfigured), &rotate);
     assert_eq!(rotated.steps[0].action, Action::Backup);
     assert_eq!(count(&rotated, Action::CopyEncryptionKeys), 8);
+}
+
+#[test]
+fn unknown_settings_are_removed_from_the_cluster_and_recorded_only_at_the_end() {
+    let mut fixture = web();
+    fixture.fleet.pools.get_mut("web").unwrap().security = PoolSecurity::UNKNOWN;
+    let plan = plan(&fixture, &reconfigure(None, Some("")));
+    assert_eq!(count(&plan, Action::BindGroups), 1);
+    let edits =
+        &script_for(&plan, Action::UpdateConfigMap, "c1", &env()).env["POOLDECK_LIST_EDITS"];
+    for part in ["apiserver/authentication-", "apiserver/admission.yaml"] {
+        assert!(edits.contains(part), "{edits}");
+    }
+    let mut pool = fixture.fleet.pools["web"].clone();
+    for step in &plan.steps {
+        assert!(pool.security.is_unverified, "{:?}", step.action);
+        for change in &step.policy.on_success {
+            change.apply_to(&mut pool);
+        }
+    }
+    assert!(!pool.security.is_unverified);
 }

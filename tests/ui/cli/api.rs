@@ -613,6 +613,9 @@ fn only_an_admin_who_types_the_name_gets_the_admin_certificate() {
         403
     );
     assert_eq!(api.post(&admin, path, &json!({})).0, 409);
+    let create =
+        json!({"operation": "pool-create", "pool": "a", "cores": 8, "oidc_groups": ["a=view"]});
+    assert_eq!(api.post(&operator, "/v1/plans", &create).0, 403);
     let unlimited = api
         .fleet
         .run("token create shop --role operator --pool shop");
