@@ -23,7 +23,8 @@ class OidcProvider:
         self.lab, self.certificate, self.key = lab, lab.work / "oidc.crt", lab.work / "oidc.key"
         if not (VENV / "bin/oidc-provider-mock").exists():
             run(sys.executable, "-m", "venv", VENV)
-            run(VENV / "bin/pip", "install", f"oidc-provider-mock=={VERSION}")
+            # Its authorization endpoint fails with Authlib 1.10.
+            run(VENV / "bin/pip", "install", f"oidc-provider-mock=={VERSION}", "authlib==1.6.5")
         run(
             *("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=sso"),
             *("-addext", f"subjectAltName=IP:{HOST}", "-keyout", self.key, "-out", self.certificate),
