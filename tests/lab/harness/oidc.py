@@ -3,6 +3,7 @@
 import json
 import os
 import pathlib
+import signal
 import subprocess
 import sys
 import urllib.parse
@@ -34,13 +35,15 @@ class OidcProvider:
     def start(self):
         command = [*self.lab.command()[:2], VENV / "bin/python", "-c", SERVE, self.certificate, self.key]
         with open(self.lab.work / "oidc.log", "a", encoding="utf-8") as log:
-            self.process = subprocess.Popen(command, env=self.lab.environment(), stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, env=self.lab.environment(), stdout=log, stderr=log, start_new_session=True)
         eventually("the provider responds", lambda: self.curl("/jwks"), 60)
 
     def stop(self):
         if self.process:
-            self.process.terminate()
+            # The provider is a child of the process that entered the lab's network.
+            os.killpg(self.process.pid, signal.SIGKILL)
             self.process.wait()
+            self.process = None
 
     def curl(self, path: str, *args) -> str:
         return self.lab.ctl("inside", "curl", "-fsS", "--noproxy", "*", "--cacert", self.certificate, *args, self.issuer + path)

@@ -9,7 +9,7 @@ import yaml
 
 from harness.backups import BackupScenario
 from harness.etcd import put_file
-from harness.lab import ARTIFACTS, IMAGES, eventually, run
+from harness.lab import ARTIFACTS, IMAGES, CheckFailed, eventually, run
 from harness.oidc import OidcProvider
 
 PLANE, WORKER = "s07", "s08"
@@ -125,6 +125,7 @@ class Security(BackupScenario):
 
     def test_6_api_server_starts_without_the_provider(self):
         self.provider.stop()
+        self.assertRaises(CheckFailed, self.provider.curl, "/jwks")
         started = lambda: self.lab.sh(PLANE, "pgrep -x kube-apiserver")
         before = started()
         self.lab.sh(PLANE, "pkill -KILL -x kube-apiserver")
