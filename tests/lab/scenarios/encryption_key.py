@@ -64,7 +64,7 @@ class EncryptionKey(BackupScenario):
             self.lab.pooldeck("pool", "rotate-encryption-key", "web", "--yes")
             eventually("the new key is promoted", lambda: self.keys(PLANES[0])[0] != "key1", 400)
             os.kill(self.captain_pid(), signal.SIGKILL)
-            self.lab.pooldeck("run", "wait", self.lab.json("run", "list")["runs"][0]["id"])
+            self.lab.pooldeck("run", "show", self.lab.json("run", "list")["runs"][0]["id"], "--wait")
         finally:
             stop.set()
             client.join()
