@@ -67,7 +67,7 @@ fn count(plan: &Plan, action: Action) -> usize {
 }
 
 #[test]
-fn single_sign_on_restarts_api_servers_only_when_the_provider_changes() {
+fn single_sign_on_changes_the_flags_only_when_the_provider_changes() {
     let request = reconfigure(None, Some("dev=edit@shop"));
     let error = web().plan(&request).unwrap_err().to_string();
     assert!(error.contains("the inventory has no provider"), "{error}");
@@ -78,12 +78,12 @@ fn single_sign_on_restarts_api_servers_only_when_the_provider_changes() {
     for part in [r#""audiences":["k8s-web"]"#, r#""prefix":"oidc:""#] {
         assert!(files.contains(part), "{files}");
     }
-    assert_eq!(count(&enabled, Action::ReconfigureControlPlane), 3);
+    assert_eq!(count(&enabled, Action::UpdateConfigMap), 1);
     assert_eq!(count(&enabled, Action::Drain), 0);
 
     let fixture = fixture.apply(&enabled);
     let regrouped = plan(&fixture, &reconfigure(None, Some("dev=view")));
-    assert_eq!(count(&regrouped, Action::ReconfigureControlPlane), 0);
+    assert_eq!(count(&regrouped, Action::UpdateConfigMap), 0);
     assert!(
         regrouped
             .summary
@@ -92,7 +92,7 @@ fn single_sign_on_restarts_api_servers_only_when_the_provider_changes() {
     );
 
     let disabled = plan(&fixture, &reconfigure(None, Some("")));
-    assert_eq!(count(&disabled, Action::ReconfigureControlPlane), 3);
+    assert_eq!(count(&disabled, Action::UpdateConfigMap), 1);
     assert_eq!(count(&disabled, Action::BindGroups), 1);
 }
 
@@ -146,7 +146,7 @@ fn pool_without_the_default_flags_is_reconfigured_before_its_key_is_rotated() {
     assert!(error.contains("may not reload their keys"), "{error}");
 
     let reconfigured = plan(&fixture, &reconfigure(None, None));
-    assert_eq!(count(&reconfigured, Action::ReconfigureControlPlane), 3);
+    assert_eq!(count(&reconfigured, Action::UpdateConfigMap), 1);
     assert_eq!(count(&reconfigured, Action::Drain), 0);
     let rotated = plan(&fixture.apply(&reconfigured), &rotate);
     assert_eq!(rotated.steps[0].action, Action::Backup);
