@@ -199,6 +199,10 @@ fn admin_kubeconfig(call: &Call, body: plans::ConfirmRequest) -> ApiResult<Kubec
     access(call, |access| access.admin(body.confirm))
 }
 
+#[expect(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the method is not generic over the lifetime"
+)]
 fn oidc_kubeconfig(call: &Call) -> ApiResult<KubeconfigJson> {
     access(call, |access| access.single_sign_on())
 }

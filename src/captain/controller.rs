@@ -239,7 +239,7 @@ impl Controller {
                 Ok(None) | Err(StoreError::Conflict(_)) => (),
                 // One pool's data must not stop the captain of all pools.
                 Err(error @ (StoreError::TooLarge { .. } | StoreError::Undecodable { .. })) => {
-                    tracing::warn!("{error}")
+                    tracing::warn!("{error}");
                 }
                 Err(error @ StoreError::Full { .. }) => {
                     return self.wait_for_disk_space(error, signals).await;

@@ -127,7 +127,7 @@ impl Engine {
                 let done = AssertUnwindSafe(async move {
                     match fence_error {
                         Some(reason) => task.fail_unfenced(reason).await,
-                        None => task.run().await,
+                        None => Box::pin(task.run()).await,
                     }
                 });
                 self.tasks.spawn(async move {

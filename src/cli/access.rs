@@ -55,6 +55,10 @@ pub struct KubeconfigArgs {
     context: Option<String>,
 }
 
+#[expect(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the method is not generic over the lifetime"
+)]
 pub fn kubeconfig(ctx: &mut CliContext<'_>, args: &KubeconfigArgs) -> CliResult {
     let name = &args.name;
     let user = args

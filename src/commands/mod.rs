@@ -52,6 +52,7 @@ pub struct State<'a> {
 
 /// What a command asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "few exist at a time")]
 pub enum Intent {
     /// A run. The client plans it and submits the plan as [`CommandKind::Confirm`].
     Run(Request),

@@ -79,6 +79,7 @@ pub(super) struct Context<'a> {
     pub now: Timestamp,
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm per command")]
 pub(super) fn prepare(
     context: &Context<'_>,
     kind: &CommandKind,

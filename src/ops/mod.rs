@@ -110,6 +110,7 @@ macro_rules! operations {
         /// An operation with its arguments. Displays as the equivalent command line.
         #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
+        #[expect(clippy::large_enum_variant, reason = "few exist at a time")]
         pub enum Request {
             $($name($name),)*
         }

@@ -110,7 +110,12 @@ pub(crate) fn cautions(
     site: &Site,
     pool: &Pool,
 ) -> Vec<String> {
-    let used = used_networks(fleet, observed, site, &Vec::from_iter(pool.members.keys()));
+    let used = used_networks(
+        fleet,
+        observed,
+        site,
+        &pool.members.keys().collect::<Vec<_>>(),
+    );
     let cidrs = [("pod", pool.pod_cidr), ("service", pool.service_cidr)].into_iter();
     cidrs
         .filter_map(|(what, net)| {

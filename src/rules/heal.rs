@@ -102,13 +102,14 @@ impl Snapshot {
     pub(crate) fn exceeded_quota<'a>(
         &self,
         pool: &Pool,
-        joining: impl IntoIterator<Item = &'a ServerName> + Clone,
+        joining: impl IntoIterator<Item = &'a ServerName>,
     ) -> Option<String> {
+        let joining: Vec<_> = joining.into_iter().collect();
         let mut tokens = self.tokens.values();
         let token = tokens.find(|token| {
             token.has_quota()
                 && token.covers(pool.name.as_str())
-                && token.forbids_replacement(&self.fleet, joining.clone())
+                && token.forbids_replacement(&self.fleet, joining.iter().copied())
         })?;
         Some(format!(
             "the servers that token \"{}\" uses or has restricted exceed its quota of {}",

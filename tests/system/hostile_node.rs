@@ -413,6 +413,7 @@ fn start_captain(sshd: &TestSshd, store: &Arc<dyn Store>) -> Arc<Rack> {
 /// large commands and previews until `stop`. Each returns the status codes that it received.
 async fn start_hostile_token(
     store: &Arc<dyn Store>,
+    member: &ServerName,
     stop: &CancellationToken,
 ) -> (ApiServer, JoinSet<BTreeSet<u16>>) {
     let (name, now) = ("tenant".parse().unwrap(), Timestamp::now());
@@ -444,7 +445,7 @@ async fn start_hostile_token(
         r#"{{"kind":{{"check":[{}"a"]}}}}"#,
         r#""a","#.repeat(4_000_000)
     );
-    let large = json!({"kind": {"cancel": 999}, "typed": "x".repeat(60_000)});
+    let large = json!({"kind": {"check": [member]}, "typed": "x".repeat(60_000)});
     let destroy = json!({"destroy": {"pool": HOSTILE_POOL, "without_drain": true}});
     // The clients share the bodies, because they run in the process whose memory is measured.
     let attacks = [
@@ -496,7 +497,7 @@ async fn attack() {
     rack.api_takeover.cancel();
     submit(store, backup_schedule(&sshd)).await;
     let stop = CancellationToken::new();
-    let (server, clients) = start_hostile_token(shared, &stop).await;
+    let (server, clients) = start_hostile_token(shared, rack.hostile.first().unwrap(), &stop).await;
 
     let resize = Request::Resize(Resize {
         pool: "batch".parse().unwrap(),

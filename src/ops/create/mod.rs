@@ -417,7 +417,9 @@ fn new_pool(
         context.fleet,
         context.observed,
         context.site,
-        &Vec::from_iter(selected.map(crate::plan::candidates::Candidate::name)),
+        &selected
+            .map(crate::plan::candidates::Candidate::name)
+            .collect::<Vec<_>>(),
         pods,
         services,
     )?;

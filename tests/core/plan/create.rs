@@ -9,7 +9,7 @@ use pooldeck::{
 use super::{fixtures::*, preview::text};
 
 fn lab() -> TestFleet {
-    fleet_of([
+    fleet_of(vec![
         server("s01").size(2, 4),
         server("s02").size(2, 4),
         server("s03").size(1, 16),

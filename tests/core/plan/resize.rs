@@ -22,7 +22,7 @@ fn grow_selects_closest_fit() {
 }
 
 fn web() -> TestFleet {
-    fleet_of([
+    fleet_of(vec![
         server("s01").size(2, 4),
         server("s02").zone("a"),
         server("s03").zone("b"),

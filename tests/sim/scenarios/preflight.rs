@@ -74,7 +74,10 @@ async fn error_after_confirmation_fails_the_step_with_its_remedy() {
     let (run, server) = grow_with_fault(&site, "claim", ScriptFault::Slow(10)).await;
     break_server(&site, &server);
     assert_ne!(site.wait_for_outcome(run).await, Outcome::Succeeded);
-    assert_eq!(site.run(run).failure.unwrap().hint.unwrap(), "remount /opt");
+    assert_eq!(
+        site.run(run).failure.unwrap().hint.unwrap(),
+        format!("from {server}: remount /opt")
+    );
     site.assert_consistent();
     captain.abort();
 }

@@ -607,6 +607,7 @@ async fn adopted_pool_is_recovered_with_its_endpoint_and_automation_off() {
     expected.generation = recovery.revision;
     // Without a backup, the desired capacity is that of the three workers.
     expected.desired = Capacity::new(48, Bytes::gib(192));
+    expected.security = pooldeck::model::security::PoolSecurity::UNKNOWN;
     assert_eq!(site.pool("legacy"), Some(expected));
     assert!(recovery.cleanups.is_empty() && recovery.conflicts.is_empty());
 }

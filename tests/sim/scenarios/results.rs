@@ -244,7 +244,16 @@ async fn cancelled_run_reports_the_node_that_it_leaves_cordoned() {
     site.sim
         .machine(server, |host| host.faults.drops_pod_traffic = true);
     let run = site.start(reboot(&workers[1..2])).await;
-    await_pause(&site, run).await;
+    // A cancellation finishes the node that is rebooting, which includes its test.
+    site.wait_until("the reboot has started", |snapshot| {
+        let state = crate::support::site::step_state(
+            &snapshot.runs[&run],
+            pooldeck::plan::Action::Reboot,
+            server,
+        );
+        (state != pooldeck::run::StepState::Pending).then_some(())
+    })
+    .await;
     site.submit(CommandKind::Cancel(run)).await;
     site.wait_for_outcome(run).await;
     let alert = format!("run-{run}/{server}-cordoned");

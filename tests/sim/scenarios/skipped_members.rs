@@ -172,7 +172,7 @@ async fn captain_host_is_skipped_only_by_a_reboot() {
     snapshot.captain.as_mut().unwrap().machine = Some(machine.clone());
     let omitted = |request: Request| {
         let plan = pooldeck::client::preview(&snapshot, &request, site.sim.clock.now());
-        Vec::from_iter(plan.unwrap().policy.omitted.into_keys())
+        plan.unwrap().policy.omitted.into_keys().collect::<Vec<_>>()
     };
     assert_eq!(omitted(reboot(&[])), workers[..1]);
     assert_eq!(
