@@ -288,6 +288,9 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     } else {
         listen(ctx, &opened.store, &args.api)?
     };
+    if audit_log.is_some() && !args.until_idle {
+        ctx.note("audit entries are exported only while this captain is the active one; see `pooldeck status`")?;
+    }
     let options = ControllerOptions {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
         probe_interval: Duration::from_secs(args.probe_interval),

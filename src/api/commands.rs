@@ -68,6 +68,10 @@ impl CommandBody {
                 "alert" => text.parse().is_ok_and(|it| !visible.owns_alert(&it)),
                 _ => false,
             };
+            // A hidden server must get the same error as one that does not exist.
+            if is_hidden && id == "server" {
+                return Err(Diagnostic::not_found(id, ServerName::derive(text)).into());
+            }
             if is_hidden {
                 return Err(ApiError::not_found(id, text));
             }

@@ -12,7 +12,8 @@ use crate::{
     store::{Commit, StoreError, record::key},
 };
 
-const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
+/// A revoked grant works from the end of an outage until the next attempt.
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(3);
 /// The script calls kubectl twice per grant, and must finish within the limit of a `fetch`.
 const MAX_BATCH: usize = 20;
 

@@ -91,6 +91,19 @@ impl FromStr for GroupBinding {
                 "write it as GROUP=ROLE or GROUP=ROLE@NAMESPACE, such as developers=edit@shop",
             )
         })?;
+        let has_role = |part: &str| {
+            let value = part
+                .rsplit_once('=')
+                .and_then(|(_, value)| value.split('@').next());
+            value.is_some_and(|role| role.parse::<AccessRole>().is_ok() && role != "admin")
+        };
+        // `admin` is also a common value in an LDAP name.
+        if group.split(',').rev().skip(1).any(has_role) || group.starts_with("oidc:") {
+            return Err(Diagnostic::invalid_input(
+                format!("invalid group `{group}`"),
+                "give one group at a time, named as at the provider and without `oidc:`",
+            ));
+        }
         let (role, namespace) = rights
             .split_once('@')
             .map_or((rights, None), |(role, name)| (role, Some(name)));
@@ -240,6 +253,8 @@ mod tests {
             "a=cluster-admin@shop",
             "a\nb=view",
             "a=root",
+            "a=edit@shop,b=view",
+            "oidc:a=view",
             "a=view@",
         ] {
             assert!(text.parse::<GroupBinding>().is_err(), "{text}");

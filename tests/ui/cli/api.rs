@@ -591,12 +591,14 @@ fn spelling_of_a_hidden_server_reveals_nothing() {
     let api = Api::new();
     api.create_other_pool();
     let shop = api.token("shop --role operator --pool shop --no-quota");
+    let missing = json!({"operation": "server-repair", "server": "s99"});
+    let missing = api.post(&shop, "/v1/plans", &missing).1.to_string();
     for name in ["s03", "S03"] {
         let repair = json!({"operation": "server-repair", "server": name});
         let (status, error) = api.post(&shop, "/v1/plans", &repair);
-        assert!(
-            status == 404 && !error.to_string().contains("other"),
-            "{error}"
+        assert_eq!(
+            (status, error.to_string()),
+            (404, missing.replace("s99", "s03"))
         );
     }
 }
