@@ -238,23 +238,19 @@ async fn backup_passes_a_final_check_that_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelled_run_reports_the_node_that_it_leaves_cordoned() {
+async fn ended_run_reports_the_skipped_node_that_it_leaves_cordoned() {
     let (site, workers) = start().await;
     let server = &workers[1];
     site.sim
         .machine(server, |host| host.faults.drops_pod_traffic = true);
     let run = site.start(reboot(&workers[1..2])).await;
-    // A cancellation finishes the node that is rebooting, which includes its test.
-    site.wait_until("the reboot has started", |snapshot| {
-        let state = crate::support::site::step_state(
-            &snapshot.runs[&run],
-            pooldeck::plan::Action::Reboot,
-            server,
-        );
-        (state != pooldeck::run::StepState::Pending).then_some(())
-    })
-    .await;
-    site.submit(CommandKind::Cancel(run)).await;
+    await_pause(&site, run).await;
+    let skip = pooldeck::run::AnswerRequest {
+        run,
+        server: server.clone(),
+        reply: pooldeck::run::Reply::Skip,
+    };
+    site.submit(CommandKind::Decide(skip)).await;
     site.wait_for_outcome(run).await;
     let alert = format!("run-{run}/{server}-cordoned");
     await_alert(&site, &alert, true).await;

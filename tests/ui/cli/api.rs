@@ -573,9 +573,6 @@ fn operator_cannot_fill_the_store_or_the_memory() {
         "{status}"
     );
 
-    let names = json!({"kind": {"check": vec!["a"; 100_000]}});
-    assert_eq!(api.post(&token, "/internal/changes", &names).0, 413);
-
     let destroy = json!({"destroy": {"pool": "other", "without_drain": false}});
     let (_, plan) = api.post(&token, "/internal/plans", &destroy);
     let confirm = json!({"kind": {"confirm": plan}});
@@ -584,6 +581,10 @@ fn operator_cannot_fill_the_store_or_the_memory() {
     let large = json!({"kind": {"cancel": 1}, "typed": "x".repeat(60_000)});
     let accepted = (0..100).take_while(|_| api.post(&token, "/internal/changes", &large).0 == 200);
     assert!((10..20).contains(&accepted.count()));
+
+    // This is last, because the server then closes the connection.
+    let names = json!({"kind": {"check": vec!["a"; 17_000]}});
+    assert_eq!(api.post(&token, "/internal/changes", &names).0, 413);
 }
 
 #[test]
