@@ -19,8 +19,8 @@ const MAX_GROUP_BYTES: usize = 256;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PoolSecurity {
-    /// The control planes have the flags of `plan::security`. `false` for an adopted pool, and for one
-    /// that predates them until it is reconfigured.
+    /// Whether the control planes have the CIS flags and reload their encryption keys. `false` for an
+    /// adopted pool, and for a pool from an earlier version until `pool reconfigure` has run.
     #[serde(skip_serializing_if = "is_default")]
     pub has_default_flags: bool,
     /// Pod Security `baseline`, the default seccomp profile and NetworkPolicy are enforced.

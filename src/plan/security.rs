@@ -27,7 +27,7 @@ use crate::model::{
 
 /// The add-on that enforces NetworkPolicy in a Flannel pool.
 pub(crate) const POLICY_ADDON: &str = "network-policy";
-/// Precedes the provider's users and groups, so that it cannot name `system:masters`.
+/// The prefix of OIDC user and group names. It keeps a provider from asserting `system:masters`.
 const OIDC_PREFIX: &str = "oidc:";
 const AUTHENTICATION_FLAG: &str = "authentication-config";
 const ADMISSION_FLAG: &str = "admission-control-config-file";

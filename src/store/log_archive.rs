@@ -23,7 +23,7 @@ pub fn recipient() -> Result<Recipient, Diagnostic> {
     KEY.to_public().to_string().parse()
 }
 
-/// Encrypts an archive to the [`recipient`] of its client.
+/// Encrypts a log archive with the age public key of the client that requested it. See [`recipient`].
 pub fn encrypt(recipient: &Recipient, archive: &[u8]) -> Result<Vec<u8>, Diagnostic> {
     let failed = |cause: String| {
         Diagnostic::new(ErrorKind::Internal, "failed to encrypt the logs").with_cause(cause)

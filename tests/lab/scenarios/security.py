@@ -58,7 +58,7 @@ class Security(BackupScenario):
             ("dev", "get pods -n default", "no"),
             ("auditor", "list pods -A", "yes"),
             ("auditor", "get secrets -n shop", "no"),
-            ("stranger", "get pods -n shop", "no"),
+            ("unbound", "get pods -n shop", "no"),
             ("other-pool", "get pods -n shop", UNAUTHORIZED),
         ):
             self.assertEqual(self.can(user, request), answer, f"{user}: {request}")
@@ -97,7 +97,7 @@ class Security(BackupScenario):
         for user, client, groups in (
             ("dev", "k8s-web", ["developers"]),
             ("auditor", "k8s-web", ["auditors"]),
-            ("stranger", "k8s-web", ["system:masters"]),
+            ("unbound", "k8s-web", ["system:masters"]),
             ("other-pool", "k8s-batch", ["developers"]),
         ):
             self.tokens[user] = self.provider.sign_in(client, f"{user}@example.org", *groups)
