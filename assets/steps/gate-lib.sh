@@ -41,3 +41,9 @@ object_states() {
 # the status, so each number gets a leading zero.
 REPLICA_COUNTS='0{.spec.replicas}{.status.desiredNumberScheduled}'
 REPLICA_COUNTS=$REPLICA_COUNTS' 0{.status.availableReplicas}{.status.numberAvailable}'
+
+# Prints `NAMESPACE/KIND/NAME WANTED AVAILABLE` for each Deployment, StatefulSet and DaemonSet.
+replica_counts() {
+    k get deployments,statefulsets,daemonsets -A \
+        -o "jsonpath={range .items[*]}{.metadata.namespace}/{.kind}/{.metadata.name} $REPLICA_COUNTS{\"\\n\"}{end}"
+}

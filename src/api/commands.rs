@@ -153,6 +153,9 @@ pub struct CommandJson {
     confirm: Option<String>,
     /// What was done. `null` with `plan_only`.
     result: Option<String>,
+    /// The runs that `fleet-shutdown` or `fleet-start` has started.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    runs: Vec<u64>,
 }
 
 /// Handles `POST /v1/commands`.
@@ -167,12 +170,21 @@ pub fn execute(call: &Call, body: CommandRequest) -> ApiResult<CommandJson> {
     call.authorize().command(&kind)?;
     let preview =
         commands::preview(call.snapshot(), &kind, Timestamp::now()).map_err(ApiError::refused)?;
+    let mut runs = Vec::new();
     let result = if body.plan_only {
         None
     } else {
         let action = kind.describe().unwrap_or_default();
         Some(match call.submit(kind.typed(body.confirm))? {
             CommandResult::Done(message) => message,
+            CommandResult::Runs { started, failures } => {
+                runs.extend(started.iter().map(|id| id.0));
+                let failures = failures.iter().map(Diagnostic::summary);
+                std::iter::once(format!("accepted: {action}"))
+                    .chain(failures)
+                    .collect::<Vec<_>>()
+                    .join("; ")
+            }
             _ => format!("accepted: {action}"),
         })
     };
@@ -180,5 +192,6 @@ pub fn execute(call: &Call, body: CommandRequest) -> ApiResult<CommandJson> {
         confirm: preview.required_name().map(|(name, _)| name.to_owned()),
         preview,
         result,
+        runs,
     })
 }

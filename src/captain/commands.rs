@@ -329,6 +329,13 @@ impl Handler<'_> {
                     .create_run(&mut commit, *plan, &command.by, now)?;
                 self.state.complete(key, CommandResult::Run(run), commit)
             }
+            Ok(Work::Runs(plans, failures)) => {
+                let mut commit = Commit::default();
+                let create = |plan| self.state.create_run(&mut commit, plan, &command.by, now);
+                let started = plans.into_iter().map(create).collect::<Result<_, _>>()?;
+                self.state
+                    .complete(key, CommandResult::Runs { started, failures }, commit)
+            }
             Ok(Work::Control(run, events)) => {
                 self.state.record_with(run, &events, now, |state, commit| {
                     state.put_result(commit, key, CommandResult::Run(run))

@@ -358,9 +358,17 @@ impl Controller {
         let now = self.now();
         let snapshot = &self.state.snapshot;
         let fleet = &snapshot.fleet;
-        // Servers in maintenance may be powered off, which is no sign of a partition.
+        let is_starting = |name: &ServerName| {
+            let run = fleet.busy.get(name).and_then(|id| snapshot.runs.get(id));
+            run.is_some_and(|run| run.plan().policy.power.is_some())
+        };
+        // A server that is in maintenance or off on purpose is no sign of a partition.
         let listed = fleet.servers.keys();
-        let listed = listed.filter(|name| fleet.maintenance(name, now).is_none());
+        let listed = listed.filter(|name| {
+            fleet.maintenance(name, now).is_none()
+                && !fleet.powered_off.contains_key(*name)
+                && !is_starting(name)
+        });
         let statuses = listed.filter_map(|name| snapshot.observed.servers.get_key_value(name));
         self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);
         let is_confined = |servers: &[&ServerName]| fleet.is_confined(servers);
@@ -387,6 +395,7 @@ impl Controller {
         self.audit.tick(&self.state.snapshot, &self.options);
         expiry::prune_commands(&mut self.state, self.audit.status.as_ref(), now)?;
         expiry::prune_notes(&mut self.state, now)?;
+        expiry::prune_power_records(&mut self.state)?;
         retention::prune_one_run(&mut self.state, self.options.retention)?;
         self.backup
             .tick(&self.state, &self.transport, &self.options, now);

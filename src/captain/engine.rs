@@ -14,6 +14,7 @@ use tokio::{
     task::JoinSet,
 };
 
+use super::step_bmc::StepBmc;
 use super::{
     channel::{ControllerInput, StepReporter},
     options::{Clock, ControllerOptions},
@@ -23,6 +24,7 @@ use super::{
     step_task::StepTask,
     transfer,
 };
+use crate::plan::OnFailure;
 use crate::{
     external::{download::Downloader, power::BmcConnector, ssh::Transport},
     model::{
@@ -85,7 +87,7 @@ impl Engine {
     }
 
     /// Starts every ready step. While `suspended`, only reattaches to steps that had already
-    /// started.
+    /// started, except in a shutdown or a start.
     pub fn start_ready(&mut self, state: &ControllerState, holder: &str, suspended: bool) {
         let now = (self.clock)();
         let revision = state.snapshot.revision;
@@ -97,15 +99,20 @@ impl Engine {
         self.awaiting_fence.clear();
         let open = state.snapshot.runs.values().filter(|run| run.is_open());
         for run in open.clone() {
-            for (job, resumed) in
-                self.jobs(run, now, suspended || state.snapshot.stop_of(run).is_some())
-            {
+            for (job, resumed) in self.jobs(
+                run,
+                now,
+                suspended && run.plan().policy.power.is_none()
+                    || state.snapshot.stop_of(run).is_some(),
+            ) {
                 let Some(task) = self.build_task(state, run, job, resumed, holder, now) else {
                     all_started = false;
                     continue;
                 };
                 // A kubectl step does not need its target fenced; the target may be gone for good.
-                let on_target = task.step.action.runs_on() == RunsOn::Target;
+                // Nor does a step that changes the power, because a server that is off cannot be fenced.
+                let on_target =
+                    task.step.action.runs_on() == RunsOn::Target && !task.step.switches_power();
                 let hosts = [
                     on_target.then_some(&task.target.name),
                     task.control_plane.as_ref().map(|it| &it.name),
@@ -351,6 +358,9 @@ impl Engine {
                 _ => None,
             },
             retention: transfer::retention(state, run, &step),
+            bmc: step
+                .switches_power()
+                .then(|| StepBmc::new(&self.bmcs, state, &step.target, now)),
             power_cut: PowerCut::new(&self.bmcs, state, &step, &progress, now)
                 .filter(|_| job.attempt == 1),
             quorum_check: (run.plan().pool.as_ref())
@@ -370,7 +380,12 @@ impl Engine {
             resumed,
             reverting: run.rollback.is_some() || run.direction(&step.target) != Direction::Forward,
             started_at: started_at.unwrap_or(now),
-            unreachable_timeout: self.unreachable_timeout,
+            unreachable_timeout: match step.policy.on_failure {
+                OnFailure::Proceed => self
+                    .unreachable_timeout
+                    .min(Duration::from_secs(step.timeout_s.into())),
+                _ => self.unreachable_timeout,
+            },
             reconnect_budget,
             disconnected_ms: AtomicU64::new(0),
             interrupt: watch::Sender::new(false),

@@ -8,7 +8,8 @@ use crate::store::{
     audit::{AUDIT_PREFIX, expired},
     command::CommandResult,
     heartbeat::AuditExportStatus,
-    metadata,
+    json, metadata,
+    record::{ServerRecord, key},
 };
 
 /// How long a result stays in the store for the client to read.
@@ -84,6 +85,30 @@ pub fn prune_notes(state: &mut ControllerState, now: Timestamp) -> Result<(), St
     let mut commit = Commit::default();
     for key in keys {
         commit.put(&state.snapshot, key, None);
+    }
+    state.commit(commit)
+}
+
+/// Deletes the record of each server outside a pool that someone has switched on again. A member keeps its
+/// record until its pool is started.
+pub fn prune_power_records(state: &mut ControllerState) -> Result<(), StoreError> {
+    let (snapshot, mut commit) = (&state.snapshot, Commit::default());
+    for (name, off) in &snapshot.fleet.powered_off {
+        let status = snapshot.observed.servers.get(name);
+        let is_on = status
+            .is_some_and(|status| status.error.is_none() && Some(off.since) < status.last_seen);
+        let is_free =
+            snapshot.fleet.pool_of(name).is_none() && !snapshot.fleet.busy.contains_key(name);
+        if let Some(record) = snapshot.records.get(name).filter(|_| is_on && is_free) {
+            let record = ServerRecord {
+                powered_off: None,
+                ..record.clone()
+            };
+            commit.put(snapshot, key::server(name), Some(json(&record)?));
+        }
+    }
+    if commit.writes.is_empty() {
+        return Ok(());
     }
     state.commit(commit)
 }

@@ -28,7 +28,9 @@ pub fn rebooted(run: &Run, server: &ServerName) -> Option<EventKind> {
     // No step runs on a force-removed server; node removal checks whether it came back.
     let managed = !run.is_force_removed(server);
     // A probe can notice a planned reboot long after its step was verified.
-    let planned = run.has_started(server, NodeEffect::Reboots);
+    let planned = run.has_started(server, NodeEffect::Reboots)
+        || run.has_started(server, NodeEffect::PowersOn)
+        || run.plan().policy.power.is_some();
     (started && unfinished && managed && !planned).then_some(())?;
     hold(run, server, "was rebooted", INVESTIGATE_HINT)
 }

@@ -39,6 +39,8 @@ const fn limits(kind: JobKind) -> (usize, Duration) {
         | Kind::VmStep
         | Kind::AutomaticVmStep
         | Kind::NewRun
+        | Kind::NewPowerRun
+        | Kind::PowerRunStep
         | Kind::RunStep
         | Kind::AutomaticRunStep => (Semaphore::MAX_PERMITS, 3600),
     };

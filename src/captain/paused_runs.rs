@@ -3,6 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::state::ControllerState;
+use crate::rules::resume::require_turn;
 use crate::{
     rules::resume::ResumeCheck,
     run::{AUTOMATIC, EventKind, Run},
@@ -22,7 +23,7 @@ pub fn tick(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreErro
         .values()
         .filter(|run| run.is_open() && run.is_stuck());
     let mut due = stuck
-        .filter(|run| snapshot.passing_run(run).is_none())
+        .filter(|run| require_turn(snapshot, run).is_ok())
         .map(|run| (run.id(), due_events(state, run, now)));
     match due.find(|(_, events)| !events.is_empty()) {
         Some((run, events)) => state.record(run, &events, now),

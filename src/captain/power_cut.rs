@@ -9,14 +9,11 @@ use std::{sync::Arc, time::Duration};
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
+use super::step_bmc::StepBmc;
 use super::{channel::StepReporter, state::ControllerState};
 use crate::{
     external::power::{BmcConnector, BmcSession},
-    model::{
-        Diagnostic, ErrorKind, ServerName,
-        hardware_id::HardwareId,
-        power::{Bmc, BmcReading, BmcStatus, PowerAction},
-    },
+    model::{Diagnostic, ErrorKind, power::PowerAction},
     plan::Step,
     rules::hold::JobKind,
     run::StepProgress,
@@ -26,14 +23,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Powers a server off and on through its BMC during one step. See [`crate::plan::StepPolicy::power_off_s`].
 pub struct PowerCut {
-    connector: Arc<dyn BmcConnector>,
-    server: ServerName,
-    bmc: Option<Arc<Bmc>>,
+    bmc: StepBmc,
     /// An error if a hold, or a safety rule of `server power`, forbids the cut.
     permission: Result<(), Diagnostic>,
-    /// The hardware IDs of the fleet's servers, used to verify that the BMC belongs to the target.
-    hardware: Vec<(ServerName, HardwareId)>,
-    created_at: Timestamp,
     /// The time left until the server is powered on again.
     pub remaining: Duration,
 }
@@ -52,17 +44,9 @@ impl PowerCut {
         let elapsed = progress.attempt_times.first();
         let elapsed = elapsed.and_then(|at| now.duration_since(*at).try_into().ok());
         let permission = snapshot.bmc_for(server, PowerAction::Off);
-        let records = snapshot.records.iter();
         Some(Self {
-            connector: Arc::clone(connector),
-            server: server.clone(),
-            bmc: snapshot.bmc_for(server, PowerAction::Status).ok().cloned(),
+            bmc: StepBmc::new(connector, state, server, now),
             permission: permission.and_then(|_| state.conditions().gate(JobKind::PowerChange)),
-            hardware: records
-                .filter(|(name, _)| snapshot.fleet.servers.contains_key(*name))
-                .map(|(name, record)| (name.clone(), record.hardware.clone()))
-                .collect(),
-            created_at: now,
             remaining: duration.saturating_sub(elapsed.unwrap_or_default()),
         })
     }
@@ -70,7 +54,7 @@ impl PowerCut {
     /// Connects to the BMC and checks that the cut is allowed, without changing the power state.
     pub async fn verify(&self) -> Result<BmcSession, Diagnostic> {
         self.permission.clone()?;
-        self.open(PowerAction::Off).await
+        self.bmc.open(PowerAction::Off).await
     }
 
     /// Turns the server on unless it is on already, and keeps trying for `limit`.
@@ -79,10 +63,11 @@ impl PowerCut {
         reporter: &StepReporter,
         limit: Duration,
     ) -> Result<(), Diagnostic> {
-        let (server, deadline) = (&self.server, Instant::now() + limit);
+        let (server, deadline) = (&self.bmc.server, Instant::now() + limit);
         loop {
             let attempt = async {
-                self.open(PowerAction::On)
+                self.bmc
+                    .open(PowerAction::On)
                     .await?
                     .apply(PowerAction::On)
                     .await
@@ -101,25 +86,5 @@ impl PowerCut {
             reporter.line(&format!("failed to power on {server}: {}", error.summary()));
             sleep(RETRY_INTERVAL).await;
         }
-    }
-
-    /// Connects to the BMC, and fails unless its identity permits `action`.
-    async fn open(&self, action: PowerAction) -> Result<BmcSession, Diagnostic> {
-        let bmc = self.bmc.as_ref().ok_or_else(|| {
-            Diagnostic::new(ErrorKind::FailedPrecondition, "no BMC is configured")
-        })?;
-        let session = BmcSession::open(&*self.connector, bmc).await?;
-        let fleet: Vec<_> = self.hardware.iter().map(|it| (&it.0, &it.1)).collect();
-        let status = BmcStatus {
-            address: bmc.address.clone(),
-            at: self.created_at,
-            reading: Ok(BmcReading {
-                power: session.power,
-                ownership: session.hardware.ownership(&self.server, &fleet),
-            }),
-            failures: 0,
-        };
-        status.permit(&self.server, action)?;
-        Ok(session)
     }
 }

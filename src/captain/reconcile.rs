@@ -1,4 +1,4 @@
-//! Starts the runs that finish pending cleanups and keep spares warm.
+//! Starts the runs that finish pending cleanups, keep spares warm and put idle spares into standby.
 //!
 //! They are planned and admitted like an operator's. A server is cleaned automatically only if it is enabled,
 //! its claim matches the pending cleanup, and the plan needs no typed confirmation.
@@ -31,7 +31,7 @@ const PREWARM_BACKOFF: SignedDuration = SignedDuration::from_mins(10);
 /// Minimum time between two automatic prewarm runs on one server.
 const PREWARM_SERVER_BACKOFF: SignedDuration = SignedDuration::from_hours(1);
 
-/// Starts at most one run: the first cleanup that is possible now, or else a prewarm.
+/// Starts at most one run: the first cleanup that is possible now, or else a prewarm or a change of standby.
 pub fn start_next_run(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
     let (snapshot, site) = (&state.snapshot, &state.site);
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
@@ -68,8 +68,14 @@ pub fn start_next_run(state: &mut ControllerState, now: Timestamp) -> Result<(),
         now,
         site,
     };
-    let Some((plan, by)) =
-        cleanup.or_else(|| Some((next_prewarm(state, &context)?, Housekeeping::WarmSpares)))
+    let Some((plan, by)) = cleanup
+        .or_else(|| Some((next_prewarm(state, &context)?, Housekeeping::WarmSpares)))
+        .or_else(|| {
+            Some((
+                planned(super::spare_standby::next_request(state, &context)?)?,
+                Housekeeping::Standby,
+            ))
+        })
     else {
         return Ok(());
     };

@@ -212,7 +212,7 @@ impl ControllerState {
         Ok(())
     }
 
-    /// Adds a new run to `commit`, and pauses the idle runs that it passes.
+    /// Adds a new run to `commit`, and pauses the runs that it passes.
     pub fn create_run(
         &self,
         commit: &mut Commit,
@@ -220,13 +220,8 @@ impl ControllerState {
         by: &Actor,
         now: Timestamp,
     ) -> Result<RunId, StoreError> {
-        let idle = self
-            .snapshot
-            .fleet
-            .idle_runs
-            .keys()
-            .filter_map(|id| self.snapshot.runs.get(id));
-        let passed: Vec<_> = idle
+        let open = self.snapshot.runs.values().filter(|run| run.is_open());
+        let passed: Vec<_> = open
             .filter(|run| run.paused.is_none() && run.plan().shares_pool_with(&plan))
             .collect();
         let id = self.add_run(commit, plan, by, now)?;
@@ -253,7 +248,10 @@ impl ControllerState {
     ) -> Result<RunId, StoreError> {
         let snapshot = &self.snapshot;
         // Remote unit names contain the run ID, so IDs used before a recovery are never reused.
-        let id = RunId(snapshot.last_run().0 + 1);
+        let mut id = RunId(snapshot.last_run().0 + 1);
+        while commit.writes.contains_key(&key::run(id)) {
+            id.0 += 1;
+        }
         if let Some(pool) = &plan.pool {
             let pool = Pool {
                 generation: snapshot
@@ -749,7 +747,8 @@ impl ControllerState {
                     record.busy = self
                         .passed_run(run, name)
                         .filter(|_| !departed.contains(name));
-                    if became_schedulable(run, name) {
+                    if became_schedulable(run, name) || run.has_started(name, NodeEffect::PowersOn)
+                    {
                         record.released_at = Some(now);
                     }
                     let mut updates = run.steps_on(name).filter(|(step, _)| step.updates_os());
@@ -759,6 +758,15 @@ impl ControllerState {
                     }
                 }
             }
+        }
+        let before = self.snapshot.runs.get(&run.id());
+        let recorded: BTreeMap<_, _> = before.into_iter().flat_map(Run::power_changes).collect();
+        for (name, off) in run
+            .power_changes()
+            .filter(|(name, off)| recorded.get(name) != Some(off))
+        {
+            let record = records.entry(name).or_insert_with(|| stored(name));
+            (record.powered_off, record.last_power_change) = (off, None);
         }
         for (name, record) in &records {
             commit.writes.insert(key::server(name), Some(json(record)?));
@@ -781,8 +789,10 @@ impl ControllerState {
 
     /// Returns the open run that had reserved the member `server` before `run` passed it.
     fn passed_run(&self, run: &Run, server: &ServerName) -> Option<RunId> {
-        let idle = self.snapshot.fleet.idle_runs.range(..run.id()).rev();
-        let mut passed = idle.filter_map(|(id, _)| self.snapshot.runs.get(id));
+        let earlier = self.snapshot.runs.range(..run.id()).rev();
+        let mut passed = earlier
+            .map(|(_, other)| other)
+            .filter(|other| other.is_open());
         let owner = passed.find(|other| {
             other.plan().shares_pool_with(run.plan())
                 && other.plan().reserved().contains(server)

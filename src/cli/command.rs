@@ -1,7 +1,7 @@
 //! Runs the commands of the registry: resolves the arguments, previews, confirms and submits.
 
 use super::{
-    CliContext, CliError, CliExit, CliResult, confirm, operation, pool, power, run, server,
+    CliContext, CliError, CliExit, CliResult, confirm, fleet, operation, pool, power, run, server,
     session::{self, Accepted},
     vm,
 };
@@ -12,7 +12,7 @@ use crate::{
     run::Run,
     status::time_zone,
     store::{
-        command::{CommandKind, CommandResult},
+        command::{CommandKind, CommandResult, Submission},
         snapshot::{Snapshot, SnapshotReader},
     },
 };
@@ -66,6 +66,9 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
         CommandKind::CheckPackages(name) => pool::list_upgrades(ctx, &opened, name),
         CommandKind::Power { server, action } => power::power(ctx, &opened, server, *action),
         CommandKind::Vm(command) => vm::change(ctx, &opened, command),
+        CommandKind::ShutdownFleet(_) | CommandKind::StartFleet(_) => {
+            fleet::switch_power(ctx, &opened, &kind)
+        }
         CommandKind::Pause(id)
         | CommandKind::PauseAfterServer(id)
         | CommandKind::Resume(id)
@@ -140,6 +143,16 @@ pub fn confirm_and_submit(
     kind: &CommandKind,
     preview: &Preview,
 ) -> CliResult<Accepted> {
+    let confirmed = confirm(ctx, kind, preview)?;
+    session::submit(ctx, opened, confirmed)
+}
+
+/// Obtains the confirmation that the preview calls for.
+pub fn confirm(
+    ctx: &mut CliContext<'_>,
+    kind: &CommandKind,
+    preview: &Preview,
+) -> CliResult<Submission> {
     let typed = match preview.required_name() {
         Some((name, reason)) => Some(confirm::name(ctx, name, reason)?),
         None if preview.confirm.is_some() => {
@@ -148,7 +161,7 @@ pub fn confirm_and_submit(
         }
         None => None,
     };
-    session::submit(ctx, opened, kind.clone().typed(typed))
+    Ok(kind.clone().typed(typed))
 }
 
 /// Gives invalid input the exit code of a usage error.

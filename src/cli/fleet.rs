@@ -1,7 +1,12 @@
-//! `pooldeck fleet show`: shows the fleet-wide settings.
+//! `pooldeck fleet`: shows the fleet-wide settings, and shuts the fleet down or starts it.
 
-use super::{CliContext, CliResult, session};
-use crate::status::ServerCondition;
+use super::{CliContext, CliExit, CliResult, command, follow, session};
+use crate::{
+    client::{self, OpenStore},
+    json::FleetRunsJson,
+    status::ServerCondition,
+    store::command::{CommandKind, CommandResult},
+};
 
 pub fn show(ctx: &mut CliContext<'_>) -> CliResult {
     let status = session::status(ctx)?;
@@ -12,6 +17,9 @@ pub fn show(ctx: &mut CliContext<'_>) -> CliResult {
     let spares = || status.servers.iter().filter(|row| row.is_spare());
     let warm = spares()
         .filter(|row| row.condition == ServerCondition::Warm)
+        .count();
+    let standby = spares()
+        .filter(|row| row.condition == ServerCondition::Standby)
         .count();
     ctx.print_all([
         format!(
@@ -25,5 +33,70 @@ pub fn show(ctx: &mut CliContext<'_>) -> CliResult {
         ),
         format!("max-repairs-per-hour  {}", settings.max_repairs_per_hour),
         format!("ready-timeout         {}", settings.ready_timeout),
+        format!(
+            "standby-after         {} ({standby} in standby now)",
+            settings
+                .standby_after
+                .map_or_else(|| "off".to_owned(), |after| format!("{:#}", after.0))
+        ),
     ])
+}
+
+/// Runs `fleet shutdown` or `fleet start`, and follows each of its runs in turn.
+pub fn switch_power(ctx: &mut CliContext<'_>, opened: &OpenStore, kind: &CommandKind) -> CliResult {
+    let preview = command::authorized_preview(ctx, opened, kind)?;
+    let mut document = FleetRunsJson {
+        details: preview.details.clone(),
+        warnings: preview.warnings.clone(),
+        runs: Vec::new(),
+        failures: Vec::new(),
+    };
+    if ctx.flags.plan_only || preview.confirm.is_none() {
+        if ctx.flags.json {
+            return ctx.print_json(&document);
+        }
+        preview
+            .warnings
+            .iter()
+            .try_for_each(|warning| ctx.warn(warning))?;
+        return ctx.print_all(preview.details);
+    }
+    preview.details.iter().try_for_each(|line| ctx.note(line))?;
+    preview
+        .warnings
+        .iter()
+        .try_for_each(|warning| ctx.warn(warning))?;
+    let confirmed = command::confirm(ctx, kind, &preview)?;
+    let (started, failures) = match session::submit_for_result(ctx, opened, confirmed)? {
+        CommandResult::Runs { started, failures } => (started, failures),
+        CommandResult::Done(message) => return ctx.done(message),
+        _ => return Err(session::unexpected_result()),
+    };
+    let mut exit = if failures.is_empty() {
+        CliExit::Success
+    } else {
+        CliExit::Failure
+    };
+    for id in &started {
+        let (run, _) = client::read_run(&*opened.store, *id)?;
+        ctx.note(format!("run {id} started: {}", run.plan().summary.title))?;
+    }
+    if ctx.waits() {
+        exit = follow::follow_all(ctx, opened, &started)?.unwrap_or(exit);
+    } else {
+        ctx.hint("follow them with `pooldeck run list`")?;
+    }
+    failures
+        .iter()
+        .try_for_each(|error| ctx.warn(error.summary()))?;
+    if ctx.flags.json {
+        for id in started {
+            document
+                .runs
+                .push((&client::read_run(&*opened.store, id)?.0).into());
+        }
+        document.failures = failures;
+        ctx.print_json(&document)?;
+    }
+    Ok(exit)
 }

@@ -105,6 +105,33 @@ pub fn follow(
     Ok(CliExit::Cancelled)
 }
 
+/// Follows concurrent runs one after another, and prints the result of each unless the output is JSON.
+///
+/// Returns the exit status for the first run that has not succeeded.
+pub fn follow_all(
+    ctx: &mut CliContext<'_>,
+    opened: &OpenStore,
+    runs: &[RunId],
+) -> CliResult<Option<CliExit>> {
+    let (interrupted, mut failure) = (interrupt_flag()?, None);
+    for &id in runs {
+        let Some(RunUpdate { run, .. }) = &watch(ctx, opened, id, &interrupted)? else {
+            ctx.note("\nthe runs continue; see `pooldeck run list`")?;
+            return Ok(Some(CliExit::Cancelled));
+        };
+        if run.is_open() {
+            ctx.note(format!(
+                "run {id} needs operator action; see `pooldeck run show {id}`"
+            ))?;
+        } else if !ctx.flags.json {
+            ctx.print_all(events::result_lines(run))?;
+        }
+        let status = run.outcome.as_ref().map_or(CliExit::NeedsOperator, exit);
+        failure = failure.or((status != CliExit::Success).then_some(status));
+    }
+    Ok(failure)
+}
+
 /// Shows progress until the run ends or cannot continue. Returns `None` if interrupted.
 fn watch(
     ctx: &mut CliContext<'_>,

@@ -195,7 +195,9 @@ fn read_state(store: &dyn Store, command: &Command) -> Result<Snapshot, StoreErr
 fn gate(conditions: &Conditions<'_>, kind: &CommandKind) -> Result<(), Diagnostic> {
     use CommandKind as Kind;
     conditions.gate(match kind {
-        Kind::Confirm(_) => JobKind::NewRun,
+        Kind::Confirm(plan) if plan.request.switches_power() => JobKind::NewPowerRun,
+Kind::ShutdownFleet(_) | Kind::StartFleet(_) => JobKind::NewPowerRun,
+Kind::Confirm(_) => JobKind::NewRun,
         Kind::Power { action: PowerAction::Status, .. } => JobKind::BmcQuery,
         Kind::Power { action: PowerAction::On | PowerAction::Off | PowerAction::Cycle, .. } => JobKind::PowerChange,
         Kind::Vm(VmCommand::Create(_) | VmCommand::Delete { .. }) => JobKind::VmChange,

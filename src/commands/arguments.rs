@@ -263,6 +263,20 @@ impl Arguments for FleetSettingsUpdate {
     }
 }
 
+impl Arguments for ops::shutdown::ShutdownOptions {
+    fn resolve(&self, _: &State<'_>) -> Resolved {
+        self.validate()?;
+        command(CommandKind::ShutdownFleet(*self))
+    }
+}
+
+impl Arguments for ops::start::StartOptions {
+    fn resolve(&self, _: &State<'_>) -> Resolved {
+        self.validate()?;
+        command(CommandKind::StartFleet(*self))
+    }
+}
+
 /// Pins the name, node and address, so that the captain creates the VM that was previewed.
 impl Arguments for VmRequest {
     fn resolve(&self, state: &State<'_>) -> Resolved {

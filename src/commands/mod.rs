@@ -7,6 +7,7 @@
 mod admit;
 mod arguments;
 mod authorize;
+mod fleet_power;
 mod prepare;
 mod records;
 mod registry;

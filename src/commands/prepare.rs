@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    fleet_power,
     records::{self, Writer},
     runs,
 };
@@ -64,6 +65,8 @@ impl Preview {
 pub enum Work {
     /// Starts a run.
     Run(Box<Plan>),
+    /// Starts several runs at once, and reports why other pools get none.
+    Runs(Vec<Plan>, Vec<Diagnostic>),
     /// Adds events to an open run.
     Control(RunId, Vec<EventKind>),
     /// Commits records, and reports the message.
@@ -96,6 +99,8 @@ pub(super) fn prepare(
     };
     let message = match kind {
         CommandKind::Confirm(previewed) => return runs::start(context, previewed),
+        CommandKind::ShutdownFleet(options) => return fleet_power::shut_down(context, *options),
+        CommandKind::StartFleet(options) => return fleet_power::start(context, *options),
         CommandKind::Pause(run) => return runs::pause(context, *run, false),
         CommandKind::PauseAfterServer(run) => return runs::pause(context, *run, true),
         CommandKind::Resume(run) => return runs::resume(context, *run),

@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 use jiff::Timestamp;
 use serde::Serialize;
 
+use crate::model::units::Interval;
 use crate::{
     model::{
         Actor, AutomationMode, ConnectErrorKind, Diagnostic, ErrorKind, Fleet, FleetSettingsUpdate,
@@ -62,6 +63,13 @@ impl Writer<'_> {
             return Err(Diagnostic::invalid_input(
                 format!("cannot reserve more spares than the fleet has servers ({servers})"),
                 "to keep a pool from growing, run `pooldeck pool set POOL --autoscale off`",
+            ));
+        }
+        let is_short = |after: Interval| !after.0.is_zero() && after.0.as_mins() < 1;
+        if update.standby_after.is_some_and(is_short) {
+            return Err(Diagnostic::invalid_input(
+                "standby-after is out of range",
+                "use at least 1m, or 0s to keep spares on",
             ));
         }
         let settings = update.applied_to(self.snapshot.fleet.settings);

@@ -8,6 +8,8 @@ use super::{
     Spec,
     arguments::{self as args, Operation},
 };
+use crate::ops::shutdown::ShutdownOptions;
+use crate::ops::start::StartOptions;
 use crate::{
     model::{FleetSettingsUpdate, Pool, PoolUpdate, vm::VmRequest},
     ops::{self, Request},
@@ -16,6 +18,7 @@ use crate::{
 /// The shared flags of a command that previews a plan and starts a run.
 const PLAN: &str = "plan-only plan yes confirm wait no-wait verbose";
 const ROLL_BACK: &str = "yes confirm wait no-wait verbose";
+const FLEET_POWER: &str = "plan-only yes confirm wait no-wait verbose";
 
 /// Returns every command, in the order of `--help` and of the action menu.
 pub fn registry() -> &'static [Spec] {
@@ -57,6 +60,8 @@ fn commands() -> Vec<Spec> {
         operation::<ops::RotateEncryptionKey>("pool rotate-encryption-key", "Encrypt every Secret with a new key, without restarting anything", "web --plan-only").menu("Rotate the encryption key of"),
         Spec::new::<args::Upgrade>("pool upgrade", PLAN, "Upgrade Kubernetes, containerd, runc, Flannel or the API's load balancer, with a canary worker", "web --version 1.37.4 --plan-only").menu("Upgrade").current(version),
         operation::<ops::Drill>("pool drill", "Reboot a server or cut its power under load, and report errors, latency and recovery time", "web --server s03 --wait").menu("Run a drill on"),
+        operation::<ops::Shutdown>("pool shutdown", "Back up a pool, stop its workloads without evicting them, and power its servers off", "web --confirm web").menu("Shut down"),
+        operation::<ops::Start>("pool start", "Power a pool on after a shutdown or a power failure, and verify its workloads", "web --wait").menu("Start"),
         operation::<ops::Destroy>("pool destroy", "Delete a pool's cluster and return its servers to the spares", "web --confirm web").menu("Destroy"),
 
         operation::<ops::EnableAddons>("addon enable", "Install add-ons in a pool, or change their settings", "web metallb traefik --set metallb.addresses=10.0.0.200-10.0.0.220"),
@@ -74,6 +79,8 @@ fn commands() -> Vec<Spec> {
         Spec::new::<args::Replace>("server replace", PLAN, "Replace a worker or control plane with spares and quarantine it", "s03 --with s09"),
         Spec::new::<args::Return>("server return", PLAN, "End a server's quarantine or maintenance, uncordoning it if it is in a pool", "s01"),
         Spec::new::<args::Power>("server power", "plan-only yes confirm", "Read or change a server's power through its BMC (Redfish or IPMI)", "s01 cycle"),
+        operation::<ops::ShutdownSpares>("server shutdown", "Power spares off, or put them into standby", "s07 s08 --standby"),
+        operation::<ops::StartSpares>("server start", "Power on servers that are in no pool", "s07 s08"),
         Spec::new::<args::Release>("server release", "yes", "Let any pool use a server on which a scoped token had root", "s07"),
         Spec::new::<args::Forget>("server forget", "yes", "Discard the recorded machine ID of a replaced or reinstalled server", "s01"),
 
@@ -89,6 +96,8 @@ fn commands() -> Vec<Spec> {
         Spec::new::<args::Acknowledge>("alert ack", "", "Silence an alert until a given time, unless it gets more severe", "s04/unreachable --until 2h --reason RMA"),
         Spec::new::<args::Unacknowledge>("alert unack", "", "Remove an acknowledgement", "s04/unreachable"),
         Spec::new::<FleetSettingsUpdate>("fleet set", "", "Change the fleet's settings", "--warm-spares 2"),
+        Spec::new::<ShutdownOptions>("fleet shutdown", FLEET_POWER, "Shut down all pools at once, and the spares\n\nWith --deadline, it suits the shutdown hook of a UPS daemon.", "--deadline 5m --confirm fleet --wait"),
+        Spec::new::<StartOptions>("fleet start", FLEET_POWER, "Start all pools and spares, after a shutdown or a power failure", "--yes --wait"),
         Spec::new::<args::RevokeToken>("token revoke", "yes", "Revoke a token at once, and end its quota", "shop"),
         Spec::new::<args::Stop>("stop", "", "Emergency stop: block new runs and halt automation\n\nIt lasts until `pooldeck resume`, even across restarts.", "--all"),
         Spec::new::<args::ClearStop>("resume", "", "Clear the emergency stop\n\nTo continue one paused run, use `pooldeck run resume`.", ""),

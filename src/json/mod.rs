@@ -40,7 +40,7 @@ pub use self::{
     pool::{BackupListJson, PoolDetailJson, PoolListJson},
     pool_usage::PoolUsageJson,
     power::PowerJson,
-    run::{LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
+    run::{FleetRunsJson, LogLineJson, OperationJson, RunDetailJson, RunListJson, RunLogsJson},
     server::{ServerCheckJson, ServerDetailJson, ServerListJson},
     status::StatusJson,
     timeline::TimelineJson,

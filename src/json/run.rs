@@ -23,6 +23,18 @@ pub struct OperationJson {
     pub run: RunDetailJson,
 }
 
+/// Output of `fleet shutdown` and `fleet start`.
+#[derive(Serialize, JsonSchema)]
+pub struct FleetRunsJson {
+    /// The title of each planned run.
+    pub details: Vec<String>,
+    pub warnings: Vec<String>,
+    /// Empty with `--plan-only`.
+    pub runs: Vec<RunDetailJson>,
+    /// The reason for each pool that got no run.
+    pub failures: Vec<Diagnostic>,
+}
+
 /// Output of `run list`.
 #[derive(Serialize, JsonSchema)]
 pub struct RunListJson {

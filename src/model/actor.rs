@@ -27,6 +27,8 @@ pub enum Housekeeping {
     Cleanup,
     #[strum(to_string = "warm spares")]
     WarmSpares,
+    #[strum(to_string = "standby")]
+    Standby,
 }
 
 impl Actor {

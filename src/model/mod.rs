@@ -158,6 +158,10 @@ pub struct Fleet {
     pub tenancies: BTreeMap<ServerName, tenancy::Tenancy>,
     /// The scopes of the stored operator tokens, including expired ones.
     pub scopes: BTreeSet<tenancy::Scope>,
+    /// Servers that are off on purpose.
+    pub powered_off: BTreeMap<ServerName, power::PoweredOff>,
+    /// The latest open run that shuts down or starts each pool.
+    pub power_runs: BTreeMap<PoolName, (RunId, power::PowerGoal)>,
 }
 
 impl Fleet {
@@ -201,6 +205,8 @@ impl Fleet {
             previous_pools: BTreeMap::new(),
             tenancies: BTreeMap::new(),
             scopes: BTreeSet::new(),
+            powered_off: BTreeMap::new(),
+            power_runs: BTreeMap::new(),
         }
     }
 

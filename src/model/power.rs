@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Diagnostic, ErrorKind, Fleet, Observed, ServerName, credentials::Credentials,
+    Diagnostic, ErrorKind, Fleet, Observed, Pool, ServerName, credentials::Credentials,
     hardware_id::Ownership,
 };
 
@@ -87,6 +87,79 @@ pub enum PowerState {
     Off,
     /// In transition, or not reported.
     Unknown,
+}
+
+/// Records that a run has powered a server off on purpose. Such a server raises no alerts and is not healed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoweredOff {
+    pub reason: OffReason,
+    /// When the step ended or, while it is running, when it started.
+    pub since: Timestamp,
+}
+
+/// Why a server is off on purpose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OffReason {
+    /// It stays off until an operator starts it.
+    Shutdown,
+    /// It is a spare that any run can wake through its BMC.
+    Standby,
+}
+
+/// The state into which a shutdown or a start brings its servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PowerGoal {
+    Off(OffReason),
+    On,
+}
+
+impl Fleet {
+    /// Returns whether a shutdown has powered off any member of the pool, and no start has ended that.
+    pub fn is_shut_down(&self, pool: &Pool) -> bool {
+        self.shut_down_since(pool).is_some()
+    }
+
+    /// Returns when the last member of a pool that is shut down was powered off.
+    pub fn shut_down_since(&self, pool: &Pool) -> Option<Timestamp> {
+        let records = self.powered_off.iter();
+        records
+            .filter(|(name, off)| {
+                off.reason == OffReason::Shutdown && pool.members.contains_key(*name)
+            })
+            .map(|(_, off)| off.since)
+            .max()
+    }
+
+    pub fn is_in_standby(&self, server: &ServerName) -> bool {
+        let off = self.powered_off.get(server);
+        off.is_some_and(|off| off.reason == OffReason::Standby)
+    }
+}
+
+/// Checks that the server's BMC has answered, and is verified to be its own.
+///
+/// # Errors
+/// The reason why pooldeck could not rely on it to power the server on.
+pub fn require_verified_bmc(
+    fleet: &Fleet,
+    observed: &Observed,
+    server: &ServerName,
+) -> Result<(), &'static str> {
+    if fleet
+        .servers
+        .get(server)
+        .is_none_or(|listed| listed.bmc.is_none())
+    {
+        return Err("it has no BMC");
+    }
+    match BmcStatus::of(fleet, observed, server).map(|status| &status.reading) {
+        Some(Ok(reading)) if reading.ownership == Ownership::Verified => Ok(()),
+        Some(Ok(_)) => Err("its BMC is not verified"),
+        Some(Err(_)) => Err("its BMC cannot be read"),
+        None => Err("its BMC has not been read yet"),
+    }
 }
 
 /// A BMC's response.

@@ -36,6 +36,10 @@ pub enum ServerState {
     Ineligible(String),
     /// It can join a pool.
     Spare,
+    /// It is a spare that is powered off. It can join a pool once a run has woken it.
+    Standby,
+    /// It is in no pool, and stays off until an operator starts it.
+    ShutDown,
 }
 
 impl ServerState {
@@ -53,6 +57,8 @@ impl ServerState {
             Self::Quarantined(_) => "quarantined",
             Self::Ineligible(_) => "ineligible",
             Self::Spare => "spare",
+            Self::Standby => "standby",
+            Self::ShutDown => "shut down",
         }
     }
 
@@ -65,7 +71,12 @@ impl ServerState {
             | Self::Quarantined(reason)
             | Self::Ineligible(reason) => Some(reason),
             Self::Maintenance(note) => Some(&note.reason),
-            Self::Disabled | Self::Member(_) | Self::Busy(_) | Self::Spare => None,
+            Self::Disabled
+            | Self::Member(_)
+            | Self::Busy(_)
+            | Self::Spare
+            | Self::Standby
+            | Self::ShutDown => None,
         }
     }
 }
@@ -135,6 +146,19 @@ pub fn state_if_enabled(
     }
     if let Some(quarantine) = fleet.quarantined.get(server) {
         return ServerState::Quarantined(quarantine.reason());
+    }
+    if fleet.is_in_standby(server) {
+        // Nothing can have changed on it since its last probe.
+        let last = status.and_then(|status| Some((status, status.facts.as_ref()?)));
+        let pinned = fleet.machines.get(server);
+        if last.is_some_and(|(status, facts)| {
+            state_from_facts(fleet, pinned, facts, status) == ServerState::Spare
+        }) {
+            return ServerState::Standby;
+        }
+    }
+    if fleet.powered_off.contains_key(server) {
+        return ServerState::ShutDown;
     }
     let Some(status) = status else {
         return ServerState::Unknown("never probed".to_owned());

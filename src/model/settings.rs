@@ -6,6 +6,7 @@ use jiff::SignedDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::units::Interval;
 use super::{Diagnostic, automation::parse_duration};
 
 /// Fleet-wide settings, and the output of `fleet show`.
@@ -21,6 +22,9 @@ pub struct FleetSettings {
     #[serde(rename = "ready_timeout_seconds")]
     #[schemars(with = "u32")]
     pub ready_timeout: ReadyTimeout,
+    /// How long a spare is idle before it is powered off, such as `1h`. Absent if spares stay on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby_after: Option<Interval>,
 }
 
 impl Default for FleetSettings {
@@ -30,6 +34,7 @@ impl Default for FleetSettings {
             reserve_spares: 1,
             max_repairs_per_hour: 3,
             ready_timeout: ReadyTimeout(15 * 60),
+            standby_after: None,
         }
     }
 }
@@ -91,6 +96,9 @@ pub struct FleetSettingsUpdate {
     /// How long to wait for a node whose pods are still starting (initially 15m)
     #[arg(long, value_name = "DURATION")]
     pub ready_timeout: Option<ReadyTimeout>,
+    /// Power off spares that have been idle for this long, and wake them when needed; 0s keeps them on
+    #[arg(long, value_name = "DURATION")]
+    pub standby_after: Option<Interval>,
 }
 
 impl FleetSettingsUpdate {
@@ -102,6 +110,10 @@ impl FleetSettingsUpdate {
                 .max_repairs_per_hour
                 .unwrap_or(old.max_repairs_per_hour),
             ready_timeout: self.ready_timeout.unwrap_or(old.ready_timeout),
+            standby_after: self
+                .standby_after
+                .or(old.standby_after)
+                .filter(|after| !after.0.is_zero()),
         }
     }
 }
@@ -116,7 +128,11 @@ impl fmt::Display for FleetSettingsUpdate {
         let changed = values
             .into_iter()
             .filter_map(|(name, value)| Some(format!("{name}={}", value?)))
-            .chain(self.ready_timeout.map(|it| format!("ready-timeout={it}")));
+            .chain(self.ready_timeout.map(|it| format!("ready-timeout={it}")))
+            .chain(
+                self.standby_after
+                    .map(|after| format!("standby-after={:#}", after.0)),
+            );
         f.write_str(&changed.collect::<Vec<_>>().join(" "))
     }
 }

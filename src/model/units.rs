@@ -56,7 +56,7 @@ impl JsonSchema for Memory {
 }
 
 /// A number and a unit, such as 90s, 5m or 2h.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
 #[schemars(rename = "Duration")]
 pub struct Interval(#[schemars(with = "String")] pub SignedDuration);
 

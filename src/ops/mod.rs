@@ -28,6 +28,9 @@ pub mod rotate_encryption_key;
 pub mod set_endpoint;
 pub mod set_scheduling;
 pub mod set_sources;
+pub mod shutdown;
+mod spare_power;
+pub mod start;
 mod surge;
 pub mod test_pool;
 pub mod upgrade;
@@ -148,6 +151,10 @@ operations! {
     destroy::Destroy: Operator,
     reboot::Reboot: Operator,
     restart::Restart: Operator,
+    shutdown::Shutdown: Admin,
+    start::Start: Admin,
+    spare_power::ShutdownSpares: Admin,
+    spare_power::StartSpares: Admin,
     test_pool::TestPool: Operator,
     drill::Drill: Operator,
     renew_certs::RenewCerts: Operator,
@@ -199,7 +206,18 @@ impl Request {
 
     /// Returns whether a repair must not start while this request's run is open, even if it is paused.
     pub const fn excludes_repairs(&self) -> bool {
-        matches!(self, Self::SetEndpoint(_) | Self::Drill(_))
+        matches!(
+            self,
+            Self::SetEndpoint(_) | Self::Drill(_) | Self::Shutdown(_) | Self::Start(_)
+        )
+    }
+
+    /// Returns whether the request shuts servers down or starts them.
+    pub const fn switches_power(&self) -> bool {
+        matches!(
+            self,
+            Self::Shutdown(_) | Self::Start(_) | Self::ShutdownSpares(_) | Self::StartSpares(_)
+        )
     }
 
     /// Returns whether the request only takes a backup.

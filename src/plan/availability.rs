@@ -11,7 +11,9 @@ pub(crate) fn check_idle_runs<R>(
     draft: &Draft<R>,
     context: &PlanContext<'_>,
 ) -> Result<(), PlanError> {
-    let mut targets = draft.steps.iter().map(|step| &step.target);
+    // A power cut spares no server.
+    let steps = draft.steps.iter().filter(|_| draft.policy.power.is_none());
+    let mut targets = steps.map(|step| &step.target);
     match targets.find_map(|name| Some((name, context.fleet.moved_by(name)?))) {
         Some((name, run)) => Err(PlanError::cannot(
             "change",
@@ -28,7 +30,9 @@ pub(crate) fn check_host_keys<R>(
     draft: &Draft<R>,
     context: &PlanContext<'_>,
 ) -> Result<(), PlanError> {
-    let needs_ssh = |step: &&Step| step.action.runs_on() == RunsOn::Target;
+    // One server must not keep the others from being shut down or started.
+    let needs_ssh =
+        |step: &&Step| step.action.runs_on() == RunsOn::Target && draft.policy.power.is_none();
     let untrusted = draft.steps.iter().filter(needs_ssh).find_map(|step| {
         let status = context.observed.servers.get(&step.target)?;
         let error = status.error.as_ref()?;
@@ -52,7 +56,12 @@ pub(crate) fn check_host_keys<R>(
 
 /// Warns about unreachable targets and control planes that are not Ready.
 pub(crate) fn warn_unavailable<R>(draft: &mut Draft<R>, context: &PlanContext<'_>) {
-    let needs_ssh = |step: &&Step| step.action.runs_on() == RunsOn::Target;
+    if draft.policy.power.is_some() {
+        return;
+    }
+    let needs_ssh = |step: &&Step| {
+        step.action.runs_on() == RunsOn::Target && !context.fleet.is_in_standby(&step.target)
+    };
     let needs_ssh = draft.steps.iter().filter(needs_ssh);
     let mut targets: Vec<&ServerName> = needs_ssh.map(|step| &step.target).collect();
     targets.sort_unstable();

@@ -122,7 +122,7 @@ pub(crate) fn classify<'a>(
 ) -> Result<Candidate<'a>, ServerState> {
     let status = observed.servers.get(&server.name);
     match server_state(fleet, status, &server.name, now) {
-        ServerState::Spare => {}
+        ServerState::Spare | ServerState::Standby => {}
         other => return Err(other),
     }
     let facts = status

@@ -127,6 +127,9 @@ impl<'a> PlanContext<'a> {
             let message = format!("pool \"{name}\" not found");
             PlanError::new(ErrorKind::NotFound, message, "run `pooldeck pool list`")
         })?;
+        if fleet.is_shut_down(pool) {
+            return Err(super::power::shut_down_error(pool).into());
+        }
         let conflict = |run, state: &str, action: &str| {
             Err(PlanError::new(
                 ErrorKind::Conflict,

@@ -75,13 +75,28 @@ pub(super) fn add_final_check<R>(draft: &mut Draft<R>) {
     let awaited: BTreeSet<_> = draft.steps.iter().flat_map(|step| &step.needs).collect();
     let ids = draft.steps.iter().map(|step| step.id);
     let needs: Vec<_> = ids.filter(|id| !awaited.contains(id)).collect();
-    let (target, variables) = (last.target.clone(), env::env([("FINAL", "1".to_owned())]));
+    let target = last.target.clone();
     let mut builder = StepBuilder::after(std::mem::take(&mut draft.steps));
-    let id = builder.add(Action::VerifyWorkloads, &target, &needs, variables);
+    final_check(&mut builder, pool, &target, &needs);
+    draft.steps = builder.steps;
+}
+
+/// Adds the check of the pool's workloads after `needs`, listed under `target`.
+pub(crate) fn final_check(
+    builder: &mut StepBuilder,
+    pool: &Pool,
+    target: &ServerName,
+    needs: &[StepId],
+) {
+    let id = builder.add(
+        FINAL_CHECK,
+        target,
+        needs,
+        env::env([("FINAL", "1".to_owned())]),
+    );
     builder.policy(id).scope = StepScope::Pool;
     builder.policy(id).on_failure = OnFailure::Stop;
     builder.steps[id.0 as usize].timeout_s = timeout(pool.patching.gate_timeout);
-    draft.steps = builder.steps;
 }
 
 /// Gives a run that passes others its own record of the workloads, so that it does not overwrite theirs.
@@ -90,10 +105,9 @@ pub(super) fn separate_state<R>(draft: &mut Draft<R>, fleet: &Fleet) {
         .pool
         .as_ref()
         .map_or(0, |pool| fleet.idle_runs_of(&pool.name).count());
-    let reporters = draft
-        .steps
-        .iter_mut()
-        .filter(|step| WORKLOAD_REPORTERS.contains(&step.action));
+    let reporters = draft.steps.iter_mut().filter(|step| {
+        WORKLOAD_REPORTERS.contains(&step.action) || step.action == Action::UncordonPool
+    });
     for step in reporters.filter(|_| passed > 0) {
         step.env.extend(env::env([(
             "GATE_STATE",

@@ -142,12 +142,16 @@ impl<'a, R: PlanRequest> Linter<'a, R> {
                 (Some(_), AppliesTo::Joining) => self.joining.contains(&step.target),
                 (Some(_), AppliesTo::Leaving) => self.leaving.contains(&step.target),
                 (Some(pool), AppliesTo::AnyMember) => pool.members.contains_key(&step.target),
-                // Outside a pool, a server can only be claimed, prewarmed and cleaned up.
+                // Outside a pool, a server can only be claimed, prewarmed, cleaned up, and powered off or on.
                 (None, applies_to) => {
                     applies_to == AppliesTo::Leaving
                         || matches!(
                             step.action,
-                            Action::Claim | Action::Preflight | Action::Prewarm
+                            Action::Claim
+                                | Action::Preflight
+                                | Action::Prewarm
+                                | Action::PowerOff
+                                | Action::PowerOn
                         )
                 }
             };

@@ -30,6 +30,7 @@ pub(crate) mod node_test;
 pub mod placement;
 pub mod pods;
 pub mod policy;
+pub mod power;
 pub mod preflight;
 pub mod removal;
 pub mod repos;
@@ -85,6 +86,7 @@ pub(crate) fn complete<R: PlanRequest>(
     mut draft: Draft<R>,
     context: &PlanContext<'_>,
 ) -> Result<Plan<R>, PlanError> {
+    power::wake_spares(&mut draft, context);
     availability::check_idle_runs(&draft, context)?;
     availability::check_host_keys(&draft, context)?;
     gpus::require_device_plugin(&draft, context)?;
@@ -182,10 +184,10 @@ impl<R: PlanRequest> Plan<R> {
         servers
     }
 
-    /// Returns the pool records that the run and its successor write when they start.
+    /// Returns the pool records that the run and its successors write when they start.
     pub fn pools(&self) -> impl Iterator<Item = &Pool> {
-        let next = self.next.iter().filter_map(|it| it.pool.as_ref());
-        self.pool.iter().chain(next)
+        let plans = std::iter::successors(Some(self), |plan| plan.next.as_deref());
+        plans.filter_map(|plan| plan.pool.as_ref())
     }
 
     /// Returns whether both plans reserve one pool.

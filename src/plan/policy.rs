@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::StepId;
+use crate::model::power::PowerGoal;
 use crate::model::{
     BackupLocation, BackupTarget, Capacity, Endpoint, FlannelRelease, Pool, Repos, ServerName,
     addon::{AddonName, Chart, InstalledAddon, Manifest},
@@ -69,6 +70,9 @@ pub struct RunPolicy {
     pub node_networks: Vec<Ipv4Net>,
     /// The pool's desired capacity before the run, restored if the run changes no member.
     pub desired_before: Capacity,
+    /// Set if the run shuts its servers down or starts them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub power: Option<PowerGoal>,
 }
 
 /// What a cancellation or rollback does once any irreversible step has started.
@@ -232,6 +236,9 @@ pub enum OnFailure {
     /// Pause the whole run. Resuming retries the step, and cancelling reverts the server.
     /// A run that automation started aborts instead.
     Pause,
+    /// Run the later steps anyway, and end the run as degraded. Nothing extends the step's timeout, not even
+    /// the time for which its server is unreachable.
+    Proceed,
     /// Undo nothing. The run ends as stuck once the steps that do not depend on this one are done.
     Stop,
 }

@@ -64,6 +64,11 @@ impl Step {
         self.action == Action::UpdateOs
     }
 
+    /// Returns whether the step powers its server off or on.
+    pub fn switches_power(&self) -> bool {
+        matches!(self.effect(), NodeEffect::PowersOff | NodeEffect::PowersOn)
+    }
+
     /// Returns whether the step drains its node.
     pub fn evicts(&self) -> bool {
         self.effect() == NodeEffect::Evicts

@@ -29,6 +29,10 @@ pub enum JobKind {
     /// A step of an operator's run, or of any rollback.
     RunStep,
     AutomaticRunStep,
+    /// Accepting a shutdown or a start.
+    NewPowerRun,
+    /// A step of an operator's shutdown or start.
+    PowerRunStep,
     /// Accepting the creation or deletion of a VM.
     VmChange,
     /// A step of an operator's VM, or of any deletion.
@@ -63,7 +67,8 @@ impl JobKind {
                 &[StopAll, Partition, LowDisk]
             }
             // A power outage looks like a partition, and powering servers on is how it ends.
-            Self::PowerChange => &[Stop, InvalidInventory],
+            Self::PowerChange | Self::NewPowerRun => &[Stop, InvalidInventory],
+            Self::PowerRunStep => &[StopAll],
             Self::TokenKubeconfig => &[Stop],
             Self::PackageCheck => &[StopAll, Partition],
             Self::BackupInspection | Self::LogCollection => &[LowDisk],
@@ -84,6 +89,8 @@ impl JobKind {
     pub fn of_step(run: &Run) -> Self {
         if run.record.by.is_automatic() && run.rollback.is_none() {
             Self::AutomaticRunStep
+        } else if run.plan().policy.power.is_some() {
+            Self::PowerRunStep
         } else {
             Self::RunStep
         }
@@ -141,7 +148,9 @@ impl<'a> Conditions<'a> {
                 let stop = stop.filter(|it| it.all || hold == Hold::Stop)?;
                 let message = format!("changes were stopped by {}", stop.by);
                 let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
-                Some(error.with_hint("run `pooldeck resume` to allow them again"))
+                Some(
+                    error.with_hint("an administrator can allow them again with `pooldeck resume`"),
+                )
             }
             Hold::InvalidInventory => self.snapshot.inventory.blocking_error(),
             Hold::Partition => self.partition.map(|partition| {

@@ -21,8 +21,16 @@ pub struct ResumeCheck {
     pub regressions: Vec<String>,
 }
 
-/// Fails if a run that has passed `run` is still open.
+/// Fails if a run that has passed `run` is still open, or has shut its pool down.
 pub fn require_turn(snapshot: &Snapshot, run: &Run) -> Result<(), Diagnostic> {
+    let stored = |pool: &Pool| snapshot.fleet.pools.get(&pool.name);
+    let mut pools = run.plan().pools().filter_map(stored);
+    if let Some(pool) = pools.find(|pool| snapshot.fleet.is_shut_down(pool))
+        && (run.plan().policy.power.is_none() || run.yielded_to.is_some())
+    {
+        return Err(crate::plan::power::shut_down_error(pool)
+            .context(format!("run {} cannot continue", run.id())));
+    }
     let Some(other) = snapshot.passing_run(run).map(Run::id) else {
         return Ok(());
     };

@@ -184,7 +184,8 @@ pub enum RollbackCause {
 pub enum Outcome {
     /// Every step was verified.
     Succeeded,
-    /// Every step was verified, but a workload lost available pods that the preview did not predict.
+    /// A workload lost available pods that the preview did not predict, or a shutdown continued after a
+    /// step had failed.
     Degraded(Diagnostic),
     /// Succeeded except for these skipped or reverted servers.
     SucceededWithout(Vec<ServerName>),

@@ -224,10 +224,15 @@ impl Run {
     /// and the time.
     pub fn env(&self, fleet: &FleetId) -> RunEnv {
         let pool = self.plan().pool.as_ref().map(|pool| pool.name.clone());
+        let policy = &self.plan().policy;
         RunEnv {
             skipped: self.failed_to_join().cloned().collect(),
             reverted: (self.reverted.keys())
-                .chain(self.skipped.keys().filter(|_| self.plan().policy.rolling))
+                .chain(
+                    self.skipped
+                        .keys()
+                        .filter(|_| policy.rolling || policy.power.is_some()),
+                )
                 .cloned()
                 .collect(),
             overridden: self.overrides(),
@@ -812,6 +817,15 @@ pub struct IllegalEvent {
 }
 
 impl StepProgress {
+    /// Returns whether `step`, whose progress this is, is verified or has failed without holding up the run.
+    fn lets_dependents_run(&self, step: &Step) -> bool {
+        match self.state {
+            StepState::Verified => true,
+            StepState::Failed { .. } => step.policy.on_failure == crate::plan::OnFailure::Proceed,
+            _ => false,
+        }
+    }
+
     /// Returns whether an apply or undo attempt is running.
     pub const fn is_active(&self) -> bool {
         matches!(self.state, StepState::Running | StepState::Undoing)

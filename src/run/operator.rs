@@ -450,7 +450,7 @@ impl Run {
             pool.members.remove(name);
         }
         match server_state(&free, status, name, now) {
-            ServerState::Spare => (),
+            ServerState::Spare | ServerState::Standby => (),
             other => preview
                 .blockers
                 .push(format!("{name} is no longer spare: {other}")),

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
+use crate::model::power::{PowerGoal, PoweredOff};
 use crate::{
     model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, Quarantine, ServerName},
     plan::{IfBlocked, OnCancel, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
@@ -131,7 +132,7 @@ impl Run {
         };
         let breaks_group = !rolling_back && !self.must_finish() && self.is_required(server);
         match on_failure {
-            OnFailure::Stop => Vec::new(),
+            OnFailure::Stop | OnFailure::Proceed => Vec::new(),
             OnFailure::Pause | OnFailure::Abort if rolling_back => vec![revert()],
             OnFailure::Continue if rolling_back || !self.is_second_failure(server) => {
                 vec![revert()]
@@ -154,6 +155,38 @@ impl Run {
             _ if breaks_group && !self.is_irreversible(server) => vec![roll_back()],
             _ => self.skip(server, reason),
         }
+    }
+
+    /// Returns the steps that have failed without holding up the run. See [`OnFailure::Proceed`].
+    pub(super) fn tolerated_failures(&self) -> impl Iterator<Item = (&Step, &Diagnostic)> {
+        self.progress()
+            .filter_map(|(step, progress)| match &progress.state {
+                StepState::Failed { reason } if step.policy.on_failure == OnFailure::Proceed => {
+                    Some((step, reason))
+                }
+                _ => None,
+            })
+    }
+
+    /// Returns the record that each server should have, if a step has changed whether it is off on purpose.
+    pub fn power_changes(&self) -> impl Iterator<Item = (&ServerName, Option<PoweredOff>)> {
+        let goal = self.plan().policy.power;
+        // After a start that has failed, a server that is still off is a fault.
+        let is_given_up = goal == Some(PowerGoal::On)
+            && matches!(self.outcome, Some(Outcome::Failed(_) | Outcome::Stuck(_)));
+        self.progress().filter_map(move |(step, progress)| {
+            let record = match (step.effect(), goal) {
+                (NodeEffect::PowersOff, Some(PowerGoal::Off(reason))) => {
+                    let since = progress.ended_at.or(progress.started_at)?;
+                    // A spare that keeps running must stay visible.
+                    (!progress.has_failed || self.plan().pool.is_some())
+                        .then_some(PoweredOff { reason, since })
+                }
+                (NodeEffect::PowersOn, _) if progress.ended_at.is_some() || is_given_up => None,
+                _ => return None,
+            };
+            Some((&step.target, record))
+        })
     }
 
     /// Returns whether both `server` and another one have failed unexpectedly. See [`OnFailure::Continue`].

@@ -96,7 +96,7 @@ impl Run {
             });
         }
         let unverified = self.progress().filter(|(step, progress)| {
-            self.step_direction(step) == Direction::Forward && progress.state != StepState::Verified
+            self.step_direction(step) == Direction::Forward && !progress.lets_dependents_run(step)
         });
         let has_failed = |(_, progress): &(&Step, &StepProgress)| {
             matches!(progress.state, StepState::Failed { .. })
@@ -118,6 +118,25 @@ impl Run {
                 && !self.skipped.is_empty() =>
             {
                 Outcome::Failed(self.first_failure())
+            }
+            None if self.tolerated_failures().next().is_some() => {
+                // The last steps are the ones that the run is for.
+                let mut failures: Vec<_> = self
+                    .tolerated_failures()
+                    .map(|(step, reason)| super::step_failure(step, reason))
+                    .collect();
+                let last = failures.pop().unwrap_or_else(|| self.first_failure());
+                let others = failures.iter().rev().map(Diagnostic::summary);
+                let causes: Vec<_> = last
+                    .cause
+                    .clone()
+                    .into_iter()
+                    .chain(others.take(8))
+                    .collect();
+                Outcome::Degraded(Diagnostic {
+                    cause: (!causes.is_empty()).then(|| causes.join("\n")),
+                    ..last
+                })
             }
             None if self.skipped.is_empty() && self.reverted.is_empty() => {
                 self.outcome_for_workloads()
@@ -192,7 +211,7 @@ impl Run {
                 else {
                     return false;
                 };
-                if progress.state == StepState::Verified {
+                if progress.lets_dependents_run(need) {
                     continue;
                 }
                 if self.step_direction(need) == Direction::Forward {

@@ -80,7 +80,7 @@ impl Recorder {
         let at = booted_at.filter(|it| last_seen <= *it).unwrap_or(now);
         let run = snapshot.runs.values().rev().find(|run| {
             run.steps_on(server).any(|(step, progress)| {
-                step.effect() == NodeEffect::Reboots
+                matches!(step.effect(), NodeEffect::Reboots | NodeEffect::PowersOn)
                     && progress.changes
                     && progress.started_at.is_some()
                     && progress

@@ -157,6 +157,8 @@ pub struct SimCluster {
     /// Fault injection: what holds the pods of a workload until an operator forces them.
     pub holds: BTreeMap<String, BlockCause>,
     pub gates: BTreeMap<String, SimGate>,
+    /// The pods that each workload lacked when a shutdown cordoned the nodes, until the pool is started.
+    pub shutdown: Option<BTreeMap<String, usize>>,
     /// The names of the objects and Jobs that keep a pool's gate closed, and since when.
     pub closed_gates: BTreeMap<String, Timestamp>,
     /// The names of objects that a pool's gate selects, but that do not exist.
@@ -206,6 +208,7 @@ impl SimCluster {
             budgets: BTreeMap::new(),
             holds: BTreeMap::new(),
             gates: BTreeMap::new(),
+            shutdown: None,
             closed_gates: BTreeMap::new(),
             missing_objects: Vec::new(),
             missing_images: BTreeMap::new(),

@@ -21,7 +21,7 @@ pub(super) const SETTLE_TIME: SignedDuration = SignedDuration::from_secs(30);
 pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fault> {
     let mut faults = PoolHealth::new(&snapshot.fleet, &snapshot.observed, pool, now).pool_faults();
     faults.retain(|fault| fault.is_persistent(now));
-    if faults.is_empty() || is_incomplete(snapshot, pool) {
+    if faults.is_empty() || is_incomplete(snapshot, pool) || snapshot.fleet.is_shut_down(pool) {
         return Vec::new();
     }
     let mut control_planes = pool.with_role(Role::ControlPlane);
@@ -38,7 +38,7 @@ pub(super) fn pool_faults(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> V
     faults
 }
 
-/// Returns whether running steps are building or removing the pool's cluster. A run that is paused or
+/// Returns whether running steps are building, removing, stopping or starting the pool's cluster. A run that is paused or
 /// waits explains nothing, because it has no deadline.
 pub(super) fn is_incomplete(snapshot: &Snapshot, pool: &Pool) -> bool {
     let run = snapshot.open_run_of(&pool.name);
@@ -50,7 +50,7 @@ pub(super) fn is_incomplete(snapshot: &Snapshot, pool: &Pool) -> bool {
                 || joining.any(|name| !run.has_joined(name) && run.is_advancing(name))
         }
         Request::Restore(_) => run.any_irreversible(),
-        Request::Adopt(_) | Request::Destroy(_) => true,
+        Request::Adopt(_) | Request::Destroy(_) | Request::Shutdown(_) | Request::Start(_) => true,
         _ => false,
     })
 }

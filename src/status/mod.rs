@@ -331,11 +331,14 @@ pub fn assess(snapshot: &Snapshot, now: Timestamp) -> (Vec<ServerRow>, Vec<PoolR
 fn oldest_observation(snapshot: &Snapshot) -> Option<Timestamp> {
     let observed = &snapshot.observed;
     let servers = observed.servers.iter();
-    let enabled = servers.filter(|(name, _)| snapshot.is_enabled(name));
+    let enabled = servers.filter(|(name, _)| {
+        snapshot.is_enabled(name) && !snapshot.fleet.powered_off.contains_key(*name)
+    });
     let pools = &snapshot.fleet.pools;
-    let pools = pools
-        .keys()
-        .filter_map(|name| observed.pools.get(name)?.last_seen);
+    let running = pools
+        .values()
+        .filter(|pool| !snapshot.fleet.is_shut_down(pool));
+    let pools = running.filter_map(|pool| observed.pools.get(&pool.name)?.last_seen);
     enabled
         .filter_map(|(_, it)| it.last_seen)
         .chain(pools)

@@ -120,7 +120,7 @@ fn readiness_of(state: &ServerState, observed: Option<&ServerStatus>) -> Readine
             Readiness::UntrustedHostKey
         }
         (_, Some(ConnectErrorKind::SudoRefused)) => Readiness::NeedsSudo,
-        (ServerState::Spare, _) => Readiness::Ready,
+        (ServerState::Spare | ServerState::Standby, _) => Readiness::Ready,
         (ServerState::InUse(_) | ServerState::NeedsCleanup(_), _) => Readiness::InUse,
         (ServerState::Foreign(_), _) => Readiness::Foreign,
         (ServerState::Ineligible(_), _) if sudo_label(observed) == NO_ROOT => Readiness::NeedsSudo,

@@ -73,6 +73,8 @@ pub enum PoolState {
     ApiUnreachable,
     /// The most severe fault of the pool itself.
     Fault(FaultKind),
+    /// Powered off on purpose.
+    ShutDown,
     /// Created with `--cni none`, and the operator has yet to install one.
     AwaitingCni,
     /// A running step explains why the cluster cannot be observed, or a finished change has not been
@@ -124,6 +126,7 @@ impl PoolState {
             Self::Ok => (Health::Ok, "ready"),
             Self::Unknown | Self::Fault(FaultKind::HealthUnknown) => (Health::Unknown, "unknown"),
             Self::ApiUnreachable => (Health::Down, "no API"),
+            Self::ShutDown => (Health::Maintenance, "shut down"),
             Self::Fault(kind) if kind.is_outage() => (Health::Down, kind.label()),
             Self::Degraded | Self::Fault(_) => (Health::Degraded, "degraded"),
             Self::AwaitingCni => (Health::Changing, "waiting for a CNI"),
@@ -288,6 +291,8 @@ impl PoolRow {
             || api_unreachable && downtime::is_api_down(snapshot, pool, now);
         let state = if is_explained {
             PoolState::Changing
+        } else if snapshot.fleet.is_shut_down(pool) {
+            PoolState::ShutDown
         } else {
             pool_state(run, cluster, &members, partitioned, now)
         };

@@ -181,7 +181,9 @@ pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
             &format!("fix the errors, then run `pooldeck server check {name}`")
         }
         ServerState::Disabled => "set `pooldeck_use: true` for the server in the inventory",
-        ServerState::Unknown(_)
+        ServerState::ShutDown => &format!("run `pooldeck server start {name}`"),
+        ServerState::Standby
+        | ServerState::Unknown(_)
         | ServerState::Member(_)
         | ServerState::Busy(_)
         | ServerState::Spare => return Vec::new(),

@@ -49,6 +49,10 @@ pub enum ServerCondition {
     /// Disabled, and runs a member of the etcd store.
     StoreHost,
     Maintenance,
+    /// A spare that is powered off until a run needs it.
+    Standby,
+    /// Off on purpose, until an operator starts it.
+    ShutDown,
     InUse,
     Foreign,
     NeedsCleanup,
@@ -105,6 +109,8 @@ impl ServerCondition {
             Self::CaptainHost => (Health::Disabled, "captain host"),
             Self::StoreHost => (Health::Disabled, "store host"),
             Self::Maintenance => (Health::Maintenance, "maintenance"),
+            Self::Standby => (Health::Ok, "standby"),
+            Self::ShutDown => (Health::Maintenance, "shut down"),
             Self::InUse => (Health::Unavailable, "in use"),
             Self::Foreign => (Health::Unavailable, "foreign"),
             Self::NeedsCleanup => (Health::Unavailable, "needs cleanup"),
@@ -196,6 +202,7 @@ impl ServerRow {
         // A partition does not explain a server that was never reachable.
         let partitioned = last_seen.is_some()
             && !in_maintenance
+            && !fleet.powered_off.contains_key(name)
             && partition
                 .zip(error)
                 .is_some_and(|(partition, error)| partition.explains(error));
@@ -216,6 +223,21 @@ impl ServerRow {
                 None => ServerCondition::Disabled,
             },
             ServerState::Maintenance(_) => ServerCondition::Maintenance,
+            ServerState::Standby => ServerCondition::Standby,
+            ServerState::ShutDown => ServerCondition::ShutDown,
+            ServerState::Busy(run) if is_switching_power(snapshot, *run, name) => {
+                let is_off = fleet.powered_off.contains_key(name);
+                activity.unwrap_or(if is_off {
+                    ServerCondition::ShutDown
+                } else {
+                    ServerCondition::Changing
+                })
+            }
+            ServerState::Busy(_) | ServerState::Member(_)
+                if fleet.powered_off.contains_key(name) =>
+            {
+                ServerCondition::ShutDown
+            }
             _ if partitioned => ServerCondition::Partitioned,
             ServerState::Busy(run) => match (activity, pool) {
                 (Some(activity), _)
@@ -339,9 +361,9 @@ impl ServerRow {
         self.capacity.map(|it| it.gpus).filter(|it| *it > 0)
     }
 
-    /// Returns whether the server can join a pool now.
+    /// Returns whether the server can join a pool, if necessary after it is woken.
     pub fn is_spare(&self) -> bool {
-        self.state == ServerState::Spare
+        matches!(self.state, ServerState::Spare | ServerState::Standby)
     }
 
     /// Returns the text of the STATE column. A healthy server outside a pool is `spare`.
@@ -368,6 +390,18 @@ impl ServerRow {
             _ => None,
         }
     }
+}
+
+/// Returns whether an open run is shutting the server down, starting it or waking it. A run that is paused
+/// explains nothing, because it has no deadline.
+fn is_switching_power(snapshot: &Snapshot, run: RunId, name: &ServerName) -> bool {
+    let run = snapshot.runs.get(&run).filter(|run| !run.is_stuck());
+    run.is_some_and(|run| {
+        run.steps_on(name).any(|(step, progress)| {
+            let is_settling = progress.ended_at.is_none() || run.plan().policy.power.is_some();
+            step.switches_power() && !progress.has_failed && is_settling
+        })
+    })
 }
 
 /// Returns whether any fault of a server is expected at this point of its open run.

@@ -56,6 +56,7 @@ const LIBRARIES: &[ScriptFile] = &[
     script!("registry-lib"),
     script!("rollout-lib"),
     script!("security-lib"),
+    script!("shutdown-lib"),
     script!("signing-key-lib"),
     script!("source-check-lib"),
     script!("sources-lib"),

@@ -22,6 +22,7 @@ mod files;
 mod host;
 mod include;
 mod node;
+mod power;
 mod provision;
 mod repair;
 mod rollout;
@@ -114,6 +115,11 @@ registry! {
     ClearEtcdAlarms => repair::CLEAR_ETCD_ALARMS,
     Reboot => host::REBOOT,
     Uncordon => node::UNCORDON,
+    CordonPool => power::CORDON_POOL,
+    StopPods => power::STOP_PODS,
+    PowerOff => power::POWER_OFF,
+    PowerOn => power::POWER_ON,
+    UncordonPool => power::UNCORDON_POOL,
     StartDrill => drill::START_DRILL,
     CutPower => drill::CUT_POWER,
     MeasureDrill => drill::MEASURE_DRILL,

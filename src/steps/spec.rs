@@ -115,6 +115,10 @@ pub enum NodeEffect {
     LeavesEtcd,
     /// Restarts the host. The script's unit is lost, so only the check decides the result.
     Reboots,
+    /// Shuts the host down. The captain verifies that through the BMC, because no script can.
+    PowersOff,
+    /// Has the captain power the host on through its BMC. The script only has a check.
+    PowersOn,
 }
 
 /// What a step interrupts if its target is a control plane.
@@ -156,6 +160,7 @@ pub enum AppliesTo {
 #[strum(serialize_all = "kebab-case")]
 pub enum Phase {
     Backup,
+    Wake,
     Preflight,
     Prepare,
     Load,
@@ -167,6 +172,8 @@ pub enum Phase {
     Gate,
     Cordon,
     Drain,
+    Stop,
+    Off,
     Update,
     Reboot,
     Retest,

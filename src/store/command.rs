@@ -9,6 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Commit, Store, StoreError, metadata::MetadataUpdate, record::key, snapshot};
+use crate::ops::shutdown::ShutdownOptions;
+use crate::ops::start::StartOptions;
 use crate::{
     model::{
         Actor, BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, PoolUpdate, RunId,
@@ -170,6 +172,10 @@ pub enum CommandKind {
         server: ServerName,
         action: PowerAction,
     },
+    /// Start one run for each pool, and one for the spares, that shuts them down.
+    ShutdownFleet(ShutdownOptions),
+    /// Start one run for each pool, and one for the spares, that powers them on.
+    StartFleet(StartOptions),
     /// List, create or delete Proxmox VMs.
     Vm(VmCommand),
     /// Record a change that needs no run.
@@ -255,6 +261,8 @@ impl CommandKind {
                 ..
             } => return None,
             Self::Power { server, action } => format!("power {action} {server}"),
+            Self::ShutdownFleet(_) => "shut down the fleet".to_owned(),
+            Self::StartFleet(_) => "start the fleet".to_owned(),
             Self::Vm(VmCommand::Create(request)) => match &request.name {
                 Some(name) => format!("create VM {name}"),
                 None => "create a VM".to_owned(),
@@ -366,6 +374,11 @@ pub enum BackupQuery {
 pub enum CommandResult {
     /// The command started this run.
     Run(RunId),
+    /// The command started these runs. `failures` has the reason for each pool that got none.
+    Runs {
+        started: Vec<RunId>,
+        failures: Vec<Diagnostic>,
+    },
     /// The command completed, with a message for the operator.
     Done(String),
     /// Newest first.

@@ -251,6 +251,8 @@ pub struct ServerRecord {
     /// Whether the member's last OS update failed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub update_failed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub powered_off: Option<crate::model::power::PoweredOff>,
 }
 
 /// Blocks new work until cleared, including across controller restarts.

@@ -155,6 +155,16 @@ impl Snapshot {
     }
 
     fn find_idle_runs(&mut self) {
+        let open = self
+            .runs
+            .values()
+            .filter(|run| run.is_open() && run.yielded_to.is_none());
+        self.fleet.power_runs = open
+            .filter_map(|run| {
+                let plan = run.plan();
+                Some((plan.request.pool()?.clone(), (run.id(), plan.policy.power?)))
+            })
+            .collect();
         let runs = self.runs.iter();
         self.fleet.idle_runs = runs
             .filter_map(|(id, run)| Some((*id, run.idle()?)))
@@ -310,6 +320,7 @@ impl Snapshot {
         fleet.released_at.clear();
         fleet.previous_pools.clear();
         fleet.tenancies.clear();
+        fleet.powered_off.clear();
         fleet.scopes = self.tokens.values().filter_map(Scope::of).collect();
         fleet.name = self.inventory.name().map(str::to_owned);
         let listed = self.inventory.servers.keys().chain(self.vms.keys());
@@ -335,6 +346,9 @@ impl Snapshot {
             }
             if let Some(tenancy) = &record.tenancy {
                 self.fleet.tenancies.insert(name.clone(), tenancy.clone());
+            }
+            if let Some(off) = record.powered_off {
+                self.fleet.powered_off.insert(name.clone(), off);
             }
             if let Some(run) = record.busy {
                 self.fleet.busy.insert(name.clone(), run);
@@ -462,11 +476,12 @@ impl Snapshot {
     }
 
     /// Returns whether the controller may start background work on the server: it is enabled,
-    /// reachable and not in maintenance.
+    /// reachable, and neither in maintenance nor shut down.
     pub fn allows_background_work(&self, server: &ServerName, now: Timestamp) -> bool {
         let status = self.observed.servers.get(server);
         self.is_enabled(server)
             && self.fleet.maintenance(server, now).is_none()
+            && !self.fleet.powered_off.contains_key(server)
             && status.is_some_and(|status| status.error.is_none())
     }
 

@@ -22,6 +22,8 @@ use super::{
         run::RunPage,
     },
 };
+use crate::ops::start::StartOptions;
+use crate::ops::{ShutdownSpares, StartSpares};
 use crate::{
     commands,
     model::{
@@ -265,6 +267,18 @@ impl Target {
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
             let settings = forms::named(ctx, "Fleet settings".to_owned(), "fleet set", &[], &[]);
             actions.extend(Group::Fleet.of(settings));
+            for (label, path) in [
+                ("Shut down the fleet", "fleet shutdown"),
+                ("Start the fleet", "fleet start"),
+            ] {
+                actions.extend(Group::Fleet.of(forms::named(
+                    ctx,
+                    label.to_owned(),
+                    path,
+                    &[],
+                    &[],
+                )));
+            }
             actions.push(super::deadlines::action().group(Group::Fleet));
             actions.extend(Group::Fleet.of(super::tokens::actions(ctx)));
         }
@@ -422,6 +436,7 @@ fn for_servers(
             &[],
         ));
     }
+    actions.extend(Group::Power.of(spare_power(&rows)));
     if rows.iter().all(|row| row.is_spare()) {
         let pools = status.pools.iter().map(|row| Some(row.name.clone()));
         upkeep.extend(pools.chain([None]).map(|pool| {
@@ -444,6 +459,42 @@ fn for_servers(
         .group(Group::Inspect),
     );
     actions
+}
+
+/// Returns the actions that power servers outside pools off and on.
+fn spare_power(rows: &[&ServerRow]) -> Vec<Action> {
+    let servers: Vec<_> = rows.iter().map(|row| row.name.clone()).collect();
+    let subject = names(&servers);
+    if rows
+        .iter()
+        .all(|row| matches!(row.state, ServerState::Standby | ServerState::ShutDown))
+    {
+        let request = StartSpares {
+            servers,
+            options: StartOptions::default(),
+        };
+        return vec![Action::new(
+            format!("Start {subject}"),
+            Review::new(request),
+        )];
+    }
+    if rows.iter().any(|row| row.state != ServerState::Spare) {
+        return Vec::new();
+    }
+    let action = |label, standby| {
+        Action::new(
+            label,
+            Review::new(ShutdownSpares {
+                servers: servers.clone(),
+                standby,
+                deadline: None,
+            }),
+        )
+    };
+    vec![
+        action(format!("Shut down {subject}"), false),
+        action(format!("Put {subject} into standby"), true),
+    ]
 }
 
 /// Returns the actions that remove or move workers of `pool`, or add spares to a pool.

@@ -22,6 +22,7 @@ use super::{
     },
     theme::to_ascii,
 };
+use crate::plan::format;
 use crate::{
     model::{Diagnostic, ErrorKind, usage::HistoryRange},
     status::{FleetStatus, Health},
@@ -404,6 +405,12 @@ impl App {
                 let shown = self.stack.last().map(|screen| screen.target(&self.ctx));
                 if !matches!(shown, Some(Target::Run(run, _)) if run == id) {
                     self.ctx.push(RunPage::new(id));
+                }
+            }
+            Some(CommandResult::Runs { started, failures }) => {
+                self.finish(&format!("Started {}.", format::count(started.len(), "run")));
+                if let Some(error) = failures.first() {
+                    self.ctx.warn(&error.summary());
                 }
             }
             Some(CommandResult::Inspected(request)) => {

@@ -63,6 +63,7 @@ fn placement(spec: &Spec, section: Option<&str>) -> (Group, Option<Command>) {
         ("pool restore", _) | ("pool set", Some("Backups")) => (Group::Backups, None),
         ("pool set", Some("Auto-heal")) => (Group::Settings, Some(Command::AutoHeal)),
         ("pool destroy", _) => (Group::Delete, None),
+        ("pool shutdown" | "pool start", _) => (Group::Power, None),
         (path, _) if path.starts_with("pool set") => (Group::Settings, None),
         _ => (Group::Maintain, None),
     }

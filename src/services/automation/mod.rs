@@ -71,6 +71,10 @@ impl Scanner {
 
         let mut scan = Scan::new(snapshot, site, halted, self.started_at, now);
         let mut pools: Vec<_> = snapshot.fleet.pools.values().collect();
+        pools.retain(|pool| {
+            !snapshot.fleet.is_shut_down(pool)
+                && !snapshot.fleet.power_runs.contains_key(&pool.name)
+        });
         pools.sort_by_key(|pool| Reverse(pool.automation.priority));
         self.decisions.extend(restored::decide(&scan));
         // Healing comes first, so that it gets spares before any scale-up.

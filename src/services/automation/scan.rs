@@ -142,7 +142,9 @@ impl<'a> Scan<'a> {
     ) -> Option<String> {
         let (fleet, observed) = (&self.snapshot.fleet, &self.snapshot.observed);
         let counts = |name: &&ServerName| {
-            !fleet.quarantined.contains_key(*name) && !fleet.maintenance_windows.contains_key(*name)
+            !fleet.quarantined.contains_key(*name)
+                && !fleet.maintenance_windows.contains_key(*name)
+                && !fleet.powered_off.contains_key(*name)
         };
         let failed_at = |name: &&ServerName| {
             cluster.nodes[name.as_str()]
@@ -295,7 +297,7 @@ impl<'a> Scan<'a> {
         self.snapshot.cancellation(pool, automation, self.now)
     }
 
-    /// Returns the spares that can join the pool, warm ones first. Omits those that recently failed
+    /// Returns the spares that can join the pool, warm ones first and those in standby last. Omits those that recently failed
     /// to join and those that are held for a decision with precedence.
     pub fn spares(&self, pool: &Pool, automation: Automation) -> Vec<Candidate<'a>> {
         let mut survey = self.context.survey();
@@ -308,9 +310,12 @@ impl<'a> Scan<'a> {
                     .get(spare.name())
                     .is_none_or(|held| *held == (automation, pool.automation.priority))
         });
-        survey
-            .candidates
-            .sort_by_key(|spare| !spare.is_warm_for(pool));
+        survey.candidates.sort_by_key(|spare| {
+            (
+                self.snapshot.fleet.is_in_standby(spare.name()),
+                !spare.is_warm_for(pool),
+            )
+        });
         survey.candidates
     }
 

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Evidence, RecoveryKey, pool_state::PoolState};
+use crate::model::power::PoweredOff;
 use crate::{
     model::{
         AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
@@ -58,6 +59,8 @@ pub struct ServerHistory {
     last_power_change: Option<(PowerAction, Timestamp)>,
     updates_due: Option<Timestamp>,
     update_failed: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    powered_off: Option<PoweredOff>,
 }
 
 impl ServerHistory {
@@ -69,6 +72,7 @@ impl ServerHistory {
             last_power_change: record.last_power_change,
             updates_due: record.updates_due,
             update_failed: record.update_failed,
+            powered_off: record.powered_off,
         }
     }
 
@@ -82,6 +86,7 @@ impl ServerHistory {
                 last_power_change: record.last_power_change,
                 updates_due: record.updates_due,
                 update_failed: record.update_failed,
+                powered_off: record.powered_off,
             } = self;
         }
     }

@@ -21,7 +21,7 @@ const VALIDITY: SignedDuration = SignedDuration::from_mins(1);
 const POLL_SECONDS: u32 = 3;
 
 /// Returns the `(available, wanted)` pods of each Deployment.
-fn workloads(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String, (usize, usize)> {
+pub(super) fn workloads(cluster: &SimCluster, now: Timestamp) -> BTreeMap<String, (usize, usize)> {
     let mut all = BTreeMap::new();
     for pod in cluster
         .pods

@@ -19,6 +19,7 @@ mod logs;
 mod network;
 mod node;
 pub mod packages;
+mod power;
 pub mod preflight;
 mod recovery;
 mod repair;
@@ -135,8 +136,13 @@ impl ScriptCall {
     fn may_run_unclaimed(&self) -> bool {
         matches!(
             self.kind,
-            ScriptKind::Step(Action::Claim | Action::Adopt | Action::Release)
-                | ScriptKind::Fence
+            ScriptKind::Step(
+                Action::Claim
+                    | Action::Adopt
+                    | Action::Release
+                    | Action::PowerOff
+                    | Action::PowerOn
+            ) | ScriptKind::Fence
                 | ScriptKind::DiscoverCluster
         ) || self.kind == ScriptKind::Step(Action::Preflight) && self.verb == ScriptVerb::Fetch
             || self.env.contains_key("POOLDECK_OUTSIDE_POOL")
@@ -366,6 +372,11 @@ fn evaluate(world: &mut SimState, call: &ScriptCall) -> Result<(), ScriptExit> {
         Action::Cordon => node::is_cordoned(world, call),
         Action::Uncordon => node::is_uncordoned(world, call),
         Action::Drain => drain::is_drained(world, call),
+        Action::CordonPool => power::is_cordoned(world, call),
+        Action::UncordonPool => power::is_uncordoned(world, call),
+        Action::StopPods => ScriptExit::require(!machine.boot.kubelet, "the kubelet is running"),
+        Action::PowerOff => Err(ScriptExit::unsatisfied("the server is running")),
+        Action::PowerOn => power::has_booted(world, call),
         Action::StartDrill => drill::is_started(world, call),
         Action::CutPower => drill::has_rebooted(world, call),
         Action::MeasureDrill => drill::is_measured(world, call),
@@ -460,6 +471,11 @@ async fn step(shell: &Shell) -> Result<(), ScriptExit> {
         (Action::Cordon, Undo) => node::undo_cordon(shell).await,
         (Action::Uncordon, Apply) => node::uncordon(shell).await,
         (Action::Drain, Apply) => drain::drain(shell).await,
+        (Action::CordonPool, Apply) => power::cordon(shell).await,
+        (Action::CordonPool, Undo) | (Action::UncordonPool, Apply) => power::uncordon(shell).await,
+        (Action::StopPods, Apply) => power::stop_pods(shell).await,
+        (Action::StopPods, Undo) | (Action::PowerOn, Apply) => power::start_kubelet(shell).await,
+        (Action::PowerOff, Apply) => power::power_off(shell).await,
         (Action::StartDrill, Apply) => drill::start(shell).await,
         (Action::CutPower, Apply) => drill::await_boot(shell).await,
         (Action::MeasureDrill, Apply) => drill::measure(shell).await,

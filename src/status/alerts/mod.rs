@@ -74,6 +74,7 @@ pub enum AlertKind {
     #[strum(to_string = "{0}")]
     Fault(FaultKind),
     ApiUnreachable,
+    NotStarted,
     Quorum,
     ZoneRisk,
     PodsPending,
@@ -152,6 +153,7 @@ impl AlertKind {
             | Self::Waiting(_) => Area::Runs,
             Self::Fault(_)
             | Self::ApiUnreachable
+            | Self::NotStarted
             | Self::Quorum
             | Self::ZoneRisk
             | Self::PodsPending

@@ -108,7 +108,7 @@ pub fn state_backup(
         runs.filter(|run| !run.is_open() && run.plan().pool.as_ref().is_some_and(exists));
     let last_run = finished.map(|run| run.last_event_at).max()?;
     let mut pools = snapshot.fleet.pools.values();
-    let overdue = pools.any(|pool| !pool.members.is_empty())
+    let overdue = pools.any(|pool| !pool.members.is_empty() && !snapshot.fleet.is_shut_down(pool))
         && backed_up_at < Some(last_run)
         && STATE_BACKUP_OVERDUE < now.duration_since(last_run);
     overdue.then(|| {

@@ -23,6 +23,9 @@ const MAX_BACKUP_AGE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
 pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<Alert> {
     let pool = &snapshot.fleet.pools[&row.name];
+    if snapshot.fleet.is_shut_down(pool) {
+        return not_started(snapshot, pool).into_iter().collect();
+    }
     let request = snapshot
         .active_run_of(&row.name)
         .map(|run| &run.plan().request);
@@ -96,6 +99,31 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
 
 fn alert(pool: &Pool, kind: AlertKind, message: String, hint: &str) -> Alert {
     Alert::new(AlertTarget::Pool(pool.name.clone()), kind, message, hint)
+}
+
+/// Reports servers that run although their pool is shut down, as they do when the power returns. Their nodes
+/// are cordoned, and nothing monitors them.
+fn not_started(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
+    let (fleet, name) = (&snapshot.fleet, &pool.name);
+    let since = fleet
+        .shut_down_since(pool)
+        .filter(|_| !fleet.power_runs.contains_key(name))?;
+    let running = pool.members.keys().filter(|server| {
+        let status = snapshot.observed.servers.get(*server);
+        snapshot.is_enabled(server)
+            && status.is_some_and(|status| status.error.is_none() && Some(since) < status.last_seen)
+    });
+    let names = crate::plan::format::list(running, 3);
+    let hint =
+        format!("run `pooldeck pool start {name}`, or `pooldeck pool shutdown {name}` again");
+    (!names.is_empty()).then(|| {
+        alert(
+            pool,
+            AlertKind::NotStarted,
+            format!("shut down, but still running: {names}"),
+            &hint,
+        )
+    })
 }
 
 fn api_unreachable(

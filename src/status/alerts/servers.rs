@@ -1,4 +1,4 @@
-//! Server alerts. Disabled servers and servers in maintenance raise none.
+//! Server alerts. A server that is disabled, in maintenance or shut down raises none.
 
 use jiff::Timestamp;
 
@@ -15,7 +15,7 @@ use crate::{
 };
 
 pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Vec<Alert> {
-    if row.in_maintenance() {
+    if row.in_maintenance() || row.condition == ServerCondition::ShutDown {
         return Vec::new();
     }
     let alerts = [

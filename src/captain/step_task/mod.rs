@@ -3,6 +3,8 @@
 //! Only the final check decides success; the exit code selects between retry and failure. A unit is
 //! never started twice: after a disconnect the task reattaches to it.
 
+mod power;
+
 use std::{
     sync::{
         Arc,
@@ -17,6 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use super::step_bmc::StepBmc;
 use super::{
     channel::{Aborted, StepReporter},
     inspections,
@@ -25,6 +28,7 @@ use super::{
     state::ControllerState,
     transfer,
 };
+use crate::plan::OnFailure;
 use crate::{
     external::{
         download::Downloader,
@@ -88,6 +92,8 @@ pub struct StepTask {
     pub backup_holder: Option<transfer::Holder>,
     pub downloader: Arc<dyn Downloader>,
     pub retention: transfer::Retention,
+    /// Set if the step powers its target off or on.
+    pub bmc: Option<StepBmc>,
     /// Set if this attempt cuts the target's power.
     pub power_cut: Option<PowerCut>,
     /// Set if the step stops an etcd member: the pool, and the script that inspects its control plane.
@@ -143,14 +149,34 @@ impl StepTask {
                         .record(vec![EventKind::Failed { step, reason }])
                         .await
                 }
-                _ => self.apply().await,
+                _ => self.apply_in_time().await,
             },
         };
         // An aborted step keeps its journaled state and is scheduled again from there.
         done.ok();
     }
 
+    /// Applies the step. One with [`OnFailure::Proceed`] fails at its deadline, whatever it is waiting for.
+    async fn apply_in_time(&mut self) -> Result<(), Aborted> {
+        if self.step.policy.on_failure != OnFailure::Proceed {
+            return self.apply().await;
+        }
+        if let Ok(done) = timeout(self.time_left(), Box::pin(self.apply())).await {
+            return done;
+        }
+        let message = format!("timed out after {}s", self.step.timeout_s);
+        let reason =
+            Diagnostic::new(ErrorKind::Timeout, message).with_hint(self.step.action.spec().hint);
+        let step = self.step.id;
+        self.reporter
+            .record(vec![EventKind::Failed { step, reason }])
+            .await
+    }
+
     async fn apply(&mut self) -> Result<(), Aborted> {
+        if let Some(bmc) = &self.bmc {
+            return self.switch_power(bmc).await;
+        }
         let step = self.step.id;
         let mut bmc = None;
         if !self.resumed {
@@ -677,7 +703,8 @@ impl StepTask {
         }
         let replaced =
             error.kind == ConnectErrorKind::MachineIdMismatch && self.mismatch_is_final();
-        if self.is_reverting() && access_denied || replaced {
+        let cannot_wait = self.is_reverting() || self.step.policy.on_failure == OnFailure::Proceed;
+        if cannot_wait && access_denied || replaced {
             // Fail, leaving the server pending cleanup, rather than keep the run open.
             let (step, reason) = (self.step.id, error.into());
             return Some(EventKind::Failed { step, reason });
@@ -780,6 +807,9 @@ impl StepTask {
     }
 
     fn disconnected_for(&self) -> SignedDuration {
+        if self.step.policy.on_failure == OnFailure::Proceed {
+            return SignedDuration::ZERO;
+        }
         let millis = self.disconnected_ms.load(Ordering::Relaxed);
         SignedDuration::from_millis(i64::try_from(millis).unwrap_or(i64::MAX))
     }
@@ -834,22 +864,28 @@ impl StepTask {
         {
             return Ok(Err(event));
         }
-        let Some(confirmed) = &self.step.policy.accepted_workloads else {
-            return Ok(checked);
-        };
         if !matches!(checked, Ok(CheckOutcome::Unsatisfied(_))) {
             return Ok(checked);
         }
+        Ok(self.require_accepted_workloads().await.and(checked))
+    }
+
+    /// Returns the event that ends the attempt if the server runs a foreign workload that the step's policy
+    /// does not accept.
+    async fn require_accepted_workloads(&self) -> Result<(), EventKind> {
+        let Some(confirmed) = &self.step.policy.accepted_workloads else {
+            return Ok(());
+        };
         let text = match self.transport.probe(self.host()).await {
             Ok(probed) => probed.text,
             Err(error) => {
-                return Ok(Err(self.retry_or_fail(error.into())));
+                return Err(self.retry_or_fail(error.into()));
             }
         };
         let mut facts = match probe::parse(&text, (self.clock)()) {
             Ok((facts, _)) => facts,
             Err(error) => {
-                return Ok(Err(self.retry_or_fail(error.into())));
+                return Err(self.retry_or_fail(error.into()));
             }
         };
         facts.ignore_services(&self.target.allowed_services);
@@ -858,7 +894,7 @@ impl StepTask {
             .filter(|it| !confirmed.contains(it.as_str()))
             .collect();
         if unconfirmed.is_empty() {
-            return Ok(checked);
+            return Ok(());
         }
         let (step, server) = (self.step.id, &self.target.name);
         let reason = Diagnostic::new(
@@ -871,7 +907,7 @@ impl StepTask {
         .with_hint(format!(
             "run `pooldeck server clean {server}` to review and confirm the cleanup"
         ));
-        Ok(Err(EventKind::Failed { step, reason }))
+        Err(EventKind::Failed { step, reason })
     }
 
     /// Returns an error once an unfenced server has been unreachable, or its fence has kept

@@ -1,0 +1,29 @@
+# shellcheck shell=sh
+# Stops the remaining containers and shuts the server down. Irreversible.
+#
+# The check is never satisfied, because it needs a running server. The captain decides the result from the BMC and from
+# SSH (src/captain/step_task/power.rs).
+# POOLDECK_GRACE: the longest that a container may take to exit, in seconds. It is unset on a spare.
+# include: shutdown-lib
+
+may_run_unclaimed() { true; }
+
+check() { unsatisfied 'the server is running'; }
+
+apply() {
+    # The shutdown terminates this script.
+    trap 'exit 75' TERM HUP
+    [ "$(systemctl is-system-running)" != stopping ] || return 0
+    if [ -z "${POOLDECK_GRACE:-}" ]; then
+        [ ! -e "$STATE/claim" ] || fail "this server is claimed for pool \`$(claim_value pool)\`" 'create a new plan'
+    else
+        require_our_cluster
+        systemctl stop kubelet || :
+        # The API server needs etcd to finish its requests. It then waits a minute for watches, which is pointless.
+        stop_containers 5 "$(running_containers 'labels."io.kubernetes.container.name"==kube-apiserver')"
+        stop_containers "$POOLDECK_GRACE" "$(running_containers)"
+    fi
+    say 'powering off'
+    systemctl poweroff || [ "$(systemctl is-system-running)" = stopping ] ||
+        fail '`systemctl poweroff` failed' 'check `systemd-inhibit --list`, or shut the server down manually'
+}

@@ -1,0 +1,28 @@
+# shellcheck shell=sh
+# Stops the kubelet and the applications' containers. The pods keep their node, and start again at the next boot. The
+# network, storage and control plane keep running until power-off.sh, so that the applications can write their data.
+# POOLDECK_GRACE: the longest that a container may take to exit, in seconds.
+# include: shutdown-lib
+
+check() {
+    ! is_running kubelet || { unsatisfied 'the kubelet is running'; return; }
+    containers=$(application_containers 2>&1) || inconclusive "$containers"
+    [ -z "$containers" ] || unsatisfied 'containers are running'
+}
+
+apply() {
+    require_our_cluster
+    # It would restart the containers.
+    systemctl stop kubelet || retry_later 'failed to stop the kubelet' 'check `systemctl status kubelet`'
+    containers=$(application_containers) ||
+        retry_later 'cannot list the containers' 'check `systemctl status containerd`'
+    say "stopping $(say "$containers" | grep -c . || :) containers"
+    stop_containers "$POOLDECK_GRACE" "$containers"
+    # Network volumes can be flushed only while their servers run.
+    timeout 30 sync || say 'warning: the file systems were not flushed within 30s'
+}
+
+undo() {
+    systemctl start kubelet || retry_later 'failed to start the kubelet' 'check `systemctl status kubelet`'
+    wait_until 10 is_running kubelet || :
+}

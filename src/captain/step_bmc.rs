@@ -1,0 +1,70 @@
+//! A step's access to the BMC of its target.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+
+use super::state::ControllerState;
+use crate::{
+    external::power::{BmcConnector, BmcSession},
+    model::{
+        Diagnostic, ErrorKind, ServerName,
+        hardware_id::HardwareId,
+        power::{Bmc, BmcReading, BmcStatus, PowerAction},
+    },
+};
+
+/// The settings of a server's BMC, and what is needed to verify that it belongs to that server.
+pub struct StepBmc {
+    connector: Arc<dyn BmcConnector>,
+    pub server: ServerName,
+    settings: Option<Arc<Bmc>>,
+    /// The hardware IDs of the fleet's servers.
+    hardware: Vec<(ServerName, HardwareId)>,
+    created_at: Timestamp,
+}
+
+impl StepBmc {
+    pub fn new(
+        connector: &Arc<dyn BmcConnector>,
+        state: &ControllerState,
+        server: &ServerName,
+        now: Timestamp,
+    ) -> Self {
+        let snapshot = &state.snapshot;
+        Self {
+            connector: Arc::clone(connector),
+            server: server.clone(),
+            settings: snapshot.bmc_for(server, PowerAction::Status).ok().cloned(),
+            hardware: (snapshot.records.iter())
+                .filter(|(name, _)| snapshot.fleet.servers.contains_key(*name))
+                .map(|(name, record)| (name.clone(), record.hardware.clone()))
+                .collect(),
+            created_at: now,
+        }
+    }
+
+    pub const fn is_configured(&self) -> bool {
+        self.settings.is_some()
+    }
+
+    /// Connects to the BMC, and fails unless its identity permits `action`.
+    pub async fn open(&self, action: PowerAction) -> Result<BmcSession, Diagnostic> {
+        let bmc = self.settings.as_ref().ok_or_else(|| {
+            Diagnostic::new(ErrorKind::FailedPrecondition, "no BMC is configured")
+        })?;
+        let session = BmcSession::open(&*self.connector, bmc).await?;
+        let fleet: Vec<_> = self.hardware.iter().map(|(name, id)| (name, id)).collect();
+        let status = BmcStatus {
+            address: bmc.address.clone(),
+            at: self.created_at,
+            reading: Ok(BmcReading {
+                power: session.power,
+                ownership: session.hardware.ownership(&self.server, &fleet),
+            }),
+            failures: 0,
+        };
+        status.permit(&self.server, action)?;
+        Ok(session)
+    }
+}

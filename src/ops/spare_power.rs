@@ -1,0 +1,232 @@
+//! `server shutdown` and `server start`: power servers that are in no pool off and on.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Draft, Operation, Request,
+    shutdown::ShutdownOptions,
+    start::{StartOptions, may_start},
+};
+use crate::{
+    model::{
+        PoolName, ServerName, ServerState,
+        power::{OffReason, PowerGoal, require_verified_bmc},
+        server_state,
+        units::Interval,
+    },
+    plan::{
+        Action, OnFailure, PlanContext, PlanError, PlanSummary, RunPolicy, Step,
+        builder::StepBuilder,
+        command::CommandLine,
+        env::{self, Env},
+        format, power,
+    },
+};
+
+/// Shuts spares down.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+pub struct ShutdownSpares {
+    /// Server names
+    #[arg(value_name = "NAME", required = true)]
+    pub servers: Vec<ServerName>,
+    /// Keep them available: a run that needs one wakes it through its BMC
+    #[arg(long)]
+    pub standby: bool,
+    /// Stop waiting for a server after this time
+    #[arg(long, value_name = "DURATION")]
+    pub deadline: Option<Interval>,
+}
+
+/// Powers on servers that are in no pool.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, clap::Args)]
+pub struct StartSpares {
+    /// Server names
+    #[arg(value_name = "NAME", required = true)]
+    pub servers: Vec<ServerName>,
+    #[command(flatten)]
+    pub options: StartOptions,
+}
+
+impl Operation for ShutdownSpares {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        let options = ShutdownOptions {
+            deadline: self.deadline,
+            no_backup: true,
+        };
+        options.validate()?;
+        let mut builder = StepBuilder::new(OnFailure::Proceed);
+        for name in BTreeSet::from_iter(&self.servers) {
+            let refuse = |reason: &dyn std::fmt::Display, hint| {
+                PlanError::cannot("shut down", name, reason, hint)
+            };
+            match state(context, name)? {
+                ServerState::Spare => (),
+                ServerState::Standby | ServerState::ShutDown => continue,
+                state @ ServerState::Member(_) => {
+                    return Err(refuse(
+                        &state,
+                        "shut its pool down with `pooldeck pool shutdown`".to_owned(),
+                    ));
+                }
+                state => return Err(refuse(&state, context.hint(name, "choose a spare"))),
+            }
+            if context.site.machine.is_some()
+                && context.site.machine.as_ref() == context.fleet.machines.get(name)
+            {
+                return Err(refuse(
+                    &"the captain runs on it",
+                    "choose another server".to_owned(),
+                ));
+            }
+            if self.standby
+                && let Err(reason) = require_verified_bmc(context.fleet, context.observed, name)
+            {
+                return Err(refuse(
+                    &reason,
+                    "standby needs a working `pooldeck_bmc` in the inventory".to_owned(),
+                ));
+            }
+            let step = builder.add(Action::PowerOff, name, &[], Env::new());
+            builder.policy(step).accepted_workloads = Some(BTreeSet::new());
+            options.allot(&mut builder, step, 100);
+        }
+        let names = format::list(builder.steps.iter().map(|step| &step.target), 3);
+        let (reason, title) = match (self.standby, names.is_empty()) {
+            (_, true) => (
+                OffReason::Shutdown,
+                "the servers are already off".to_owned(),
+            ),
+            (true, false) => (OffReason::Standby, format!("put {names} into standby")),
+            (false, false) => (OffReason::Shutdown, format!("shut down {names}")),
+        };
+        let mut draft = draft(
+            self.clone().into(),
+            builder.steps,
+            PowerGoal::Off(reason),
+            title,
+        );
+        let manual = power::without_bmc(context, &draft.policy.must_be_enabled);
+        draft.summary.cautions.extend(manual.map(|names| {
+            format!("someone must switch these servers on again, because they have no verified BMC: {names}")
+        }));
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        CommandLine::new("server shutdown", &env::space_separated(&self.servers))
+            .flag("standby", self.standby)
+            .option(
+                "deadline",
+                self.deadline
+                    .map(|deadline| format!("{}s", deadline.0.as_secs())),
+            )
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        None
+    }
+}
+
+impl Operation for StartSpares {
+    fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
+        self.options.validate()?;
+        let mut off = Vec::new();
+        for name in BTreeSet::from_iter(&self.servers) {
+            match state(context, name)? {
+                _ if Self::is_startable(context, name) => off.push(name),
+                ServerState::Spare => (),
+                state @ ServerState::Member(_) => {
+                    return Err(PlanError::cannot(
+                        "start",
+                        name,
+                        state,
+                        "start its pool with `pooldeck pool start`",
+                    ));
+                }
+                state => {
+                    let hint =
+                        format!("to power it on anyway, run `pooldeck server power {name} on`");
+                    return Err(PlanError::cannot("start", name, state, hint));
+                }
+            }
+        }
+        let mut builder = StepBuilder::new(OnFailure::SkipServer);
+        self.options
+            .power_on(&mut builder, context, &off, &[], |_| Env::new());
+        let title = match format::list(&off, 3) {
+            names if names.is_empty() => "the servers are already running".to_owned(),
+            names => format!("start {names}"),
+        };
+        let mut draft = draft(self.clone().into(), builder.steps, PowerGoal::On, title);
+        draft
+            .summary
+            .cautions
+            .extend(power::without_bmc(context, off).map(|names| {
+                format!(
+                    "switch these servers on by hand, because they have no verified BMC: {names}"
+                )
+            }));
+        Ok(draft)
+    }
+
+    fn command(&self) -> CommandLine {
+        self.options.add_option(CommandLine::new(
+            "server start",
+            &env::space_separated(&self.servers),
+        ))
+    }
+
+    fn pool(&self) -> Option<&PoolName> {
+        None
+    }
+}
+
+impl StartSpares {
+    /// Returns whether the server is in no pool, and is off on purpose or offline without a known reason.
+    pub(crate) fn is_startable(context: &PlanContext<'_>, name: &ServerName) -> bool {
+        let status = context.observed.servers.get(name);
+        let is_offline = status
+            .and_then(|status| status.error.as_ref())
+            .is_some_and(|error| error.kind.is_offline());
+        match state(context, name) {
+            Ok(ServerState::Standby | ServerState::ShutDown) => true,
+            Ok(ServerState::Unknown(_)) => {
+                is_offline
+                    && may_start(context, name)
+                    && !context.fleet.duplicates.contains_key(name)
+            }
+            _ => false,
+        }
+    }
+}
+
+fn state(context: &PlanContext<'_>, name: &ServerName) -> Result<ServerState, PlanError> {
+    context.server(name)?;
+    Ok(server_state(
+        context.fleet,
+        context.observed.servers.get(name),
+        name,
+        context.now,
+    ))
+}
+
+fn draft(request: Request, steps: Vec<Step>, goal: PowerGoal, title: String) -> Draft {
+    Draft {
+        request,
+        next: None,
+        pool: None,
+        policy: RunPolicy {
+            power: Some(goal),
+            must_be_enabled: steps.iter().map(|step| step.target.clone()).collect(),
+            ..RunPolicy::default()
+        },
+        steps,
+        summary: PlanSummary {
+            title,
+            ..PlanSummary::default()
+        },
+        control_planes: Vec::new(),
+    }
+}
