@@ -79,8 +79,8 @@ impl CommandBody {
         let is_known = |name: ServerName| {
             call.snapshot().fleet.servers.contains_key(&name) && visible.server(name.as_str())
         };
-        let mut checked =
-            (values.get("servers").into_iter().flatten()).filter(|_| spec.path == "server check");
+        let mut checked = (values.get("servers").into_iter().flatten())
+            .filter(|_| matches!(spec.path, "server check" | "server move"));
         if let Some(name) = checked.find(|text| !is_known(ServerName::derive(text))) {
             return Err(ApiError::not_found("server", name));
         }

@@ -96,7 +96,9 @@ pub fn preview(call: &Call, snapshot: &Snapshot, request: &Request) -> ApiResult
         let hint = "an administrator must run `pooldeck inventory check` on the captain's host";
         return Err(error.with_hint(hint).into());
     }
-    let planned = client::preview(snapshot, request, Timestamp::now());
+    let planned = client::preview_within(snapshot, request, Timestamp::now(), &|pool| {
+        call.token.covers(pool.as_str())
+    });
     let mut plan = planned.map_err(ApiError::refused)?;
     if let Err(error) = call.token.check_quota(&snapshot.fleet, plan.pools()) {
         plan.summary.cautions.insert(0, error.summary());

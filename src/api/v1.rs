@@ -18,6 +18,8 @@ use super::{
     route::Route,
     service::Call,
 };
+use crate::json::CapacityWeekJson;
+use crate::status::capacity::CapacityWeek;
 use crate::{
     client::access::{GrantListJson, KubeconfigJson, PoolAccess},
     json::{
@@ -56,6 +58,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(get("/v1/pools/{pool}"), ("getPool", "Show a pool"), pool),
         Route::new(get("/v1/alerts"), ("listAlerts", "List alerts, most severe first"), alerts).cached(),
         Route::new(get("/v1/deadlines"), ("listDeadlines", "List the certificates, keys, tokens and releases that expire"), deadlines),
+        Route::new(get("/v1/capacity"), ("getCapacity", "Predict the size of each pool and the free capacity for the coming week"), capacity),
         Route::new(get("/v1/timeline"), ("getTimeline", "List runs, commands, decisions, outages, reboots and alerts, newest first"), timeline).with_query(&TIMELINE_QUERY),
         Route::post("/v1/what-if", ("predictFailure", "Predict what happens to each pool if servers or zones fail"), what_if),
         Route::post("/v1/plans", ("createPlan", "Preview an operation without changing anything"), plans::create),
@@ -129,6 +132,12 @@ fn deadlines(call: &Call) -> ApiResult<crate::json::DeadlineListJson> {
             .map_or(visible.is_global(), |pool| visible.pool(pool.as_str()))
     });
     Ok(crate::json::DeadlineListJson::new(all, now))
+}
+
+fn capacity(call: &Call) -> ApiResult<CapacityWeekJson> {
+    let mut week = CapacityWeek::new(call.snapshot(), call.view.at);
+    week.retain_pools(|pool| call.token.covers(pool.as_str()));
+    Ok(week.into())
 }
 
 fn timeline(call: &Call) -> ApiResult<TimelineJson> {

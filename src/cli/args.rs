@@ -236,7 +236,7 @@ pub enum FleetCommand {
     /// Create and delete virtual machines on Proxmox VE
     #[command(subcommand)]
     Vm(super::vm::VmSubcommand),
-    /// Show and change fleet-wide settings
+    /// Show the coming week, shut the fleet down or start it, and change its settings
     #[command(subcommand)]
     Fleet(SettingsCommand),
     /// Inspect and control runs (current and past operations)
@@ -320,6 +320,8 @@ pub enum PoolCommand {
         names: Vec<PoolName>,
     },
     /// Show CPU, memory and volume claims by namespace or label, images, pods per node and start-up times
+    ///
+    /// Without a pool, or with --from, it sums the resource-hours of each team over a period.
     #[command(arg = flags::output().value_parser(["table", "json", "csv"]))]
     #[command(after_help = example("pool usage web --by label --range 30d -o csv"))]
     Usage(super::pool_usage::PoolUsageArgs),
@@ -385,6 +387,9 @@ pub enum SettingsCommand {
     /// Show the fleet's settings
     #[command(arg = flags::output(), after_help = example("fleet show"))]
     Show,
+    /// Show the coming week: schedules, loans, maintenance windows and free capacity
+    #[command(arg = flags::output(), after_help = example("fleet capacity"))]
+    Capacity,
 }
 
 #[derive(Debug, Subcommand)]

@@ -77,7 +77,9 @@ pub fn execute(ctx: &mut CliContext<'_>, spec: &Spec, arguments: &dyn Arguments)
         CommandKind::Decide(answer) => run::control(ctx, &opened, answer.run, &kind),
         CommandKind::SetPool(update) if ctx.flags.plan_only => {
             let preview = authorized_preview(ctx, &opened, &kind)?;
-            pool::preview_settings(ctx, reader.snapshot(), update, preview.warnings)
+            let exit = pool::preview_settings(ctx, reader.snapshot(), update, preview.warnings)?;
+            preview.details.iter().try_for_each(|line| ctx.note(line))?;
+            Ok(exit)
         }
         _ if ctx.flags.plan_only => {
             ctx.done("no plan needed: this would only update the server's record")

@@ -1,6 +1,11 @@
 //! `pooldeck fleet`: shows the fleet-wide settings, and shuts the fleet down or starts it.
 
+use super::table::Align::{Left, Right};
+use super::table::{or_dash, table};
 use super::{CliContext, CliExit, CliResult, command, follow, session};
+use crate::json::CapacityWeekJson;
+use crate::status::capacity::CapacityWeek;
+use crate::status::time_zone;
 use crate::{
     client::{self, OpenStore},
     json::FleetRunsJson,
@@ -40,6 +45,43 @@ pub fn show(ctx: &mut CliContext<'_>) -> CliResult {
                 .map_or_else(|| "off".to_owned(), |after| format!("{:#}", after.0))
         ),
     ])
+}
+
+/// Lists the coming week, with the pool's cores at the start of each entry and the least that are free during it.
+pub fn capacity(ctx: &mut CliContext<'_>) -> CliResult {
+    let status = session::status(ctx)?;
+    let week = CapacityWeek::new(&status.snapshot, ctx.now());
+    if ctx.flags.json {
+        return ctx.print_json(&CapacityWeekJson::from(week));
+    }
+    let zone = time_zone::local();
+    let rows = week.entries.iter().map(|entry| {
+        let (own, free) = week
+            .sizes(entry)
+            .map(|(own, free)| (own.cores, free.cores))
+            .unzip();
+        [
+            entry.describe_time(&zone),
+            entry.pool.to_string(),
+            or_dash(own),
+            or_dash(free),
+            entry.text.clone(),
+        ]
+    });
+    let heading = [
+        ("TIME", Left),
+        ("POOL", Left),
+        ("CORES", Right),
+        ("FREE", Right),
+        ("WHAT", Left),
+    ];
+    let exit = ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))?;
+    if week.entries.is_empty() {
+        ctx.hint(
+            "nothing is planned for the next seven days; see `pooldeck pool schedule --help`",
+        )?;
+    }
+    Ok(exit)
 }
 
 /// Runs `fleet shutdown` or `fleet start`, and follows each of its runs in turn.

@@ -73,6 +73,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &FleetCommand) -> CliResult {
         FleetCommand::Server(command) => server::dispatch(ctx, command),
         FleetCommand::Vm(vm::VmSubcommand::List) => vm::list(ctx),
         FleetCommand::Fleet(args::SettingsCommand::Show) => fleet::show(ctx),
+        FleetCommand::Fleet(args::SettingsCommand::Capacity) => fleet::capacity(ctx),
         FleetCommand::Run(command) => run::dispatch(ctx, command),
         FleetCommand::Inventory(command) => inventory::dispatch(ctx, command),
         FleetCommand::Alert(args::AlertCommand::List(args)) => alert::list(ctx, args),

@@ -8,7 +8,7 @@ use std::{
 use clap::{Args, ValueEnum};
 
 use super::{
-    CliContext, CliResult,
+    CliContext, CliError, CliResult,
     args::parse_range,
     pool, session,
     table::{
@@ -16,6 +16,10 @@ use super::{
         or_dash, table,
     },
 };
+use crate::json::UsageTotalsJson;
+use crate::status::time_zone;
+use crate::status::timeline::TimelineFilter;
+use crate::status::usage_totals::UsageTotals;
 use crate::{
     client,
     json::PoolUsageJson,
@@ -37,23 +41,32 @@ const SUMMARY_ROWS: (usize, usize) = (25, 5);
 
 #[derive(Debug, Args)]
 pub struct PoolUsageArgs {
-    /// Pool name
-    name: PoolName,
-    /// How to group pods and volume claims
-    #[arg(long, value_enum, value_name = "GROUPING", default_value = "namespace")]
-    by: Grouping,
-    /// Length of the history: 1h, 24h or 30d
-    #[arg(long, default_value = "1h", value_parser = parse_range)]
-    range: HistoryRange,
+    /// Pool name [default: the totals of all pools]
+    name: Option<PoolName>,
+    /// How to group pods and volume claims [default: namespace for one pool, label for all]
+    #[arg(long, value_enum, value_name = "GROUPING")]
+    by: Option<Grouping>,
+    /// Length of the history: 1h, 24h or 30d [default: 1h for one pool, 30d for all]
+    #[arg(long, value_parser = parse_range)]
+    range: Option<HistoryRange>,
+    /// Sum the usage since this time, such as 7d or 2026-11-01; the history covers 30 days
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["range", "show"])]
+    from: Option<String>,
+    /// End of the period [default: now]
+    #[arg(long, value_name = "TIME", requires = "from")]
+    until: Option<String>,
     /// Print only this table, in full [default: a summary of all, or resources for CSV]
-    #[arg(long, value_enum, value_name = "TABLE")]
+    #[arg(long, value_enum, value_name = "TABLE", requires = "name")]
     show: Option<UsageSection>,
 }
 
 pub fn usage(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
-    let report = await_report(ctx, args)?;
+    let Some(name) = args.name.as_ref().filter(|_| args.from.is_none()) else {
+        return totals(ctx, args);
+    };
+    let report = await_report(ctx, name, args)?;
     if ctx.flags.json {
-        return ctx.print_json(&PoolUsageJson::new(&args.name, &report));
+        return ctx.print_json(&PoolUsageJson::new(name, &report));
     }
     for problem in report.problems() {
         ctx.warn(problem)?;
@@ -72,15 +85,92 @@ pub fn usage(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
     ctx.print_all([sections.collect::<Vec<_>>().join("\n\n")])
 }
 
+/// Prints the resource-hours of each group, summed over the pools.
+fn totals(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult {
+    let (now, zone) = (ctx.now(), time_zone::local());
+    let parse = |text: &Option<String>| {
+        text.as_deref()
+            .map(|text| TimelineFilter::parse_since(text, now, &zone))
+            .transpose()
+            .map_err(CliError::Usage)
+    };
+    let from = parse(&args.from)?
+        .unwrap_or(now - UsageTotals::length(args.range.unwrap_or(HistoryRange::Month)));
+    let time = from..parse(&args.until)?.unwrap_or(now).min(now);
+    if time.is_empty() {
+        return Err(CliError::usage(
+            "the period is empty",
+            "give a `--from` that is in the past and before `--until`",
+        ));
+    }
+    let opened = session::open(ctx)?;
+    let fleet = opened.snapshot()?.fleet;
+    let named = args
+        .name
+        .as_ref()
+        .map(|name| pool::find(&fleet, name))
+        .transpose()?;
+    let pools = fleet
+        .pools
+        .values()
+        .filter(|pool| named.is_none_or(|named| named.name == pool.name));
+    let grouping = args.by.unwrap_or(if named.is_some() {
+        Grouping::Namespace
+    } else {
+        Grouping::Label
+    });
+    let totals = client::usage_totals(&*opened.store, pools, grouping, time, now)?;
+    if ctx.flags.json {
+        return ctx.print_json(&UsageTotalsJson::from(&totals));
+    }
+    totals
+        .gaps()
+        .into_iter()
+        .try_for_each(|gaps| ctx.warn(gaps))?;
+    if ctx.flags.csv {
+        return ctx.print_all(usage_csv::export_totals(&totals)?.lines());
+    }
+    let rows = totals.rows.iter().map(|row| {
+        [
+            row.name.clone(),
+            row.text(Metric::CpuRequested),
+            row.text(Metric::CpuUsed),
+            row.text(Metric::MemoryRequested),
+            row.text(Metric::MemoryUsed),
+            row.text(Metric::GpuRequested),
+            row.pool_names(),
+        ]
+    });
+    let heading = [
+        ("GROUP", Left),
+        ("CORE-H REQ", Right),
+        ("USED", Right),
+        ("GiB-H REQ", Right),
+        ("USED", Right),
+        ("GPU-H", Right),
+        ("POOLS", Left),
+    ];
+    ctx.print_all(table(heading, &rows.collect::<Vec<_>>()))
+}
+
 /// Waits for a sample if the captain has just started watching the pool.
-fn await_report(ctx: &mut CliContext<'_>, args: &PoolUsageArgs) -> CliResult<UsageReport> {
+fn await_report(
+    ctx: &mut CliContext<'_>,
+    name: &PoolName,
+    args: &PoolUsageArgs,
+) -> CliResult<UsageReport> {
     let status = session::status(ctx)?;
-    let label = pool::find(&status.snapshot.fleet, &args.name)?.usage_label();
-    let is_reachable = status.cluster(&args.name, ctx.now()).is_some();
+    let label = pool::find(&status.snapshot.fleet, name)?.usage_label();
+    let is_reachable = status.cluster(name, ctx.now()).is_some();
     let (opened, started) = (session::open(ctx)?, Instant::now());
     loop {
-        let usage = client::pool_usage(&*opened.store, &args.name, args.range)?;
-        let report = UsageReport::new(&usage, args.by, label, ctx.now());
+        let usage = client::pool_usage(&*opened.store, name, args.range.unwrap_or_default())?;
+        let report = UsageReport::new(
+            &usage,
+            args.by.unwrap_or(Grouping::Namespace),
+            label,
+            ctx.now(),
+        );
         if report.sample.is_some()
             || !is_reachable
             || started.elapsed() > FIRST_SAMPLE_TIMEOUT

@@ -5,6 +5,7 @@ use std::{thread, time::Instant};
 use jiff::Timestamp;
 
 use super::POLL_INTERVAL;
+use crate::model::PoolName;
 use crate::{
     commands,
     model::{Actor, Diagnostic, ErrorKind},
@@ -19,18 +20,23 @@ use crate::{
 
 /// Plans `request` with the same inputs that the captain uses when it is confirmed.
 pub fn preview(snapshot: &Snapshot, request: &Request, now: Timestamp) -> Result<Plan, Diagnostic> {
+    preview_within(snapshot, request, now, &|_| true)
+}
+
+/// Like [`preview`], but an error names only the pools that are visible.
+pub fn preview_within(
+    snapshot: &Snapshot,
+    request: &Request,
+    now: Timestamp,
+    is_visible: &dyn Fn(&PoolName) -> bool,
+) -> Result<Plan, Diagnostic> {
     let site = snapshot
         .captain
         .as_ref()
         .map(ControllerStatus::site)
         .unwrap_or_default();
-    Ok(crate::ops::plan(
-        &snapshot.fleet,
-        &snapshot.observed,
-        request,
-        now,
-        &site,
-    )?)
+    let planned = crate::ops::plan(&snapshot.fleet, &snapshot.observed, request, now, &site);
+    planned.map_err(|error| super::loan::explain(snapshot, request, error, now, is_visible))
 }
 
 /// Like [`preview`], but has the captain plan if the store is remote.

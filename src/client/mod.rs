@@ -11,22 +11,26 @@ mod command;
 pub mod declarative;
 mod follow;
 mod freshness;
+mod loan;
 mod logs;
 mod open;
 mod remote_store;
 mod stale_facts;
+mod usage_totals;
 
 use std::time::Duration;
 
 pub use self::{
     api::{ApiClient, STANDBY_HEADER, VERSION_HEADER},
     autostart::{CaptainLauncher, has_captain, require_observations, write_reader_heartbeat},
-    command::{plan, preview, send, submit, withdraw},
+    command::{plan, preview, preview_within, send, submit, withdraw},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
+    loan::suggest_move,
     logs::{save_logs, take_logs, write_private},
     open::{OpenStore, StatusReader},
     stale_facts::{MAX_FACTS_AGE, stale_among, stale_for_preview},
+    usage_totals::usage_totals,
 };
 pub use crate::store::{pool_usage::read as pool_usage, usage::read as usage_history};
 

@@ -1,6 +1,7 @@
 //! The arguments of the commands that are not simply the request of an operation. Doc comments on
 //! fields are the help text in the CLI, the API and the dashboard.
 
+use std::collections::BTreeMap;
 use std::{collections::BTreeSet, fmt::Debug};
 
 use clap::{ArgGroup, Args, ValueEnum};
@@ -8,6 +9,8 @@ use ipnet::Ipv4Net;
 use jiff::Timestamp;
 
 use super::{Arguments, Intent, State, runs};
+use crate::model::fit::Fit;
+use crate::model::note::parse_moment;
 use crate::{
     model::{
         Bytes, Capacity, Cni, Diagnostic, ErrorKind, FleetSettingsUpdate, Note, PoolName,
@@ -47,6 +50,12 @@ fn update(update: MetadataUpdate) -> Resolved {
 }
 
 impl State<'_> {
+    /// Parses an optional time, which is local unless it has an offset.
+    pub(super) fn moment(&self, text: Option<&str>) -> Result<Option<Timestamp>, Diagnostic> {
+        text.map(|text| parse_moment(text, self.now, self.zone))
+            .transpose()
+    }
+
     /// Returns the server's pool, or `None` if it is in no pool.
     fn pool_of(&self, server: &ServerName) -> Result<Option<PoolName>, Diagnostic> {
         let fleet = &self.snapshot.fleet;
@@ -102,6 +111,24 @@ impl Arguments for Upgrade {
 }
 
 #[derive(Debug, Args)]
+#[group(skip)]
+pub(super) struct FitArgs {
+    /// Pods that must fit, as `PODSxCPU,MEMORY[,Ngpu]`, such as 60x1,4GiB
+    #[arg(long, value_name = "PODS")]
+    fit: Option<Fit>,
+    /// The pods must still fit after any N servers have failed
+    #[arg(long, value_name = "N", requires = "fit")]
+    survive: Option<u8>,
+}
+
+impl FitArgs {
+    pub(super) fn read(&self) -> Option<Fit> {
+        self.fit.map(|fit| fit.surviving(self.survive.unwrap_or(0)))
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("pods").arg("fit").conflicts_with_all(["cores", "memory", "gpus", "accept_less"]))]
 pub struct Create {
     /// Pool name
     #[arg(value_name = "NAME")]
@@ -115,6 +142,8 @@ pub struct Create {
     /// Minimum total GPUs of the workers
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     gpus: u32,
+    #[command(flatten)]
+    fit: FitArgs,
     /// Number of control planes: 1, 3 or 5 [default: the fewest that include the named servers]
     #[arg(long, value_name = "N")]
     control_planes: Option<u8>,
@@ -157,6 +186,7 @@ impl Arguments for Create {
             pool: self.pool.clone(),
             desired: Capacity::new(self.cores, self.memory.unwrap_or_default())
                 .with_gpus(self.gpus),
+            fit: self.fit.read(),
             scheduling: self.scheduling.clone(),
             control_planes: self.control_planes.unwrap_or(fewest),
             control_plane_servers: named,
@@ -175,7 +205,8 @@ impl Arguments for Create {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["cores", "memory", "gpus", "control_planes", "add", "remove"]))]
+#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["cores", "memory", "gpus", "fit", "control_planes", "add", "remove"]))]
+#[command(group = ArgGroup::new("pods").arg("fit").conflicts_with_all(["cores", "memory", "gpus", "accept_less"]))]
 pub struct Resize {
     /// Pool name
     #[arg(value_name = "NAME")]
@@ -189,8 +220,10 @@ pub struct Resize {
     /// Total GPUs of the workers, or a change such as +2
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     gpus: Option<SizeChange<u32>>,
+    #[command(flatten)]
+    fit: FitArgs,
     /// Number of control planes: 1, 3 or 5; --add and --remove then name control planes
-    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "gpus", "shrink", "accept_less", "if_blocked"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "gpus", "fit", "shrink", "accept_less", "if_blocked", "keep_until"])]
     control_planes: Option<u8>,
     /// Servers to add
     #[arg(long, value_name = "SERVER", num_args = 1..)]
@@ -198,7 +231,7 @@ pub struct Resize {
     /// Servers to remove
     #[arg(long, value_name = "SERVER", num_args = 1..)]
     remove: Vec<ServerName>,
-    /// Allow a total below the current size
+    /// Allow a total below the current size, or remove the workers that --fit does not need
     #[arg(long)]
     shrink: bool,
     /// Accept up to 5% less than the requested size
@@ -207,10 +240,13 @@ pub struct Resize {
     /// What to do when a blocked drain times out
     #[arg(long, value_enum, value_name = "ACTION", default_value = "skip")]
     if_blocked: IfBlocked,
+    /// Keep autoscaling from reversing the change before this time, such as 3d or "2027-01-11 08:00"
+    #[arg(long, value_name = "TIME")]
+    keep_until: Option<String>,
 }
 
 impl Arguments for Resize {
-    fn resolve(&self, _: &State<'_>) -> Resolved {
+    fn resolve(&self, state: &State<'_>) -> Resolved {
         let pool = self.pool.clone();
         let [add, remove] = [&self.add, &self.remove].map(|it| it.iter().cloned().collect());
         if let Some(count) = self.control_planes {
@@ -232,6 +268,9 @@ impl Arguments for Resize {
             shrink: self.shrink,
             accept_less: self.accept_less,
             if_blocked: self.if_blocked,
+            fit: self.fit.read(),
+            keep_until: state.moment(self.keep_until.as_deref())?,
+            scheduled: false,
         }))
     }
 }
@@ -329,24 +368,35 @@ impl Arguments for Check {
 
 #[derive(Debug, Args)]
 pub struct Move {
-    /// Server name
-    #[arg(value_name = "NAME")]
-    server: ServerName,
+    /// Server names
+    #[arg(value_name = "NAME", required = true)]
+    servers: Vec<ServerName>,
     /// Destination pool
     #[arg(long, value_name = "POOL")]
     to: PoolName,
+    /// Move them back at this time, such as 3d or "2027-01-11 08:00"
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
 }
 
 impl Arguments for Move {
     fn resolve(&self, state: &State<'_>) -> Resolved {
-        let (server, to) = (self.server.clone(), self.to.clone());
-        let from = state.pool_of(&server)?.ok_or_else(|| {
-            let message = format!("cannot move {server}: it is in no pool");
-            Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(format!(
-                "add it with `pooldeck pool resize {to} --add {server}`"
-            ))
-        })?;
-        Ok(ops::Move { server, from, to }.into())
+        let (to, mut servers) = (self.to.clone(), BTreeMap::new());
+        for server in &self.servers {
+            let from = state.pool_of(server)?.ok_or_else(|| {
+                let message = format!("cannot move {server}: it is in no pool");
+                Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(format!(
+                    "add it with `pooldeck pool resize {to} --add {server}`"
+                ))
+            })?;
+            servers.insert(server.clone(), from);
+        }
+        Ok(ops::Move {
+            servers,
+            to,
+            until: state.moment(self.until.as_deref())?,
+        }
+        .into())
     }
 }
 

@@ -71,8 +71,10 @@ impl Authorizer<'_> {
                 self.addons(&installed.cloned().collect::<Vec<_>>(), &it.set)
             }
             Request::UpgradeAddons(it) => self.addons(&it.addons, &it.set),
-            Request::Move(it) => [&it.from, &it.to]
-                .into_iter()
+            Request::Move(request) => request
+                .servers
+                .values()
+                .chain([&request.to])
                 .try_for_each(|pool| self.token.require_pool(pool)),
             // The captain would write wherever the request says, with its own credentials.
             Request::Backup(it) if it.to.is_some() || !it.recipients.is_empty() => {

@@ -12,6 +12,7 @@ mod prepare;
 mod records;
 mod registry;
 mod runs;
+mod schedule;
 mod spec;
 mod visibility;
 

@@ -139,6 +139,12 @@ pub(super) fn prepare(
                 preview.require_name(&update.pool, &risk);
                 preview.warnings.push(risk);
             }
+            super::schedule::preview(
+                context,
+                &update.applied_to(pool.clone())?,
+                update,
+                &mut preview,
+            )?;
             writer.set_pool(update)?
         }
         CommandKind::SetFleet(update) => writer.set_fleet(*update)?,
@@ -206,7 +212,7 @@ pub(super) fn prepare(
             let token = snapshot.tokens.get(name);
             preview.warnings.extend(token.filter(|it| it.has_quota()).map(|it| {
                 let (limit, scope) = (it.limit(), it.scope());
-                format!("its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` unless another quota applies")
+                format!("its quota of {limit} ends; in {scope}, automatic autoscaling changes to `propose` and scheduled minimums are removed, unless another quota applies")
             }));
             preview.warnings.extend(
                 token
@@ -244,6 +250,7 @@ fn temporary_captain(snapshot: &Snapshot, pool: &Pool, update: &PoolUpdate) -> O
             pool.automation,
             pool.patching.auto_patch,
             pool.backups.clone(),
+            pool.schedules.clone(),
         )
     };
     let is_temporary = snapshot

@@ -51,7 +51,11 @@ impl Writer<'_> {
     pub fn set_pool(&mut self, update: &PoolUpdate) -> Message {
         let pool = update.applied_to(super::find_pool(self.snapshot, &update.pool)?.clone())?;
         self.put(key::pool(&pool.name), &pool)?;
-        Ok(format!("set {}", pool.describe_settings()))
+        Ok(if update.schedules.is_empty() {
+            format!("set {}", pool.describe_settings())
+        } else {
+            format!("{} has {}", pool.name, pool.describe_schedules())
+        })
     }
 
     pub fn set_fleet(&mut self, update: FleetSettingsUpdate) -> Message {
@@ -162,7 +166,8 @@ impl Writer<'_> {
     }
 
     /// Deletes the token, and switches autoscaling from `auto` to `propose` in each pool that no
-    /// other quota limits. Otherwise, revoking a leaked token would let its pools take every spare.
+    /// other quota limits, whose scheduled minimums it also removes.
+    /// Otherwise, revoking a leaked token would let its pools take every spare.
     pub fn revoke_token(&mut self, name: &TokenName) -> Message {
         let Snapshot { tokens, fleet, .. } = self.snapshot;
         let token = tokens
@@ -170,15 +175,23 @@ impl Writer<'_> {
             .ok_or_else(|| Diagnostic::not_found("token", name))?;
         self.delete(key::token(name));
         let revoked = self.revoke_grants(|_, grant| grant.by.token() == Some(name))?;
-        let mut switched = Vec::new();
+        let (mut switched, mut unscheduled) = (Vec::new(), Vec::new());
         for pool in fleet.pools.values() {
             let limits = |token: &Token| token.has_quota() && token.covers(pool.name.as_str());
             let is_limited = tokens.values().any(|it| it.name != *name && limits(it));
-            if pool.automation.autoscale == AutomationMode::Auto && limits(token) && !is_limited {
-                let mut pool = pool.clone();
-                pool.automation.autoscale = AutomationMode::Propose;
-                self.put(key::pool(&pool.name), &pool)?;
-                switched.push(pool.name.to_string());
+            let mut limited = pool.clone();
+            if limited.automation.autoscale == AutomationMode::Auto {
+                limited.automation.autoscale = AutomationMode::Propose;
+            }
+            limited
+                .schedules
+                .retain(|_, schedule| !schedule.has_minimum());
+            if limits(token) && !is_limited && limited != *pool {
+                self.put(key::pool(&pool.name), &limited)?;
+                switched
+                    .extend((limited.automation != pool.automation).then(|| pool.name.to_string()));
+                unscheduled
+                    .extend((limited.schedules != pool.schedules).then(|| pool.name.to_string()));
             }
         }
         let mut parts = vec![format!("revoked token {name}")];
@@ -192,6 +205,12 @@ impl Writer<'_> {
             (!switched.is_empty())
                 .then(|| format!("autoscaling is now `propose` in {}", switched.join(", "))),
         );
+        parts.extend((!unscheduled.is_empty()).then(|| {
+            format!(
+                "removed the scheduled minimums of {}",
+                unscheduled.join(", ")
+            )
+        }));
         Ok(parts.join("; "))
     }
 

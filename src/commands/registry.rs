@@ -44,7 +44,7 @@ fn commands() -> Vec<Spec> {
     vec![
         Spec::new::<args::Create>("pool create", PLAN, "Create a pool from spare servers", "web --cores 48 --memory 192GiB"),
         operation::<ops::Adopt>("pool adopt", "Take over an existing kubeadm cluster without restarting anything", "legacy --from s01 --plan-only"),
-        Spec::new::<args::Resize>("pool resize", PLAN, "Resize a pool by cores, memory, control planes or specific servers", "web --cores +16 --plan-only"),
+        Spec::new::<args::Resize>("pool resize", PLAN, "Resize a pool by cores, memory, pods, control planes or specific servers", "web --cores +16 --plan-only"),
         operation::<ops::Backup>("pool backup", "Back up etcd, the cluster certificates and the configuration now", "web --yes --wait").menu("Back up").current(backups),
         Spec::new::<ops::Restore>("pool restore", PLAN, "Restore etcd from a backup, on the same control planes or on spares", "web --from s3://backups/web --identity backup.key --plan-only").menu("Restore").current(backups),
         operation::<ops::Reboot>("pool reboot", "Drain, reboot and uncordon a pool's servers in turn", "web --update-os").menu("Reboot"),
@@ -52,6 +52,7 @@ fn commands() -> Vec<Spec> {
         operation::<ops::TestPool>("pool test", "Test the system pods, GPUs and network of a pool's nodes", "web --server s03").menu("Test"),
         operation::<ops::RenewCerts>("pool renew-certs", "Renew the control planes' certificates, even if they have expired", "web").menu("Renew certificates of"),
         operation::<ops::RepairPool>("pool repair", "Repair etcd (compact, defragment, clear alarms, remove stale members), the virtual IP or Flannel", "web --plan-only").menu("Repair"),
+        Spec::new::<super::schedule::SetSchedule>("pool schedule", "plan-only yes", "Raise a pool's minimum or lower its maximum, for a weekly window or until a date", "hub class --during 'Mon-Fri 08:00-18:00 Europe/Berlin' --fit 60x1,4GiB").menu("Schedule the size of").current(Pool::describe_schedules),
         Spec::new::<PoolUpdate>("pool set", "plan-only yes confirm", "Configure a pool's auto-heal, autoscaling, backups, gates, patching, selectors, protection, environment tag and usage label", "web --auto-heal auto --autoscale auto --min-cores 32 --max-cores 128").menu("Configure").current(Pool::describe_settings),
         operation::<ops::SetEndpoint>("pool set-endpoint", "Serve a pool's API on a virtual IP or through a load balancer\n\nWithout --vip or --endpoint, applies the current endpoint to every node again.", "web --vip 10.0.0.100").menu("Set API endpoint of").current(endpoint),
         operation::<ops::SetSources>("pool set-sources", "Apply the inventory's repositories, proxy, CAs and registry settings to a pool", "web --plan-only").menu("Set sources of"),
@@ -72,7 +73,7 @@ fn commands() -> Vec<Spec> {
 
         Spec::new::<args::Check>("server check", "", "Probe servers and run the read-only preflight checks; exits with 1 on errors", "s01 s02"),
         operation::<ops::Prewarm>("server prewarm", "Install packages and images on spares, so that they only have to join", "s07 s08 --pool web"),
-        Spec::new::<args::Move>("server move", PLAN, "Move a worker to another pool", "s03 --to batch"),
+        Spec::new::<args::Move>("server move", PLAN, "Move workers to another pool, for good or until a date", "s03 s04 --to batch --until 3d"),
         operation::<ops::Clean>("server clean", "Remove what a former pool left on a server", "s01"),
         Spec::new::<args::Maintain>("server maintain", PLAN, "Put a server into maintenance, draining it first if it is in a pool\n\nEnd it with `pooldeck server return`.", "s01 --until 2h --reason firmware"),
         Spec::new::<args::Repair>("server repair", PLAN, "Repair a node with the remedy that fits its fault, then test it", "s03"),

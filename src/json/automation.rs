@@ -3,7 +3,9 @@
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
+use crate::model::schedule::ScheduleSpec;
 use crate::{
     model::{Automation, AutomationMode, Pool},
     status::automation::decisions,
@@ -26,8 +28,19 @@ pub struct AutomationJson {
     scale_down_delay_after_add_seconds: i64,
     priority: i32,
     renew_certs: AutomationMode,
+    /// By name, in the format of the pools file.
+    schedules: BTreeMap<String, ScheduleSpec>,
+    /// The workers that the pool has borrowed, by name.
+    loans: BTreeMap<String, LoanJson>,
     /// Empty if no captain is running.
     decisions: Vec<DecisionJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LoanJson {
+    /// The pool to which the worker moves back.
+    lender: String,
+    until: Timestamp,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -66,6 +79,24 @@ impl AutomationJson {
             scale_down_delay_after_add_seconds: settings.scale_down_delay_after_add.as_secs(),
             priority: settings.priority,
             renew_certs: settings.renew_certs,
+            schedules: pool
+                .schedules
+                .iter()
+                .map(|(name, schedule)| (name.to_string(), schedule.into()))
+                .collect(),
+            loans: pool
+                .loans
+                .iter()
+                .map(|(name, loan)| {
+                    (
+                        name.to_string(),
+                        LoanJson {
+                            lender: loan.lender.to_string(),
+                            until: loan.until,
+                        },
+                    )
+                })
+                .collect(),
             decisions: decisions
                 .map(|it| DecisionJson {
                     automation: it.automation,

@@ -7,6 +7,7 @@
 mod access;
 mod addon;
 mod automation;
+mod capacity;
 mod deadline;
 mod declarative;
 mod health;
@@ -31,6 +32,7 @@ use serde::Serialize;
 pub use self::{
     access::AccessPreviewJson,
     addon::{AddonJson, AddonListJson, EnabledAddonJson, SourceListJson},
+    capacity::{CapacityWeekJson, UsageTotalsJson},
     deadline::DeadlineListJson,
     declarative::{AppliedChangeJson, ApplyJson, DiffJson, SettingsPreviewJson},
     health::{AlertListJson, DoctorJson, DoctorOverviewJson},

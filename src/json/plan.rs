@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{CapacityJson, DesiredJson};
+use crate::plan::pods::Allocatable;
 use crate::{
     model::{Diagnostic, FleetLabel, Role, pods::Resources},
     ops::Plan,
@@ -39,6 +40,8 @@ pub struct PlanJson {
     /// A worker that could be removed instead, without harming any pod.
     safer_removal: Option<String>,
     capacity: CapacityChangeJson,
+    /// `null` unless the plan creates or resizes a pool.
+    allocatable: Option<AllocatableJson>,
     quorum: QuorumJson,
     /// Failures that the control planes tolerate afterwards. Set only if they or the endpoint change.
     survives: Vec<String>,
@@ -80,6 +83,7 @@ impl From<&Plan> for PlanJson {
                 after: summary.after.into(),
                 desired: summary.desired.into(),
             },
+            allocatable: summary.allocatable.map(Into::into),
             quorum: QuorumJson {
                 before: summary.quorum.before.into(),
                 lowest: summary.quorum.lowest.into(),
@@ -118,6 +122,29 @@ struct CapacityChangeJson {
     before: CapacityJson,
     after: CapacityJson,
     desired: DesiredJson,
+}
+
+/// What pods can request on the schedulable nodes after the run.
+#[derive(Serialize, JsonSchema)]
+struct AllocatableJson {
+    total: ResourcesJson,
+    /// What the worst failure of one server leaves.
+    after_failure: ResourcesJson,
+    /// How many pods of the size in `--fit` are certain to fit.
+    fitting_pods: Option<u32>,
+    /// The same after one failure, or after as many as `--survive` gives.
+    fitting_pods_after_failure: Option<u32>,
+}
+
+impl From<Allocatable> for AllocatableJson {
+    fn from(allocatable: Allocatable) -> Self {
+        Self {
+            total: allocatable.total.into(),
+            after_failure: allocatable.after_failure.into(),
+            fitting_pods: allocatable.fit.map(|count| count.pods),
+            fitting_pods_after_failure: allocatable.fit.map(|count| count.after_failure),
+        }
+    }
 }
 
 /// etcd membership before, at the worst moment of and after the run.

@@ -68,7 +68,7 @@ pub(super) struct RunJson {
     steps_total: Option<usize>,
     /// The steps and logs of this old run have been deleted.
     pruned: bool,
-    /// `running`, `blocked`, `waiting`, `paused`, `rolling back` or the outcome.
+    /// `running`, `blocked`, `waiting`, `paused`, `rolling back`, `finishing` or the outcome.
     state: &'static str,
     /// `null` while the run is open; `succeeded` or `waiting for a CNI` if everything was done.
     outcome: Option<&'static str>,

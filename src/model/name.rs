@@ -99,7 +99,13 @@ name!(
 name!(
     /// An API token's name, which identifies its holder in the audit log.
     TokenName,
-    validate_token_name
+    validate_label
+);
+
+name!(
+    /// The name of one of a pool's schedules.
+    ScheduleName,
+    validate_label
 );
 
 impl ServerName {
@@ -165,7 +171,7 @@ fn validate_pool_name(text: &str) -> Result<(), Diagnostic> {
     }
 }
 
-fn validate_token_name(text: &str) -> Result<(), Diagnostic> {
+fn validate_label(text: &str) -> Result<(), Diagnostic> {
     if is_label(text) {
         Ok(())
     } else {

@@ -161,7 +161,8 @@ pub(crate) fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<
         return Some(exact);
     }
     if text.contains('-') {
-        return DateTime::strptime("%Y-%m-%d %H:%M", text).ok().and_then(at);
+        // This also accepts `2026-11-21T18:00`, and a date alone as its midnight.
+        return text.parse().ok().and_then(at);
     }
     let time = Time::strptime("%H:%M", text).ok()?;
     let today = zone.to_datetime(now).date();
@@ -170,6 +171,25 @@ pub(crate) fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<
         return Some(first);
     }
     at(today.checked_add(1.day()).ok()?.to_datetime(time))
+}
+
+/// Parses a time that is not limited to the next 90 days: a duration from `now`, or what [`parse_expiry`] accepts.
+///
+/// # Errors
+/// If the text is malformed.
+pub fn parse_moment(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, Diagnostic> {
+    let text = text.trim();
+    let at = parse_duration(text).map_or_else(
+        || parse_time(text, now, zone),
+        |span| now.checked_add(span).ok(),
+    );
+    at.and_then(|at| Timestamp::from_second(at.as_second()).ok())
+        .ok_or_else(|| {
+            Diagnostic::invalid_input(
+                ExpiryError::Malformed(text.to_owned()).to_string(),
+                format!("give a time such as {EXPIRY_EXAMPLES}"),
+            )
+        })
 }
 
 #[cfg(test)]

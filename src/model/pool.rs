@@ -6,6 +6,8 @@ use ipnet::Ipv4Net;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::name::ScheduleName;
+use super::schedule::{Loan, Schedule};
 use super::{
     AutomationMode, AutomationSettings, BackupSettings, Diagnostic, ErrorKind,
     addon::{Addons, NodeRequirements},
@@ -104,6 +106,14 @@ pub struct Pool {
     /// The label that groups usage, if it is not the default. See [`Pool::usage_label`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage_label: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedules: BTreeMap<ScheduleName, Schedule>,
+    /// Set while a schedule keeps the pool from its desired size, to which it returns afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resized_by_schedule: bool,
+    /// The workers that the pool has borrowed until a date.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub loans: BTreeMap<ServerName, Loan>,
     /// Incremented by every accepted run that affects the pool.
     pub generation: u64,
     pub members: BTreeMap<ServerName, Member>,
@@ -191,12 +201,15 @@ impl Pool {
             .max(present.saturating_sub(1) / 2 * 2 + 1)
     }
 
-    /// Returns whether automation, a backup schedule or the renewal of the kubelets' serving
+    /// Returns whether automation, a schedule, a loan or the renewal of the kubelets' serving
     /// certificates needs a captain that keeps running.
     pub fn needs_captain(&self) -> bool {
         self.automation.needs_captain()
             || self.patching.auto_patch != AutomationMode::Off
             || self.backups.is_some()
+            || !self.schedules.is_empty()
+            || self.resized_by_schedule
+            || !self.loans.is_empty()
             || self.addons.values().any(|it| it.nodes.serving_certificates)
     }
 

@@ -5,7 +5,10 @@
 use clap::Args;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
+use super::name::ScheduleName;
+use super::schedule::Schedule;
 use super::{
     AutomationMode, AutomationSettings, BackupLocation, BackupSettings, BackupTarget, Capacity,
     Diagnostic, Pool, PoolName, Recipient, Role,
@@ -46,6 +49,10 @@ pub struct PoolUpdate {
     pub patching: PatchingUpdate,
     #[command(flatten)]
     pub backups: BackupUpdate,
+    /// The schedules to replace or, with `None`, to remove.
+    #[arg(skip)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedules: BTreeMap<ScheduleName, Option<Schedule>>,
 }
 
 impl PoolUpdate {
@@ -62,6 +69,7 @@ impl PoolUpdate {
             automation: AutomationUpdate::default(),
             patching: PatchingUpdate::default(),
             backups: BackupUpdate::default(),
+            schedules: BTreeMap::new(),
         }
     }
 
@@ -104,6 +112,13 @@ impl PoolUpdate {
         pool.backups = self.backups.apply(pool.backups)?;
         if pool.backups.is_some() {
             pool.require_stacked_etcd()?;
+        }
+        for (name, schedule) in &self.schedules {
+            pool.schedules.remove(name);
+            if let Some(schedule) = schedule {
+                schedule.validate()?;
+                pool.schedules.insert(name.clone(), schedule.clone());
+            }
         }
         Ok(pool)
     }

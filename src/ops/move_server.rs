@@ -1,73 +1,166 @@
-//! `server move`: removes a worker from one pool and adds it to another.
+//! `server move`: removes workers from their pools and adds them to another, optionally until a date.
 //!
-//! A run changes one pool, so the plan of the removal carries the addition as its next plan.
+//! A run changes one pool, so each removal carries the next removal or the addition as its next plan.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Draft, Operation, Plan, Resize, plan};
+use super::{Draft, Operation, Request, Resize};
 use crate::{
-    model::{PoolName, ServerName},
-    plan::{PlanContext, PlanError, command::CommandLine},
+    model::{PoolName, ServerName, schedule::Loan},
+    plan::{
+        self, Confirmation, PlanContext, PlanError, StateChange, command::CommandLine, env, format,
+    },
 };
 
-/// Moves a worker between pools.
+/// Moves workers between pools.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Move {
-    pub server: ServerName,
-    pub from: PoolName,
+    /// Each worker, with the pool that it leaves.
+    pub servers: BTreeMap<ServerName, PoolName>,
     pub to: PoolName,
+    /// When the workers move back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
 }
 
 impl Operation for Move {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        let Self { server, from, to } = self;
-        if from == to {
-            let reason = format!("it is already in pool \"{to}\"");
-            return Err(PlanError::cannot(
-                "move",
-                server,
-                reason,
-                "choose another pool with `--to`",
-            ));
+        self.check(context)?;
+        let mut sources: BTreeMap<&PoolName, BTreeSet<ServerName>> = BTreeMap::new();
+        for (server, from) in &self.servers {
+            sources.entry(from).or_default().insert(server.clone());
         }
-        let removal = Resize {
-            remove: [server.clone()].into(),
-            ..Resize::unchanged(from.clone())
-        };
-        let mut draft = removal.plan(context)?;
-        let mut addition = self.plan_addition(context)?;
-        addition.summary.title = format!("move {server} (2 of 2): join {to}");
-        addition.summary.rollback = vec![format!(
-            "if the join fails or is cancelled, {server} becomes a spare"
-        )];
-
-        draft.request = self.clone().into();
-        draft.summary.title = format!("move {server} (1 of 2): leave {from}");
-        draft.policy.has_alternatives = false;
-        draft.next = Some(Box::new(addition));
-        Ok(draft)
+        // The first run belongs to the pool that the request names.
+        let mut sources: Vec<_> = sources.into_iter().collect();
+        sources.sort_by_key(|(from, _)| Some(*from) != self.pool());
+        let (names, runs) = (format::list(self.servers.keys(), 3), sources.len() + 1);
+        let mut removals = Vec::new();
+        for (index, (from, remove)) in sources.into_iter().enumerate() {
+            let mut draft = Resize {
+                remove,
+                ..Resize::unchanged(from.clone())
+            }
+            .plan(context)?;
+            draft.summary.title = format!("move {names} ({} of {runs}): leave {from}", index + 1);
+            draft.policy.has_alternatives = false;
+            removals.push(draft);
+        }
+        let mut next = self.plan_addition(
+            context,
+            format!("move {names} ({runs} of {runs}): join {}", self.to),
+        )?;
+        let mut first = removals.remove(0);
+        for mut removal in removals.into_iter().rev() {
+            removal.next = Some(Box::new(next));
+            next = plan::complete(removal, context)?;
+            // One confirmation covers the whole chain.
+            if let (Confirmation::TypeName { name, reason }, Some(first_pool)) =
+                (&next.summary.confirm, self.pool())
+            {
+                first.require_name(first_pool, format!("in {name}, {reason}"));
+            }
+        }
+        first.request = self.clone().into();
+        first.next = Some(Box::new(next));
+        Ok(first)
     }
 
     fn command(&self) -> CommandLine {
-        CommandLine::new("server move", &self.server).option("to", [&self.to])
+        CommandLine::new("server move", &env::space_separated(self.servers.keys()))
+            .option("to", [&self.to])
+            .option("until", self.until)
     }
 
     fn pool(&self) -> Option<&PoolName> {
-        Some(&self.from)
+        self.servers.values().next()
     }
 }
 
 impl Move {
-    /// Plans the addition as if the server had already left its pool and been cleaned.
-    fn plan_addition(&self, context: &PlanContext<'_>) -> Result<Plan, PlanError> {
+    /// Returns the request that moves one worker for good.
+    pub fn one(server: ServerName, from: PoolName, to: PoolName) -> Self {
+        Self {
+            servers: [(server, from)].into(),
+            to,
+            until: None,
+        }
+    }
+
+    fn check(&self, context: &PlanContext<'_>) -> Result<(), PlanError> {
+        if self.servers.is_empty() {
+            return Err(PlanError::invalid(
+                "no server is named",
+                "name at least one worker",
+            ));
+        }
+        if self.until.is_some_and(|until| until <= context.now) {
+            return Err(PlanError::invalid(
+                "`--until` is in the past",
+                "give a later time",
+            ));
+        }
+        for (server, from) in &self.servers {
+            if *from == self.to {
+                let reason = format!("it is already in pool \"{from}\"");
+                return Err(PlanError::cannot(
+                    "move",
+                    server,
+                    reason,
+                    "choose another pool with `--to`",
+                ));
+            }
+            if let (Some(_), Some(reason)) = (self.until, self.no_return(context, server)) {
+                return Err(PlanError::cannot(
+                    "lend",
+                    server,
+                    reason,
+                    "omit `--until` to move it until it is reinstalled",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the pool to which a worker would return: its own, or the one from which it is borrowed.
+    fn owner<'a>(&'a self, context: &PlanContext<'a>, server: &ServerName) -> &'a PoolName {
+        let loan = context
+            .fleet
+            .pool_of(server)
+            .and_then(|pool| pool.loans.get(server));
+        loan.map_or(&self.servers[server], |loan| &loan.lender)
+    }
+
+    /// Explains why the worker could not return, if the destination's tenants would restrict it.
+    fn no_return(&self, context: &PlanContext<'_>, server: &ServerName) -> Option<String> {
+        let owner = self.owner(context, server);
+        let scope = context
+            .fleet
+            .scopes_of(&self.to)
+            .into_iter()
+            .find(|scope| !scope.covers(owner))?;
+        Some(format!(
+            "a token for {scope} would have root on it, so {owner} could not take it back"
+        ))
+    }
+
+    /// Plans the addition as if the servers had already left their pools and been cleaned.
+    fn plan_addition(
+        &self,
+        context: &PlanContext<'_>,
+        title: String,
+    ) -> Result<plan::Plan<Request>, PlanError> {
         let (mut fleet, mut observed) = (context.fleet.clone(), context.observed.clone());
-        fleet.released_at.remove(&self.server);
-        fleet
-            .previous_pools
-            .insert(self.server.clone(), self.from.clone());
-        if let Some(pool) = fleet.pools.get_mut(&self.from) {
-            pool.members.remove(&self.server);
-            if let Some(status) = observed.servers.get_mut(&self.server)
+        for (server, from) in &self.servers {
+            fleet.released_at.remove(server);
+            fleet.previous_pools.insert(server.clone(), from.clone());
+            let Some(pool) = fleet.pools.get_mut(from) else {
+                continue;
+            };
+            pool.members.remove(server);
+            if let Some(status) = observed.servers.get_mut(server)
                 && let Some(facts) = &mut status.facts
             {
                 facts.forget_membership(pool);
@@ -75,16 +168,49 @@ impl Move {
                 status.preflight = None;
             }
         }
-        let addition = Resize {
-            add: [self.server.clone()].into(),
-            ..Resize::unchanged(self.to.clone())
+        let after = PlanContext {
+            fleet: &fleet,
+            observed: &observed,
+            ..*context
         };
-        plan(
-            &fleet,
-            &observed,
-            &addition.into(),
-            context.now,
-            context.site,
-        )
+        let add = self.servers.keys().cloned().collect();
+        let mut draft = Resize {
+            add,
+            ..Resize::unchanged(self.to.clone())
+        }
+        .plan(&after)?;
+        let joined = draft
+            .steps
+            .iter_mut()
+            .filter(|step| step.policy.on_success.contains(&StateChange::AddMember));
+        for step in joined {
+            let lender = self.owner(context, &step.target).clone();
+            let loan = self
+                .until
+                .filter(|_| lender != self.to)
+                .map(|until| Loan { lender, until });
+            step.policy
+                .on_success
+                .extend(loan.map(|loan| StateChange::SetLoan(step.target.clone(), loan)));
+        }
+        let summary = &mut draft.summary;
+        summary.title = title;
+        summary.rollback =
+            vec!["a server whose join fails or is cancelled becomes a spare".to_owned()];
+        summary.effects.extend(self.until.map(|until| {
+            format!(
+                "moves them back from {}, as soon as a drain loses no data",
+                until.strftime("%F %R UTC")
+            )
+        }));
+        summary
+            .cautions
+            .extend(self.servers.keys().find_map(|server| {
+                Some(format!(
+                    "{server} is moved for good: {}",
+                    self.no_return(context, server)?
+                ))
+            }));
+        plan::complete(draft, &after)
     }
 }

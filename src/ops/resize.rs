@@ -5,9 +5,15 @@
 
 use std::collections::BTreeSet;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, Plan, Request, plan};
+use crate::model::AutomationMode;
+use crate::model::fit::Fit;
+use crate::model::schedule::Schedule;
+use crate::plan::pods::Rooms;
+use crate::plan::{NearMatch, PlanSummary, StateChange};
 use crate::{
     model::{
         Bytes, Capacity, Pool, PoolName, Role, ServerName, SizeChange,
@@ -41,6 +47,9 @@ pub struct Resize {
     pub memory: Option<SizeChange<Bytes>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<SizeChange<u32>>,
+    /// The pods that must fit, instead of the totals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fit: Option<Fit>,
     pub add: BTreeSet<ServerName>,
     pub remove: BTreeSet<ServerName>,
     /// Allow an absolute size that removes workers.
@@ -48,6 +57,12 @@ pub struct Resize {
     /// Accept up to 5% less capacity than requested.
     pub accept_less: bool,
     pub if_blocked: IfBlocked,
+    /// Keeps automation from reversing the change before this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_until: Option<Timestamp>,
+    /// Set if a schedule makes the change. The desired size is then kept, so that the pool can return to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scheduled: bool,
 }
 
 impl Resize {
@@ -63,6 +78,9 @@ impl Resize {
             shrink: false,
             accept_less: false,
             if_blocked: IfBlocked::Revert,
+            fit: None,
+            keep_until: None,
+            scheduled: false,
         }
     }
 }
@@ -83,11 +101,13 @@ impl Operation for Resize {
             .option("cores", cores)
             .option("memory", self.memory.map(|it| signed(it, Bytes::exact)))
             .option("gpus", self.gpus.map(|it| signed(it, |n| n.to_string())))
+            .fit(self.fit)
             .option("add", &self.add)
             .option("remove", &self.remove)
             .flag("shrink", self.shrink)
             .flag("accept-less", self.accept_less)
             .option("if-blocked", if_blocked)
+            .option("keep-until", self.keep_until)
     }
 
     fn pool(&self) -> Option<&PoolName> {
@@ -110,6 +130,7 @@ impl Operation for Resize {
             cores: Some(SizeChange::To(original.summary.desired.cores)),
             memory: Some(SizeChange::To(original.summary.desired.memory)),
             gpus: Some(SizeChange::To(original.summary.desired.gpus)),
+            fit: None,
             add: retained.clone(),
             remove: BTreeSet::new(),
             shrink: true,
@@ -132,6 +153,7 @@ impl Operation for Resize {
                         cores: None,
                         memory: None,
                         gpus: None,
+                        fit: None,
                         shrink: false,
                         ..self.clone()
                     });
@@ -176,14 +198,15 @@ struct Resolution<'a> {
 
 fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
     let pool = context.pool(&request.pool)?;
-    context.cluster(pool)?;
+    let rooms = Rooms::of(context, pool, context.cluster(pool)?);
     let mut survey = context.survey();
     placement::retain_compatible(context, pool, &mut survey);
     let staying = pool
         .workload_nodes()
         .filter(|(name, _)| !request.remove.contains(*name));
     let gpus = staying.map(|(_, capacity)| capacity).sum::<Capacity>().gpus;
-    let needs_gpus = ResizeTotals::of(pool, request).is_some_and(|it| gpus < it.desired.gpus);
+    let needs_gpus = ResizeTotals::of(pool, request).is_some_and(|it| gpus < it.desired.gpus)
+        || request.fit.is_some_and(|fit| fit.gpus > 0);
     survey.exclude(|it| {
         placement::worker_objection(
             &pool.scheduling,
@@ -196,7 +219,7 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
         workers,
         near_match,
         ..
-    } = select_workers(context, pool, request, &survey)?;
+    } = select_workers(context, pool, request, &survey, &rooms)?;
     let resolution = resolve(pool, request, workers)?;
     let next = resolution.pool_during_run(context, &survey)?;
     let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
@@ -214,7 +237,8 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     {
         pods.safer_removal = risk::safer_removal(context, pool, server);
     }
-    let steps = resolution.steps(context, &next, &repos, &lost, &pods);
+    let mut steps = resolution.steps(context, &next, &repos, &lost, &pods);
+    let kept = resolution.keep(context, &mut steps)?;
     let desired = resolution
         .totals
         .as_ref()
@@ -226,6 +250,8 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     draft.incoming(&resolution.incoming, |name, _| {
         if request.add.contains(name) {
             "requested by name".to_owned()
+        } else if request.fit.is_some() {
+            "needed for the pods".to_owned()
         } else {
             workers::reason_to_add(&resolution.workers, name, desired)
         }
@@ -244,14 +270,24 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     summary.desired = desired;
     summary.near_match = near_match;
     summary.pods = pods;
-    if pool.automation.autoscale == crate::model::AutomationMode::Auto {
-        summary.notes.push(
-            "autoscaling is on and may reverse this; its limits are set with `pool set`".to_owned(),
-        );
-    }
+    let after: Vec<_> = resolution
+        .workers
+        .iter()
+        .map(|worker| (worker.name, worker.capacity))
+        .collect();
+    summary.allocatable = Some(rooms.allocatable(&after, request.fit));
+    summary
+        .cautions
+        .extend(request.fit.and_then(|fit| rooms.crowding(fit, &after)));
+    summary.effects.extend(kept);
+    resolution.note_automation(context, summary);
     draft.note_survey(&survey);
     // Adding or removing servers by name also changes the desired capacity.
-    if resolution.totals.is_none() && !resolution.keeps_membership() && desired != pool.desired {
+    if resolution.totals.is_none()
+        && !request.scheduled
+        && desired != pool.desired
+        && !resolution.keeps_membership()
+    {
         let (now, before) = (desired.format_desired(), pool.desired.format_desired());
         let note = format!(
             "the desired capacity of {} changes from {before} to {now}",
@@ -346,12 +382,24 @@ impl Resolution<'_> {
         let after = select::total(&self.workers);
         next.desired = if let Some(totals) = &self.totals {
             totals.stored
-        } else if self.keeps_membership() {
+        } else if self.keeps_membership() || self.request.scheduled && self.pool.resized_by_schedule
+        {
             self.pool.desired
+        } else if self.request.scheduled {
+            // The pool returns to the size that it has now, whatever was requested.
+            let capacity = self.pool.capacity();
+            if self.pool.has_surplus_worker() {
+                capacity
+            } else {
+                self.pool.desired.min(capacity)
+            }
+        } else if self.request.fit.is_some() {
+            after
         } else {
             // Servers added by name raise the desired capacity; removals cap it at what remains.
             (self.pool.desired + self.added()).min(after)
         };
+        next.resized_by_schedule |= self.request.scheduled;
         for name in &self.incoming {
             if let Some(it) = survey.candidates.iter().find(|it| it.name() == name) {
                 next.members
@@ -360,6 +408,56 @@ impl Resolution<'_> {
         }
         cidr::check_capacity(&next)?;
         Ok(next)
+    }
+
+    /// Makes the last step record the schedule that `--keep-until` asks for, and describes it.
+    fn keep(
+        &self,
+        context: &PlanContext<'_>,
+        steps: &mut [Step],
+    ) -> Result<Option<String>, PlanError> {
+        let (Some(until), Some(last)) = (self.request.keep_until, steps.last_mut()) else {
+            return Ok(None);
+        };
+        if until <= context.now {
+            return Err(PlanError::invalid(
+                "`--keep-until` is in the past",
+                "give a later time",
+            ));
+        }
+        let schedule = Schedule::keeping(self.pool.capacity(), select::total(&self.workers), until);
+        let effect = format!(
+            "adds the schedule {}: {}",
+            Schedule::KEPT_RESIZE,
+            schedule.describe()
+        );
+        let change = StateChange::SetSchedule(Schedule::KEPT_RESIZE.parse()?, Box::new(schedule));
+        let mut pool = self.pool.clone();
+        change.apply_to(&mut pool);
+        pool.validate_schedules(context.now)?;
+        last.policy.on_success.push(change);
+        Ok(Some(effect))
+    }
+
+    /// Describes the automation that may reverse a manual change.
+    fn note_automation(&self, context: &PlanContext<'_>, summary: &mut PlanSummary) {
+        let (pool, limits) = (self.pool, self.pool.limits_at(context.now));
+        if pool.automation.autoscale == AutomationMode::Auto && self.request.keep_until.is_none() {
+            summary.notes.push(
+                "autoscaling is on and may reverse this; prevent that with `--keep-until`"
+                    .to_owned(),
+            );
+        }
+        let grows_past = !self.incoming.is_empty() && !limits.max.covers(summary.after);
+        let shrinks_below = !self.outgoing.is_empty() && !summary.after.covers(limits.min);
+        let opposed = limits
+            .lowered_by
+            .iter()
+            .filter(|_| grows_past)
+            .chain(limits.raised_by.iter().filter(|_| shrinks_below));
+        summary.cautions.extend(opposed.map(|name| {
+        format!("schedule {name} will reverse this; remove it with `pooldeck pool schedule {} {name} --remove`", pool.name)
+    }));
     }
 
     fn added(&self) -> Capacity {
@@ -523,6 +621,7 @@ fn select_workers<'a>(
     pool: &'a Pool,
     request: &Resize,
     survey: &Survey<'a>,
+    rooms: &Rooms<'_>,
 ) -> Result<WorkerSelection<'a>, PlanError> {
     let zone = |name: &ServerName| context.fleet.servers.get(name)?.zone.as_deref();
     let nodes = context.observed.pools.get(&pool.name);
@@ -531,7 +630,8 @@ fn select_workers<'a>(
         node.is_some_and(|node| !node.is_schedulable())
     };
     let totals = ResizeTotals::of(pool, request);
-    let shrinks = totals.as_ref().is_some_and(|totals| totals.shrinks);
+    let shrinks = totals.as_ref().is_some_and(|totals| totals.shrinks)
+        || request.fit.is_some() && request.shrink;
     let shrinking = nodes.filter(|_| shrinks).map(|it| Cluster::new(it, &[]));
     let risks = shrinking
         .as_ref()
@@ -560,11 +660,12 @@ fn select_workers<'a>(
         !shrinks
             || in_maintenance(it)
             || pool.is_control_plane(it.name)
-            || only_gpus && it.capacity.gpus == 0
+            || (only_gpus || request.fit.is_some_and(|fit| fit.gpus > 0)) && it.capacity.gpus == 0
+            || request.fit.is_some_and(|fit| fit.gpus == 0) && it.capacity.gpus > 0
     };
     let (fixed, mut movable): (Vec<_>, Vec<_>) =
         all.partition(|it| is_named(it) || it.member && must_stay(it));
-    if totals.is_none() {
+    if totals.is_none() && request.fit.is_none() {
         movable.clear();
     }
     let desired = totals.map_or_else(Capacity::default, |totals| totals.desired);
@@ -575,11 +676,7 @@ fn select_workers<'a>(
         movable: &movable,
         accept_less: request.accept_less,
     };
-    let selection = workers::choose(&query).map(|first| match &shrinking {
-        Some(cluster) => workers::avoid_stranding(cluster, pool, &query, first),
-        None => first,
-    });
-    let mut selection = selection.map_err(|near_match| {
+    let shortage = |near_match: Option<NearMatch>, fit| {
         let all = fixed.iter().chain(&movable);
         PlanError::Shortage(Box::new(Shortage {
             desired,
@@ -589,8 +686,18 @@ fn select_workers<'a>(
             new_pool: false,
             fits_on_control_planes: false,
             near_match: near_match.map(|near_match| near_match.text),
+            fit,
         }))
-    })?;
+    };
+    if let Some(fit) = request.fit {
+        return workers::choose_to_fit(rooms, fit, &fixed, &movable)
+            .map_err(|pods| shortage(None, Some((fit, pods))));
+    }
+    let selection = workers::choose(&query).map(|first| match &shrinking {
+        Some(cluster) => workers::avoid_stranding(cluster, pool, &query, first),
+        None => first,
+    });
+    let mut selection = selection.map_err(|near_match| shortage(near_match, None))?;
     warm::prefer(
         &mut selection,
         pool,

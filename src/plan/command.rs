@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::{Confirmation, Plan, PlanRequest};
+use crate::model::fit::Fit;
 
 /// The program name used in generated commands.
 pub const PROGRAM: &str = "pooldeck";
@@ -53,6 +54,14 @@ impl CommandLine {
         self.0
             .extend(values.into_iter().map(|value| format!("--{name} {value}")));
         self
+    }
+
+    /// Appends `--fit` and `--survive`.
+    pub fn fit(self, fit: Option<Fit>) -> Self {
+        self.option("fit", fit).option(
+            "survive",
+            fit.map(|fit| fit.survive).filter(|failures| *failures > 0),
+        )
     }
 
     pub fn flag(mut self, name: &str, set: bool) -> Self {

@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, fmt::Display};
 
 use super::{candidates::Exclusion, format};
+use crate::model::fit::Fit;
 use crate::model::{
     Bytes, Capacity, ServerName, ServerState,
     error::{Diagnostic, ErrorKind},
@@ -72,20 +73,36 @@ pub struct Shortage {
     pub near_match: Option<String>,
     /// Whether the request would succeed if the control planes ran workloads.
     pub fits_on_control_planes: bool,
+    /// The pods that must fit, if the request gives them, and how many of them could.
+    pub fit: Option<(Fit, u32)>,
 }
 
 impl Shortage {
+    /// Returns the capacity that is missing even with every spare.
+    pub fn missing(&self) -> Capacity {
+        match self.fit {
+            Some((fit, count)) => fit.total(fit.pods.saturating_sub(count)),
+            None => self.desired.saturating_sub(self.available),
+        }
+    }
+
     fn diagnostic(&self) -> Diagnostic {
+        let amounts = match self.fit {
+            Some((fit, count)) => format!("requested {}, room for {count}", fit.describe()),
+            None => format!(
+                "requested {}, available {}",
+                format::amount(self.desired),
+                format::amount(self.available)
+            ),
+        };
         let message = format!(
-            "not enough capacity: requested {}, available {} ({} {})",
-            format::amount(self.desired),
-            format::amount(self.available),
+            "not enough capacity: {amounts} ({} {})",
             format::count(self.servers, "spare server"),
             if self.new_pool {
                 "besides the control plane"
             } else {
                 "plus the current workers"
-            },
+            }
         );
         let is_unknown = |it: &&Exclusion| matches!(it.state, ServerState::Unknown(_));
         let unknown = self.excluded.iter().filter(is_unknown).count();
@@ -96,6 +113,9 @@ impl Shortage {
             format!("the state of {servers} is unknown; find out why with `pooldeck server check`")
         } else if self.fits_on_control_planes {
             "pass `--schedule-on-control-planes` to run workloads on the control planes too, or enable more servers".to_owned()
+        } else if self.fit.is_some() {
+            "request fewer or smaller pods, or free more servers; see `pooldeck server list`"
+                .to_owned()
         } else if self.available.gpus < self.desired.gpus {
             "request fewer GPUs, or free more GPU servers; see `pooldeck server list`".to_owned()
         } else if self.available == Capacity::default() {

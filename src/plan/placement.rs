@@ -210,6 +210,7 @@ pub(crate) fn shortage<'a>(
         excluded: excluded.to_vec(),
         new_pool: true,
         fits_on_control_planes: false,
+        fit: None,
         near_match: near_match.map(|near_match| near_match.text),
     }))
 }

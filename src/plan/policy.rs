@@ -13,7 +13,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::StepId;
+use crate::model::name::ScheduleName;
 use crate::model::power::PowerGoal;
+use crate::model::schedule::{Loan, Schedule};
 use crate::model::{
     BackupLocation, BackupTarget, Capacity, Endpoint, FlannelRelease, Pool, Repos, ServerName,
     addon::{AddonName, Chart, InstalledAddon, Manifest},
@@ -271,6 +273,10 @@ pub enum StateChange {
     ScheduleOnControlPlanes(bool),
     /// Replaces the record of an add-on, or removes it.
     SetAddon(AddonName, Option<Box<InstalledAddon>>),
+    /// Adds or replaces a schedule.
+    SetSchedule(ScheduleName, Box<Schedule>),
+    /// Records that a worker is borrowed.
+    SetLoan(ServerName, Loan),
 }
 
 impl StateChange {
@@ -295,6 +301,10 @@ impl StateChange {
                 pool.addons.insert(name.clone(), (**addon).clone());
             }
             Self::SetAddon(name, None) => drop(pool.addons.remove(name)),
+            Self::SetSchedule(name, schedule) => {
+                drop(pool.schedules.insert(name.clone(), (**schedule).clone()))
+            }
+            Self::SetLoan(server, loan) => drop(pool.loans.insert(server.clone(), loan.clone())),
             _ => (),
         }
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::pods::PodImpact;
+use super::pods::{Allocatable, PodImpact};
 use crate::model::{Capacity, FleetLabel, PoolName, Role, ServerName, error::Diagnostic};
 
 /// What the operator reviews before confirming. The captain checks it again at confirmation.
@@ -22,6 +22,9 @@ pub struct PlanSummary {
     pub after: Capacity,
     /// Requested worker capacity. A zero component is unconstrained.
     pub desired: Capacity,
+    /// Set by a plan that creates or resizes a pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allocatable: Option<Allocatable>,
     pub quorum: Quorum,
     /// The run stops etcd members, and etcd's own member list shows that it keeps quorum meanwhile.
     pub keeps_quorum: bool,

@@ -1,7 +1,8 @@
 //! Selects a pool's workers, looks for a slightly smaller alternative, and explains the choice.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::pods::Rooms;
 use super::{
     NearMatch, format,
     pods::risk,
@@ -9,10 +10,14 @@ use super::{
     select,
     select::{CapacityWeights, SelectionGoal, SelectionRank, WorkerOption},
 };
+use crate::model::fit::Fit;
 use crate::model::{Bytes, Capacity, Pool, Role, ServerName};
 
 /// Allowed shortfall of a near match. Four "64 GB" servers have 250.8 GiB, not 256.
 const SHORT_PERCENT: u64 = 5;
+
+/// A current or possible worker, with the capacity that it offers to workloads.
+pub(crate) type Worker<'a> = (&'a ServerName, Capacity);
 
 /// The input of worker selection.
 pub(crate) struct WorkerQuery<'s, 'a> {
@@ -91,6 +96,115 @@ pub(crate) fn choose<'a>(
         return choose_among(query);
     };
     selection.rank.moved += for_gpus.rank.moved;
+    Ok(selection)
+}
+
+/// Selects up to `limit` of `spares` within `room`, for a requirement that is not a sum of capacities.
+///
+/// Repeatedly takes the smallest spare that is enough, or else the largest. Of two with the same `size`, it takes
+/// the first. The result may not be enough.
+pub(crate) fn select_until<'a, Size: Ord>(
+    spares: &[Worker<'a>],
+    (limit, mut room): (usize, Capacity),
+    size: impl Fn(Worker<'a>) -> Size,
+    is_enough: &dyn Fn(&[Worker<'a>]) -> bool,
+) -> Vec<Worker<'a>> {
+    let mut by_size: BTreeMap<Size, Vec<Worker<'a>>> = BTreeMap::new();
+    for &spare in spares {
+        by_size.entry(size(spare)).or_default().push(spare);
+    }
+    let (mut groups, mut added): (Vec<_>, _) = (by_size.into_values().collect(), Vec::new());
+    while added.len() < limit && !is_enough(&added) {
+        groups.retain_mut(|group| {
+            group.retain(|(_, capacity)| room.covers(*capacity));
+            !group.is_empty()
+        });
+        let enough = groups
+            .iter()
+            .position(|group| is_enough(&[&added, &group[..1]].concat()));
+        let Some(index) = enough.or(groups.len().checked_sub(1)) else {
+            break;
+        };
+        let spare = groups[index].remove(0);
+        room = room.saturating_sub(spare.1);
+        added.push(spare);
+    }
+    added
+}
+
+/// Orders workers by their hardware. Servers of one model are equal.
+pub(crate) const fn hardware_size((_, capacity): Worker<'_>) -> (u32, u32, u64) {
+    (capacity.gpus, capacity.cores, capacity.memory.0 >> 30)
+}
+
+/// Selects the spares that `workers` need for `fit`, within a number of servers and their total capacity.
+pub(crate) fn select_to_fit<'a>(
+    rooms: &Rooms<'_>,
+    fit: Fit,
+    workers: &[Worker<'a>],
+    spares: &[Worker<'a>],
+    limits: (usize, Capacity),
+) -> Vec<Worker<'a>> {
+    let helps =
+        |spare: &Worker<'_>| rooms.on(fit, *spare) > 0 && (spare.1.gpus > 0) == (fit.gpus > 0);
+    let spares: Vec<_> = spares.iter().copied().filter(helps).collect();
+    let size = |spare| (rooms.on(fit, spare), hardware_size(spare));
+    select_until(&spares, limits, size, &|added| {
+        rooms.fits(fit, workers.iter().chain(added).copied())
+    })
+}
+
+/// Selects the workers on which `fit` fits: the fixed ones, and as few of the movable ones as it finds.
+/// The error is the most pods that could fit.
+pub(crate) fn choose_to_fit<'a>(
+    rooms: &Rooms<'_>,
+    fit: Fit,
+    fixed: &[WorkerOption<'a>],
+    movable: &[WorkerOption<'a>],
+) -> Result<WorkerSelection<'a>, u32> {
+    let worker = |option: &WorkerOption<'a>| (option.name, option.capacity);
+    let (mut members, spares): (Vec<_>, Vec<_>) = movable.iter().partition(|option| option.member);
+    let mut workers: Vec<_> = fixed
+        .iter()
+        .chain(members.iter().copied())
+        .map(worker)
+        .collect();
+    let spares: Vec<_> = spares.into_iter().map(worker).collect();
+    let added = select_to_fit(
+        rooms,
+        fit,
+        &workers,
+        &spares,
+        (usize::MAX, Capacity::UNLIMITED),
+    );
+    workers.extend(&added);
+    let count = rooms.count(fit, workers.iter().copied());
+    members.sort_by_key(|member| (member.disrupted_pods, rooms.on(fit, worker(member))));
+    for member in members {
+        let others = workers
+            .iter()
+            .copied()
+            .filter(|(name, _)| *name != member.name);
+        if rooms.fits(fit, others) {
+            workers.retain(|(name, _)| *name != member.name);
+        }
+    }
+    let chosen = fixed
+        .iter()
+        .chain(movable)
+        .filter(|option| workers.contains(&worker(option)));
+    let query = WorkerQuery {
+        desired: Capacity::default(),
+        shrinks: false,
+        fixed: &chosen.copied().collect::<Vec<_>>(),
+        movable: &[],
+        accept_less: false,
+    };
+    let mut selection = choose_among(&query)
+        .ok()
+        .filter(|_| count >= fit.pods)
+        .ok_or(count)?;
+    selection.rank.moved += added.len();
     Ok(selection)
 }
 

@@ -727,6 +727,7 @@ impl Run {
         }
         match self.waiting.first_key_value() {
             Some((server, _)) => RunActivity::Waiting(server),
+            None if self.rollback.is_some() && self.must_finish() => RunActivity::Finishing,
             None if self.rollback.is_some() => RunActivity::RollingBack,
             None => RunActivity::Running,
         }
@@ -925,6 +926,8 @@ pub enum RunActivity<'a> {
     Paused(&'a str),
     Waiting(&'a ServerName),
     RollingBack,
+    /// It was cancelled past its point of no return, so nothing is undone.
+    Finishing,
     Running,
 }
 

@@ -491,7 +491,7 @@ impl Run {
             return Some(format!("continued in run {next}"));
         }
         if let Some(next) = &self.plan().next {
-            if !next.policy.leaving.is_empty() {
+            if !next.policy.leaving.is_empty() && next.next.is_none() {
                 return (!self.is_open())
                     .then(|| format!("to return the borrowed servers, run `{}`", next.request));
             }

@@ -161,6 +161,9 @@ fn pool(
         backups: None,
         scheduling: PoolScheduling::default(),
         usage_label: None,
+        schedules: BTreeMap::new(),
+        resized_by_schedule: false,
+        loans: BTreeMap::new(),
         security: crate::model::security::PoolSecurity {
             is_unverified: false,
             has_default_flags: true,

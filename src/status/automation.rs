@@ -69,6 +69,27 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
             );
         }
     }
+    for (name, schedule) in &pool.schedules {
+        let state = if schedule.until.is_some_and(|until| until <= now) {
+            " (ended)"
+        } else {
+            ""
+        };
+        fields.push((
+            "Schedule",
+            format!("{name}{state}: {}", schedule.describe()),
+        ));
+    }
+    for (name, loan) in &pool.loans {
+        fields.push((
+            "Borrowed",
+            format!(
+                "{name} from {} until {}",
+                loan.lender,
+                format::local_time(loan.until)
+            ),
+        ));
+    }
     fields.push((
         "OS updates",
         super::upgrades::summarize_updates(snapshot, pool),

@@ -266,6 +266,7 @@ pub fn state(run: &Run) -> &'static str {
         RunActivity::Paused(_) => "paused",
         RunActivity::Waiting(_) => "waiting",
         RunActivity::RollingBack => "rolling back",
+        RunActivity::Finishing => "finishing",
         RunActivity::Running => "running",
     })
 }

@@ -101,6 +101,7 @@ impl PoolActivity {
             RunActivity::Paused(_) => "paused",
             RunActivity::Waiting(_) => "waiting",
             RunActivity::RollingBack => "rollback",
+            RunActivity::Finishing => "finishing",
             RunActivity::Running => match (&plan.request, &*summary.incoming, &*summary.outgoing) {
                 (Request::Resize(_), [_, ..], []) => "growing",
                 (Request::Resize(_), [], [_, ..]) => "shrinking",

@@ -3,6 +3,7 @@
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use super::{Health, format, workloads::WorkloadTable};
+use crate::plan::pods::Allocatable;
 use crate::{
     model::{Bytes, Role, pods::Resources},
     ops::Plan,
@@ -103,7 +104,17 @@ impl PlanReview {
         Self {
             risks: risks(plan),
             checks: checks(plan),
-            effects: sentences(&summary.effects),
+            effects: sentences(
+                &[
+                    summary.effects.clone(),
+                    summary
+                        .allocatable
+                        .iter()
+                        .flat_map(Allocatable::describe)
+                        .collect(),
+                ]
+                .concat(),
+            ),
             workloads: WorkloadTable::predicted(plan),
             changes: changes(plan, temporary),
             requested: requested(plan),

@@ -40,7 +40,9 @@ pub fn run_health(run: &Run) -> Health {
     match run.activity() {
         RunActivity::DrainBlocked(_) | RunActivity::Waiting(_) => Health::Degraded,
         RunActivity::Paused(_) => Health::Maintenance,
-        RunActivity::RollingBack | RunActivity::Running => Health::Changing,
+        RunActivity::RollingBack | RunActivity::Finishing | RunActivity::Running => {
+            Health::Changing
+        }
     }
 }
 
@@ -53,7 +55,7 @@ pub fn run_activity(snapshot: &Snapshot, run: &Run) -> String {
         RunActivity::DrainBlocked(drain) => drain.describe(),
         RunActivity::Paused(by) => format!("paused by {by}"),
         RunActivity::Waiting(server) => format!("waiting for {server}"),
-        RunActivity::RollingBack | RunActivity::Running => {
+        RunActivity::RollingBack | RunActivity::Finishing | RunActivity::Running => {
             if let Some(held) = run.held_steps().next() {
                 return held.reason.to_owned();
             }

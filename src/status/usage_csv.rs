@@ -3,7 +3,8 @@
 use std::{fmt::Display, io};
 
 use super::pool_usage::{UsageReport, UsageSection};
-use crate::model::pool_usage::{Amounts, UsageSample};
+use super::usage_totals::UsageTotals;
+use crate::model::pool_usage::{Amounts, Metric, UsageSample};
 
 /// Returns a header and one record per row. An unknown value is an empty field.
 ///
@@ -54,6 +55,42 @@ pub fn export(report: &UsageReport, section: UsageSection) -> io::Result<String>
             }
         }
     }
+    finish(csv)
+}
+
+/// Returns a header and one record per group, without a total. An unknown value is an empty field.
+pub fn export_totals(totals: &UsageTotals) -> io::Result<String> {
+    let mut csv = csv::Writer::from_writer(Vec::new());
+    csv.write_record([
+        "from",
+        "until",
+        "group",
+        "pools",
+        "cpu_used_core_hours",
+        "cpu_requested_core_hours",
+        "memory_used_gib_hours",
+        "memory_requested_gib_hours",
+        "storage_requested_gib_hours",
+        "gpu_requested_hours",
+        "storage_used_gib_hours",
+    ])?;
+    for row in totals.rows.iter().skip(1) {
+        let time = |at: jiff::Timestamp| format!("{at:.0}");
+        let keys = [
+            time(totals.time.start),
+            time(totals.time.end),
+            row.name.clone(),
+            row.pool_names(),
+        ];
+        csv.write_record(
+            keys.into_iter()
+                .chain(Metric::ALL.map(|metric| optional(row.hours(metric)))),
+        )?;
+    }
+    finish(csv)
+}
+
+fn finish(csv: csv::Writer<Vec<u8>>) -> io::Result<String> {
     let bytes = csv.into_inner().map_err(csv::IntoInnerError::into_error)?;
     String::from_utf8(bytes).map_err(io::Error::other)
 }

@@ -314,6 +314,9 @@ impl CommandKind {
             Self::UpdateMetadata(Update::EndQuarantine(it)) => {
                 format!("end the quarantine of {it}")
             }
+            Self::SetPool(update) if !update.schedules.is_empty() => {
+                format!("change the schedules of {}", update.pool)
+            }
             Self::SetPool(update) => format!("change the settings of {}", update.pool),
             Self::Stop { .. } => "set the emergency stop".to_owned(),
             Self::ClearStop => "clear the emergency stop".to_owned(),

@@ -29,7 +29,7 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 /// The oldest format that can be upgraded.
 pub(super) const OLDEST_FORMAT: u32 = 12;
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 17;
+pub const FORMAT: u32 = 18;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
 const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
@@ -45,6 +45,8 @@ const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
     // Format 17 only adds grants, operations and steps, the security settings of pools and the networks
     // of tokens.
     |_| Ok(()),
+    // Format 18 also adds shutdowns, standby, schedules and loans.
+    list_moved_servers,
 ];
 
 /// Format 13 records whether an incident was seen to clear. Format 12 assumed that of every ended one.
@@ -56,6 +58,37 @@ fn add_incident_cleared(records: &mut BTreeMap<String, String>) -> Result<(), St
             incident.insert("cleared".to_owned(), has_ended.into());
             *text = json(&incident)?;
         }
+    }
+    Ok(())
+}
+
+/// Format 18 moves any number of servers with one request. Runs and commands hold such requests.
+fn list_moved_servers(records: &mut BTreeMap<String, String>) -> Result<(), StoreError> {
+    fn convert(value: &mut Value) {
+        if let Some(request) = value
+            .pointer_mut("/request/move")
+            .and_then(Value::as_object_mut)
+            && let (Some(Value::String(server)), Some(from)) =
+                (request.remove("server"), request.remove("from"))
+        {
+            request.insert(
+                "servers".to_owned(),
+                Map::from_iter([(server, from)]).into(),
+            );
+        }
+        value
+            .as_object_mut()
+            .into_iter()
+            .flat_map(Map::values_mut)
+            .for_each(convert);
+    }
+    for (key, text) in records
+        .iter_mut()
+        .filter(|(_, text)| text.contains(r#""move":"#))
+    {
+        let mut record: Value = decode(key, text)?;
+        convert(&mut record);
+        *text = json(&record)?;
     }
     Ok(())
 }

@@ -279,6 +279,7 @@ impl Target {
                     &[],
                 )));
             }
+            actions.push(super::capacity::action().group(Group::Fleet));
             actions.push(super::deadlines::action().group(Group::Fleet));
             actions.extend(Group::Fleet.of(super::tokens::actions(ctx)));
         }
@@ -348,6 +349,18 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         &fixed,
         &["control_planes"],
     )));
+    for (label, shown) in [
+        (
+            format!("Resize {name} to fit pods"),
+            ["fit", "survive", "shrink", "keep_until"],
+        ),
+        (
+            format!("Resize {name} until a time"),
+            ["cores", "memory", "gpus", "keep_until"],
+        ),
+    ] {
+        actions.extend(Group::Size.of(forms::named(ctx, label, "pool resize", &fixed, &shown)));
+    }
     let (details, usage) = (
         pool::details_page(name.clone()),
         PoolUsagePage::new(name.clone()),
@@ -428,6 +441,15 @@ fn for_servers(
     if let Some(pool) = pool {
         let names: Vec<_> = list.iter().map(ServerName::as_str).collect();
         let fixed = [("pool", pool.to_string()), ("servers", names.join(" "))];
+        if status.pools.len() > 1 && rows.iter().all(|row| row.role == Some(Role::Worker)) {
+            actions.extend(Group::Size.of(forms::named(
+                ctx,
+                format!("Lend {subject} until a date"),
+                "server move",
+                &fixed[1..],
+                &[],
+            )));
+        }
         upkeep.extend(forms::named(
             ctx,
             format!("Reboot {subject}"),
@@ -507,18 +529,24 @@ fn membership(status: &FleetStatus, rows: &[&ServerRow], pool: Option<&PoolName>
         && rows.iter().all(|row| row.role == Some(Role::Worker))
     {
         actions.push(resize(format!("Remove {subject} from {pool}"), pool).key(Command::Remove));
-        if let [server] = &list[..] {
-            actions.extend(status.pools.iter().filter(|to| to.name != *pool).map(|to| {
-                let request = Move {
-                    server: server.clone(),
-                    from: pool.clone(),
-                    to: to.name.clone(),
-                };
-                Action::new(
-                    format!("Move {subject} to {}", to.name),
-                    Review::new(request),
-                )
-            }));
+        for to in status
+            .pools
+            .iter()
+            .map(|row| &row.name)
+            .filter(|to| *to != pool)
+        {
+            let servers = list
+                .iter()
+                .map(|server| (server.clone(), pool.clone()))
+                .collect();
+            actions.push(Action::new(
+                format!("Move {subject} to {to}"),
+                Review::new(Move {
+                    servers,
+                    to: to.clone(),
+                    until: None,
+                }),
+            ));
         }
     }
     if rows.iter().all(|row| row.is_spare()) {

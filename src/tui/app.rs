@@ -118,6 +118,7 @@ impl App {
                 ctx.pool_usage = Some(usage);
                 self.refresh();
             }
+            Msg::UsageTotals(totals) => ctx.urgent |= ctx.usage_totals.replace(totals).is_none(),
             Msg::Output(output) => {
                 ctx.urgent |= !output.keys().eq(ctx.output.keys());
                 ctx.output = output;
@@ -346,8 +347,9 @@ impl App {
 
     /// Moves or hides the cursor of a page's charts. Returns whether that consumed the command.
     fn on_cursor_command(&mut self, command: Command) -> bool {
-        let has_charts =
-            !self.subscription.history.is_empty() || self.subscription.pool_usage.is_some();
+        let has_charts = !self.subscription.history.is_empty()
+            || self.subscription.pool_usage.is_some()
+            || self.subscription.usage_totals;
         let (screen, ctx) = self.top();
         ctx.cursor = match command {
             _ if !has_charts || screen.kind() != ScreenKind::Page => return false,

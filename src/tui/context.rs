@@ -9,6 +9,7 @@ use super::{
     keymap::{Command, KeyMap},
     screens::Screen,
 };
+use crate::status::usage_totals::UsageTotals;
 use crate::{
     model::{
         Diagnostic, RunId,
@@ -86,6 +87,7 @@ pub struct Context {
     pub now: Timestamp,
     pub history: BTreeMap<UsageScope, UsageHistory>,
     pub pool_usage: Option<Box<PoolUsage>>,
+    pub usage_totals: Option<UsageTotals>,
     pub output: BTreeMap<(RunId, StepId), Vec<OutputLine>>,
     /// The period that all charts show.
     pub range: HistoryRange,
@@ -116,6 +118,7 @@ impl Context {
             now,
             history: BTreeMap::new(),
             pool_usage: None,
+            usage_totals: None,
             output: BTreeMap::new(),
             range: HistoryRange::default(),
             cursor: None,

@@ -77,6 +77,8 @@ pub struct Subscription {
     pub history: BTreeSet<UsageScope>,
     pub output: Vec<(RunId, StepId)>,
     pub pool_usage: Option<(PoolName, HistoryRange)>,
+    /// The last 30 days of all pools, by team.
+    pub usage_totals: bool,
 }
 
 impl Subscription {

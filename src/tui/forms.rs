@@ -18,6 +18,7 @@ use super::{
         field::{self, FieldNames},
     },
 };
+use crate::model::note::parse_moment;
 use crate::{
     commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, find, registry},
     model::{
@@ -64,6 +65,7 @@ fn placement(spec: &Spec, section: Option<&str>) -> (Group, Option<Command>) {
         ("pool set", Some("Auto-heal")) => (Group::Settings, Some(Command::AutoHeal)),
         ("pool destroy", _) => (Group::Delete, None),
         ("pool shutdown" | "pool start", _) => (Group::Power, None),
+        ("pool schedule", _) => (Group::Size, None),
         (path, _) if path.starts_with("pool set") => (Group::Settings, None),
         _ => (Group::Maintain, None),
     }
@@ -80,6 +82,19 @@ pub fn named(
 ) -> Option<Action> {
     let is_shown = |it: &Field| shown.is_empty() || shown.contains(&it.id.as_str());
     Some(action(ctx, label, find(path)?, fixed, is_shown))
+}
+
+/// Returns the form of the command at `path` with every field that is not `fixed`.
+pub fn dialog(
+    ctx: &Context,
+    title: String,
+    path: &str,
+    fixed: &[(&str, String)],
+) -> Option<Dialog> {
+    let spec = find(path)?;
+    let mut fields = spec.fields();
+    fields.retain(|field| fixed.iter().all(|(id, _)| field.id != *id));
+    Some(form(ctx, title, spec, fixed, &fields, &[]))
 }
 
 /// Returns a menu of every command with all of its options, prefilled from the selection.
@@ -316,9 +331,13 @@ fn input(
     let input = input.with_help(&field.help).required(field.required);
     let (field, now, zone) = (field.clone(), ctx.now, ctx.settings.zone.clone());
     input.checked(move |text| {
-        if field.id == "until" {
+        if matches!(field.id.as_str(), "until" | "keep_until") && !text.is_empty() {
             // The command reads a time only when it knows the time zone, after parsing.
-            parse_expiry(text, now, &zone)?;
+            if field.required {
+                parse_expiry(text, now, &zone)?;
+            } else {
+                parse_moment(text, now, &zone)?;
+            }
         }
         words(&field, text)?
             .into_iter()

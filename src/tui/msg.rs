@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use crossterm::event::KeyEvent;
 use jiff::Timestamp;
 
+use crate::status::usage_totals::UsageTotals;
 use crate::{
     inventory::enable::EnableFile,
     model::{
@@ -32,6 +33,7 @@ pub enum Msg {
     History(BTreeMap<UsageScope, UsageHistory>),
     /// The subscribed usage of a pool's workloads.
     PoolUsage(Box<PoolUsage>),
+    UsageTotals(UsageTotals),
     /// The output of the subscribed steps.
     Output(BTreeMap<(RunId, StepId), Vec<OutputLine>>),
     /// Reading the store failed. Cleared by the next status.

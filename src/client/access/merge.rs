@@ -89,7 +89,7 @@ impl UserKubeconfig {
         let limited = user.map(|it| format!("{it}@{cluster}"));
         let names = EntryNames {
             cluster: cluster.to_owned(),
-            user: limited.clone().unwrap_or(format!("{cluster}-admin")),
+            user: limited.clone().unwrap_or(format!("{cluster}-personal")),
             context: limited.unwrap_or(cluster.to_owned()),
         };
         let issued: Value = serde_yaml::from_str(issued)
@@ -361,8 +361,8 @@ mod tests {
         let text = "{current-context: prod, future: {a: 1},
             clusters: [{name: prod, cluster: {server: 'https://prod', future: 2}},
                 {name: web, cluster: {server: 'https://old', tls-server-name: old, proxy-url: p, certificate-authority-data: QUJD}}],
-            users: [{name: me, user: {exec: {env: [{name: A, value: 'yes'}]}}}, {name: web-admin, user: {client-key-data: old}}],
-            contexts: [{name: prod, context: {cluster: prod, user: me}}, {name: web, context: {cluster: web, user: web-admin, namespace: shop}}]}";
+            users: [{name: me, user: {exec: {env: [{name: A, value: 'yes'}]}}}, {name: web-personal, user: {client-key-data: old}}],
+            contexts: [{name: prod, context: {cluster: prod, user: me}}, {name: web, context: {cluster: web, user: web-personal, namespace: shop}}]}";
         let mut file = files(dir.path(), &[text]);
         let (target, link) = (file.path.clone(), dir.path().join("link"));
         symlink(&target, &link).unwrap();
@@ -427,11 +427,11 @@ mod tests {
         let ours = "clusters: [{name: web, cluster: {certificate-authority-data: QUJD}}]";
         for text in [
             "clusters: [{name: web, cluster: {server: 'https://new', certificate-authority-data: WFla}}]",
-            "users: [{name: web-admin, user: {token: t}}]",
+            "users: [{name: web-personal, user: {token: t}}]",
             "contexts: [{name: prod, context: {cluster: web, user: me}}]",
             &format!("{ours}\ncontexts: [{{name: web, context: {{cluster: prod}}}}]"),
             &format!(
-                "{ours}\ncontexts: [{{name: a, context: {{cluster: prod, user: web-admin}}}}]"
+                "{ours}\ncontexts: [{{name: a, context: {{cluster: prod, user: web-personal}}}}]"
             ),
         ] {
             for texts in [[text, ""], ["", text]] {

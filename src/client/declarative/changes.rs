@@ -1,5 +1,6 @@
 //! Compares one pool with its description, and lists the changes in the order of execution.
 
+use std::collections::BTreeMap;
 use std::{collections::BTreeSet, fmt::Display};
 
 use schemars::JsonSchema;
@@ -11,6 +12,8 @@ use super::{
     PoolDiff,
     spec::{BackupSpec, PoolSpec},
 };
+use crate::model::name::ScheduleName;
+use crate::model::schedule::Schedule;
 use crate::{
     model::{
         AutomationMode, AutomationSettings, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet,
@@ -54,6 +57,7 @@ pub enum ChangeKind {
     DisableAddons,
     Security,
     Automation,
+    Schedules,
     Patching,
     Backups,
     Protection,
@@ -105,8 +109,25 @@ impl Difference {
             differing_fields("automation", &automation),
             differing_fields("patching", &patching),
             differing_fields("backups", &backups),
+            Self::of_schedules(&current.schedules, &desired.schedules),
         ]
         .concat()
+    }
+
+    fn of_schedules(
+        current: &BTreeMap<ScheduleName, Schedule>,
+        desired: &BTreeMap<ScheduleName, Schedule>,
+    ) -> Vec<Self> {
+        let names: BTreeSet<_> = current.keys().chain(desired.keys()).collect();
+        let changed = names
+            .into_iter()
+            .filter(|name| current.get(*name) != desired.get(*name));
+        let difference = |name| Self {
+            field: format!("schedules.{name}"),
+            current: current.get(name).map(Schedule::describe),
+            desired: desired.get(name).map(Schedule::describe),
+        };
+        changed.map(difference).collect()
     }
 
     fn changed(field: impl Into<String>, current: impl Display, desired: impl Display) -> Self {
@@ -173,6 +194,7 @@ impl PoolSpec {
         comparison.protection(pool);
         comparison.backups(pool);
         comparison.automation(pool);
+        comparison.schedules(pool);
         comparison.diff
     }
 
@@ -275,6 +297,7 @@ impl Comparison<'_> {
         let create = Create {
             pool: self.diff.pool.clone(),
             desired,
+            fit: None,
             scheduling,
             control_planes: spec.control_planes.unwrap_or(1),
             control_plane_servers: BTreeSet::new(),
@@ -401,6 +424,10 @@ impl Comparison<'_> {
         // This includes `propose` mode, or the next apply would revert each accepted proposal.
         if spec.automation_over(pool.automation).autoscale != AutomationMode::Off {
             let note = "autoscaling manages the size, so `cores` and `memory` are not compared";
+            return self.diff.notes.push(note.to_owned());
+        }
+        if pool.resized_by_schedule || !pool.loans.is_empty() {
+            let note = "a schedule or a loan has changed the size, so `cores` and `memory` are not compared";
             return self.diff.notes.push(note.to_owned());
         }
         let mut scheduled = pool.clone();
@@ -682,6 +709,37 @@ impl Comparison<'_> {
         self.push(
             ChangeKind::Patching,
             differences,
+            Effect::Update(Box::new(update)),
+        );
+    }
+
+    fn schedules(&mut self, pool: Option<&Pool>) {
+        let Some(specs) = &self.spec.schedules else {
+            return;
+        };
+        let mut current = pool.map(|pool| pool.schedules.clone()).unwrap_or_default();
+        current.remove(Schedule::KEPT_RESIZE);
+        let desired = specs
+            .iter()
+            .map(|(name, spec)| Ok((name.clone(), Schedule::try_from(spec)?)));
+        let desired: BTreeMap<_, _> = match desired.collect() {
+            Ok(desired) => desired,
+            Err(error) => return self.reject("schedules", error),
+        };
+        let changed = current
+            .keys()
+            .chain(desired.keys())
+            .filter(|name| current.get(*name) != desired.get(*name));
+        let schedules = changed
+            .map(|name| (name.clone(), desired.get(name).cloned()))
+            .collect();
+        let update = PoolUpdate {
+            schedules,
+            ..PoolUpdate::new(self.diff.pool.clone())
+        };
+        self.push(
+            ChangeKind::Schedules,
+            Difference::of_schedules(&current, &desired),
             Effect::Update(Box::new(update)),
         );
     }

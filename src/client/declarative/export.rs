@@ -1,11 +1,13 @@
 //! Describes existing pools as a pools file.
 
 use serde_yaml::Value;
+use std::collections::BTreeMap;
 
 use super::{
     changes::running_versions,
     spec::{PoolFile, PoolSpec},
 };
+use crate::model::schedule::Schedule;
 use crate::{
     model::{
         Bytes, Capacity, Diagnostic, Endpoint, ErrorKind, Fleet, Observed, Pool, Role,
@@ -52,7 +54,12 @@ fn remove_nulls(value: &mut Value) {
 }
 
 fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
-    let (desired, actual) = (pool.desired, pool.capacity());
+    let desired = pool.desired;
+    let actual = if pool.resized_by_schedule {
+        desired
+    } else {
+        pool.capacity()
+    };
     // A pool can be below its desired size, for example after `--accept-less`.
     let size = Capacity::new(
         desired.cores.min(actual.cores),
@@ -71,6 +78,13 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
         }
         (name.clone(), settings)
     });
+    let schedules = pool
+        .schedules
+        .iter()
+        .filter(|(name, _)| name.as_str() != Schedule::KEPT_RESIZE);
+    let schedules: BTreeMap<_, _> = schedules
+        .map(|(name, schedule)| (name.clone(), schedule.into()))
+        .collect();
     let newest = running_versions(pool, observed).pop_last();
     let mut spec = PoolSpec {
         cores: Some(size.cores).filter(|it| *it > 0),
@@ -98,6 +112,7 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
             max_gpus: Some(pool.automation.max.gpus).filter(|it| *it > 0),
             ..AutomationUpdate::between(None, pool.automation)
         }),
+        schedules: Some(schedules).filter(|schedules| !schedules.is_empty()),
         patching: Some(PatchingUpdate::to(&pool.patching)),
         backups: Some(pool.backups.as_ref().into()),
         ..PoolSpec::default()

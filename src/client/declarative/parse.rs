@@ -6,6 +6,9 @@ use clap::ValueEnum;
 use ipnet::Ipv4Net;
 
 use super::spec::{AddonSpecs, BackupSpec, PoolFile, PoolSpec};
+use crate::model::fit::Fit;
+use crate::model::name::ScheduleName;
+use crate::model::schedule::{Schedule, ScheduleSpec};
 use crate::{
     inventory::{
         nearest,
@@ -140,6 +143,9 @@ impl Reader {
             automation: self
                 .take(fields, "automation")
                 .map(|it| self.automation(it)),
+            schedules: self
+                .take(fields, "schedules")
+                .map(|node| self.schedules(node)),
             patching: self.take(fields, "patching").map(|it| self.patching(it)),
             backups: self.take(fields, "backups").map(|it| self.backups(it)),
             locations: std::mem::take(&mut self.locations),
@@ -210,6 +216,46 @@ impl Reader {
         let validated = spec.apply(AutomationSettings::default()).validate();
         self.check(node.at.location(), validated);
         spec
+    }
+
+    fn schedules(&mut self, node: &YamlNode) -> BTreeMap<ScheduleName, ScheduleSpec> {
+        let time = |text: &str| {
+            text.parse().map_err(|_| {
+                invalid(
+                    text,
+                    "use a time with an offset, such as 2027-01-11T08:00:00+01:00",
+                )
+            })
+        };
+        let mut schedules = BTreeMap::new();
+        for (name, node) in self.entries(node) {
+            let (fields, errors) = (&mut self.fields(node, "schedules."), self.errors.len());
+            let spec = ScheduleSpec {
+                during: self.field(fields, "during", str::parse),
+                from: self.field(fields, "from", time),
+                until: self.field(fields, "until", time),
+                lead: self.field(fields, "lead", str::parse),
+                fit: self.field(fields, "fit", |text| {
+                    text.parse::<Fit>().map(|fit| fit.to_string())
+                }),
+                survive: self.field(fields, "survive", number),
+                min_cores: self.field(fields, "min_cores", number),
+                min_memory: self.field(fields, "min_memory", str::parse),
+                min_gpus: self.field(fields, "min_gpus", number),
+                max_cores: self.field(fields, "max_cores", number),
+                max_memory: self.field(fields, "max_memory", str::parse),
+                max_gpus: self.field(fields, "max_gpus", number),
+            };
+            self.finish(fields);
+            if self.errors.len() == errors {
+                self.check(name.at.location(), Schedule::try_from(&spec));
+            }
+            schedules.extend(
+                self.check(name.at.location(), name.text.parse())
+                    .map(|name| (name, spec)),
+            );
+        }
+        schedules
     }
 
     fn patching(&mut self, node: &YamlNode) -> PatchingUpdate {

@@ -6,6 +6,8 @@ use ipnet::Ipv4Net;
 use schemars::{JsonSchema, Schema, generate::SchemaSettings};
 use serde::Serialize;
 
+use crate::model::name::ScheduleName;
+use crate::model::schedule::ScheduleSpec;
 use crate::model::{
     BackupLocation, BackupSettings, BackupTarget, Cni, Diagnostic, FileLocation, HostPort,
     PoolName, Recipient,
@@ -94,6 +96,9 @@ pub struct PoolSpec {
     #[schemars(with = "Option<BTreeMap<String, String>>")]
     pub(super) addons: Option<AddonSpecs>,
     pub(super) automation: Option<AutomationUpdate>,
+    /// All schedules of the pool, by name. Others are removed, except the one of `pool resize --keep-until`.
+    #[schemars(with = "Option<BTreeMap<String, ScheduleSpec>>")]
+    pub(super) schedules: Option<BTreeMap<ScheduleName, ScheduleSpec>>,
     /// Gates, pods that drains wait for, and OS patching.
     pub(super) patching: Option<PatchingUpdate>,
     pub(super) backups: Option<BackupSpec>,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use semver::Version;
 
 use super::Create;
+use crate::plan::pods::Rooms;
 use crate::{
     model::{Capacity, Repos, Role},
     plan::{
@@ -116,13 +117,13 @@ pub(super) fn retain_selected(
 }
 
 fn worker_objection(request: &Create, candidate: &Candidate<'_>) -> Option<String> {
-    let may_have_gpus = request.desired.gpus > 0 || request.names(candidate.name());
+    let may_have_gpus = request.needs_gpus() || request.names(candidate.name());
     placement::worker_objection(&request.scheduling, candidate, may_have_gpus)
 }
 
 /// Returns whether the request allows selecting the candidate as a control plane.
 fn suits_control_plane(request: &Create, candidate: &Candidate<'_>) -> bool {
-    let uses_gpus = request.scheduling.schedule_on_control_planes && request.desired.gpus > 0;
+    let uses_gpus = request.scheduling.schedule_on_control_planes && request.needs_gpus();
     selector_mismatch(&request.scheduling, Role::ControlPlane, candidate).is_none()
         && (candidate.capacity.gpus == 0 || uses_gpus)
 }
@@ -189,6 +190,8 @@ pub(super) fn place<'a>(
     };
     let runs_workloads = request.scheduling.schedule_on_control_planes;
     let (mut short, mut best) = (None, None::<Placement<'a>>);
+    let rooms = request.rooms(context, sources);
+    let mut most_pods = 0;
     let mut tried: Vec<Capacity> = Vec::new();
     let choices = if named.len() == count {
         1
@@ -219,7 +222,7 @@ pub(super) fn place<'a>(
         tried.push(reserved);
         let rest = workers_besides(&chosen);
         let control_planes = chosen.iter().filter(|_| runs_workloads);
-        match select_workers(request, control_planes.copied(), &rest) {
+        match select_workers(request, &rooms, control_planes.copied(), &rest) {
             Ok(selection)
                 if best
                     .as_ref()
@@ -243,7 +246,9 @@ pub(super) fn place<'a>(
                 });
             }
             Ok(_) => (),
-            Err(near_match) => short = short.or(near_match),
+            Err((near_match, pods)) => {
+                (short, most_pods) = (short.or(near_match), most_pods.max(pods))
+            }
         }
         if best
             .as_ref()
@@ -263,9 +268,11 @@ pub(super) fn place<'a>(
         });
         let excluded: Vec<_> = excluded.iter().cloned().chain(objections).collect();
         let mut error = shortage(request.desired, rest, &excluded, short);
-        if let (PlanError::Shortage(shortage), true) = (&mut error, runs_workloads) {
+        if let PlanError::Shortage(shortage) = &mut error {
+            shortage.fit = request.fit.map(|fit| (fit, most_pods));
             let usable = smallest
                 .iter()
+                .filter(|_| runs_workloads)
                 .map(|it| Role::ControlPlane.usable(it.capacity));
             shortage.available = shortage.available + usable.sum();
         }
@@ -274,11 +281,14 @@ pub(super) fn place<'a>(
 }
 
 /// Uses the named workers, or selects them from `rest`. `control_planes` are those that run workloads.
+///
+/// The error has the near match, or the most pods that could fit.
 fn select_workers<'s, 'a: 's>(
     request: &Create,
+    rooms: &Rooms<'_>,
     control_planes: impl Iterator<Item = &'s Candidate<'a>>,
     rest: &[&Candidate<'a>],
-) -> Result<workers::WorkerSelection<'a>, Option<NearMatch>> {
+) -> Result<workers::WorkerSelection<'a>, (Option<NearMatch>, u32)> {
     let (mut fixed, mut free): (Vec<_>, Vec<_>) = rest
         .iter()
         .map(|it| worker_option(it))
@@ -290,6 +300,9 @@ fn select_workers<'s, 'a: 's>(
         capacity: Role::ControlPlane.usable(it.capacity),
         ..worker_option(it)
     }));
+    if let Some(fit) = request.fit {
+        return workers::choose_to_fit(rooms, fit, &fixed, &free).map_err(|pods| (None, pods));
+    }
     workers::choose(&WorkerQuery {
         desired: request.desired,
         shrinks: false,
@@ -297,6 +310,7 @@ fn select_workers<'s, 'a: 's>(
         movable: &free,
         accept_less: request.accept_less,
     })
+    .map_err(|near_match| (near_match, 0))
 }
 
 /// Keeps the candidates that can run `version`. Fails if a named server cannot.

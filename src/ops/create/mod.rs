@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use self::members::Placement;
 use super::{Draft, Operation, Request};
+use crate::model::fit::Fit;
+use crate::plan::pods::Rooms;
 use crate::{
     model::{
         AutomationSettings, Bytes, CONTROL_PLANE_RESERVE, Capacity, Cni, Endpoint, FlannelRelease,
@@ -42,6 +44,9 @@ pub struct Create {
     pub pool: PoolName,
     /// Total worker capacity. A zero component is unconstrained.
     pub desired: Capacity,
+    /// The pods that must fit, instead of `desired`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fit: Option<Fit>,
     /// 1, 3 or 5.
     pub control_planes: u8,
     /// Control planes by name. The rest, up to `control_planes`, are selected automatically.
@@ -81,6 +86,31 @@ impl Create {
             .unwrap_or(largest)
     }
 
+    /// Returns the model of the new pool's nodes.
+    fn rooms<'a>(&self, context: &PlanContext<'a>, repos: &'a Repos) -> Rooms<'a> {
+        let defaults = if self.addons.no_default_addons {
+            0
+        } else {
+            context.fleet.addons.defaults.len()
+        };
+        let required = [
+            self.cni != Cni::Flannel,
+            self.security.hardened == Some(true),
+            self.needs_gpus(),
+        ];
+        let addons = self.addons.addons.len()
+            + defaults
+            + required
+                .into_iter()
+                .filter(|is_required| *is_required)
+                .count();
+        Rooms::of_new_pool(context, repos, u32::try_from(addons).unwrap_or_default())
+    }
+
+    fn needs_gpus(&self) -> bool {
+        self.desired.gpus > 0 || self.fit.is_some_and(|fit| fit.gpus > 0)
+    }
+
     /// Returns whether the request names `server`, in either role.
     pub(crate) fn names(&self, server: &ServerName) -> bool {
         self.servers.contains(server) || self.control_plane_servers.contains(server)
@@ -118,6 +148,7 @@ impl Operation for Create {
                 (control_planes != 1).then_some(control_planes),
             )
             .option("gpus", (gpus > 0).then_some(gpus))
+            .fit(self.fit)
             .option("selector", selector(&self.scheduling.selector))
             .option(
                 "control-plane-selector",
@@ -174,12 +205,13 @@ fn create(context: &PlanContext<'_>, request: &Create) -> Result<Draft, PlanErro
         ));
     }
     if request.desired == Capacity::default()
+        && request.fit.is_none()
         && request.servers.is_empty()
         && !request.scheduling.schedule_on_control_planes
     {
         return Err(PlanError::invalid(
             "a pool needs at least one worker",
-            "pass `--cores`, `--memory` or `--server`, or `--schedule-on-control-planes`",
+            "pass `--cores`, `--memory`, `--fit` or `--server`, or `--schedule-on-control-planes`",
         ));
     }
     let mut survey = context.survey();
@@ -316,6 +348,7 @@ fn finish(
             let enough = " not needed for workers";
             format!("{which}{}", if placement.smallest { "" } else { enough })
         }
+        Role::Worker if request.fit.is_some() => "needed for the pods".to_owned(),
         Role::Worker => workers::reason_to_add(&workers, name, desired),
     };
     let with_role = |role| pool.with_role(role).map(|(name, _)| name);
@@ -336,6 +369,9 @@ fn finish(
     summary.title = format!("create {}: {planes} and {count}", request.pool);
     summary.desired = desired;
     summary.after = pool.capacity();
+    let rooms = request.rooms(context, &pool.repos);
+    summary.allocatable =
+        Some(rooms.allocatable(&pool.workload_nodes().collect::<Vec<_>>(), request.fit));
     if pool.runs_workloads(Role::ControlPlane) {
         let reserve = format::size(CONTROL_PLANE_RESERVE);
         summary.notes.push(format!(
@@ -446,6 +482,9 @@ fn new_pool(
         patching: crate::model::patching::PatchingSettings::default(),
         backups: None,
         usage_label: None,
+        schedules: BTreeMap::new(),
+        resized_by_schedule: false,
+        loans: BTreeMap::new(),
         security: PoolSecurity::default(),
         generation: 0,
         members: BTreeMap::new(),
@@ -458,8 +497,9 @@ fn new_pool(
         pool.members.insert(it.name().clone(), it.to_member(role));
         names.push(it.name().clone());
     }
-    // If only servers were named, their total becomes the desired capacity.
-    if !request.servers.is_empty() && pool.desired == Capacity::default() {
+    // If only servers or pods were given, the total of the workers becomes the desired capacity.
+    if (!request.servers.is_empty() || request.fit.is_some()) && pool.desired == Capacity::default()
+    {
         pool.desired = pool.capacity();
     }
     cidr::check_capacity(&pool)?;

@@ -7,6 +7,7 @@ mod new_node;
 mod pending;
 mod rescheduling;
 pub(crate) mod risk;
+mod room;
 mod scaling;
 mod workload;
 
@@ -18,11 +19,15 @@ pub use self::{
     load::PoolLoad,
     pending::PendingCauses,
     rescheduling::Rescheduling,
+    room::{Allocatable, FitCount},
     workload::{ActualPods, WorkloadImpact, WorkloadResult},
 };
 pub(crate) use self::{
     new_node::allocatable,
-    scaling::{awaits_gpus, has_local_volumes, node_utilization, scale_down_blocker, scale_up},
+    room::Rooms,
+    scaling::{
+        Eviction, awaits_gpus, has_local_volumes, node_utilization, scale_down_blocker, scale_up,
+    },
 };
 use super::{
     PlanContext,

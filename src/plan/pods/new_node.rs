@@ -1,5 +1,6 @@
 //! Predicts the Node that a spare server becomes when it joins a pool.
 
+use crate::model::Repos;
 use crate::{
     model::{Capacity, NodeStatus, Pool, ServerName, labels::kubelet_labels, pods::Resources},
     plan::{PlanContext, reservation::Reservation},
@@ -9,10 +10,18 @@ use crate::{
 const DEFAULT_MAX_PODS: u32 = 110;
 
 /// Returns what pods can request on a server of this size, including `DaemonSet` pods.
-pub(crate) fn allocatable(pool: &Pool, capacity: Capacity) -> Resources {
+pub(crate) fn allocatable(repos: &Repos, capacity: Capacity) -> Resources {
     Reservation::of(capacity)
-        .with_overrides(&pool.repos)
+        .with_overrides(repos)
         .allocatable(capacity)
+}
+
+/// Returns kubelet's limit on the pods of one node.
+pub(super) fn max_pods(repos: &Repos) -> u32 {
+    let configured = repos.kubelet_configuration.0["maxPods"].as_u64();
+    configured
+        .and_then(|limit| limit.try_into().ok())
+        .unwrap_or(DEFAULT_MAX_PODS)
 }
 
 /// Returns the name and status of the node, without pods.
@@ -40,17 +49,15 @@ pub(super) fn new_node(
         .and_then(|it| it.devices.gpus.first())
         .filter(|_| context.observed.has_device_plugin(pool));
     let gpus = gpu.map(|it| (it.vendor.resource().to_owned(), capacity.gpus.into()));
-    let max_pods = pool.repos.kubelet_configuration.0["maxPods"].as_u64();
+
     // kubelet's default eviction threshold keeps a tenth of the file system free.
     let storage = facts.map(|it| ("ephemeral-storage".to_owned(), it.disk_total.0 / 10 * 9));
-    let Resources { millicores, memory } = allocatable(pool, capacity);
+    let Resources { millicores, memory } = allocatable(&pool.repos, capacity);
     let node = NodeStatus {
         ready: true,
         allocatable_millicores: millicores,
         allocatable_memory: memory,
-        max_pods: max_pods
-            .and_then(|it| it.try_into().ok())
-            .unwrap_or(DEFAULT_MAX_PODS),
+        max_pods: max_pods(&pool.repos),
         extended: storage.into_iter().chain(gpus).collect(),
         tainted: !taints.is_empty(),
         taints,

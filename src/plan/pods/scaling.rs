@@ -263,12 +263,21 @@ fn explain<'a>(
     }
 }
 
-/// Returns why `server` must not be removed automatically, or `None` if every pod is certain to
-/// reschedule without losing data that it needs.
+/// What must become of the pods of a worker that is removed automatically.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Eviction {
+    MustReschedule,
+    /// A pod may stay Pending, unless it is a system pod or has a PodDisruptionBudget.
+    MayStayPending,
+}
+
+/// Returns why `server` must not be removed automatically, or `None` if its pods can be evicted as `eviction`
+/// demands, without losing data that they need.
 pub(crate) fn scale_down_blocker(
     context: &PlanContext<'_>,
     pool: &Pool,
     server: &ServerName,
+    eviction: Eviction,
 ) -> Option<String> {
     let name = server.as_str();
     let known = context
@@ -303,7 +312,7 @@ pub(crate) fn scale_down_blocker(
     }
     let cluster = Cluster::new(status, &[]);
     for (id, pending) in &status.pending_pods {
-        if pending.awaiting_volume == pending.count {
+        if pending.awaiting_volume == pending.count || eviction == Eviction::MayStayPending {
             continue;
         }
         let pod = &status.templates[*id];
@@ -323,7 +332,13 @@ pub(crate) fn scale_down_blocker(
     [NodeFate::Deleted, NodeFate::Cordoned]
         .into_iter()
         .find_map(|fate| {
-            let mut predictions = cluster.drain(&[name], fate).predictions.into_iter();
+            let predictions = cluster.drain(&[name], fate).predictions.into_iter();
+            let mut predictions = predictions.filter(|(id, _)| {
+                let pod = &status.templates[*id];
+                eviction == Eviction::MustReschedule
+                    || pod.budget.is_some()
+                    || pod.workload.namespace == "kube-system"
+            });
             predictions.find_map(|(id, it)| {
                 let verb = if it.unschedulable > 0 {
                     "would"
@@ -584,7 +599,12 @@ mod tests {
             (vec![pod(1, "9", &json!({}))], None),
         ] {
             let found = with_cluster(&objects, |context, pool| {
-                scale_down_blocker(context, pool, &"a".parse().unwrap())
+                scale_down_blocker(
+                    context,
+                    pool,
+                    &"a".parse().unwrap(),
+                    Eviction::MustReschedule,
+                )
             });
             assert_eq!(found.as_deref(), expected);
         }

@@ -18,6 +18,7 @@ use std::cmp::Reverse;
 use jiff::{SignedDuration, Timestamp};
 
 use self::{scan::Scan, timers::Timers};
+use crate::model::Pool;
 use crate::{
     model::{Automation, AutomationMode},
     plan::Site,
@@ -91,10 +92,18 @@ impl Scanner {
                 });
             }
         }
-        for pool in pools
-            .iter()
-            .filter(|it| it.automation.autoscale != AutomationMode::Off)
-        {
+        let is_scaled = |pool: &&&Pool| {
+            pool.automation.autoscale != AutomationMode::Off || pool.follows_calendar(now)
+        };
+        let mut scaled: Vec<_> = pools.iter().filter(is_scaled).collect();
+        // A server that one pool's schedule has released must reach the pool whose schedule needs it.
+        scaled.sort_by_cached_key(|pool| {
+            (
+                Reverse(pool.automation.priority),
+                pool.limits_at(now).raised_by.is_empty(),
+            )
+        });
+        for pool in scaled {
             let verdict = scale::decide(&mut scan, &mut self.timers, &mut self.blockers, pool);
             self.decisions.push(Decision {
                 automation: Automation::Autoscale,

@@ -9,7 +9,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Evidence, RecoveryKey, pool_state::PoolState};
+use crate::model::name::ScheduleName;
 use crate::model::power::PoweredOff;
+use crate::model::schedule::{Loan, Schedule};
 use crate::{
     model::{
         AutomationSettings, BackupSettings, FleetSettings, MachineId, Pool, PoolName, Server,
@@ -92,7 +94,7 @@ impl ServerHistory {
     }
 }
 
-/// The fields of a [`Pool`] that `pool set` changes, and its security settings.
+/// The fields of a [`Pool`] that `pool set` changes, and its security settings, schedules and loans.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolConfiguration {
     env: Option<String>,
@@ -103,6 +105,12 @@ pub struct PoolConfiguration {
     usage_label: Option<String>,
     #[serde(default)]
     security: crate::model::security::PoolSecurity,
+    #[serde(default)]
+    schedules: BTreeMap<ScheduleName, Schedule>,
+    #[serde(default)]
+    resized_by_schedule: bool,
+    #[serde(default)]
+    loans: BTreeMap<ServerName, Loan>,
 }
 
 /// A [`Configuration`], and the store revision and time at which it was saved.
@@ -169,6 +177,9 @@ impl PoolConfiguration {
             backups: pool.backups.clone(),
             usage_label: pool.usage_label.clone(),
             security: pool.security.clone(),
+            schedules: pool.schedules.clone(),
+            resized_by_schedule: pool.resized_by_schedule,
+            loans: pool.loans.clone(),
         }
     }
 
@@ -181,7 +192,11 @@ impl PoolConfiguration {
             backups: pool.backups,
             usage_label: pool.usage_label,
             security: pool.security,
+            schedules: pool.schedules,
+            resized_by_schedule: pool.resized_by_schedule,
+            loans: pool.loans,
         } = self;
+        pool.loans.retain(|name, _| pool.members.contains_key(name));
     }
 }
 

@@ -58,6 +58,9 @@ fn remove_and_add(
     let (name, worker) = (pool.name.clone(), worker.clone());
     let resize = |add, remove| {
         Request::Resize(Resize {
+            fit: None,
+            keep_until: None,
+            scheduled: false,
             pool: name.clone(),
             cores: None,
             memory: None,

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use jiff::SignedDuration;
 
 use super::{past_incidents, past_pool_usage, past_runs, past_usage, site::OUTAGE_AGE};
+use crate::model::name::ScheduleName;
+use crate::model::schedule::Schedule;
 use crate::{
     external::ssh,
     model::{
@@ -42,6 +44,9 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     }
     for pool in fleet.pools.values_mut() {
         pool.automation = automation(pool);
+        if pool.name.as_str() == "lab" {
+            pool.schedules.extend(class(pool, now));
+        }
         commit
             .writes
             .insert(key::pool(&pool.name), Some(json(pool)?));
@@ -95,6 +100,23 @@ pub fn seed(site: &SimFleet, store: &dyn Store) -> Result<(), StoreError> {
     past_runs::record(fleet, observed, now, &mut commit)?;
     store.write_cache(&cache)?;
     store.commit(&commit)
+}
+
+/// Returns a weekday class that needs about two more workers. Its term starts in two days, so that the demo begins
+/// in the same state at any time.
+fn class(pool: &Pool, now: jiff::Timestamp) -> Option<(ScheduleName, Schedule)> {
+    let largest = pool
+        .workload_nodes()
+        .map(|(_, capacity)| capacity.cores)
+        .max()?;
+    let pods = (pool.capacity().cores + largest) / 10 * 10;
+    let schedule = Schedule {
+        during: Some("Mon-Fri 08:00-18:00 UTC".parse().ok()?),
+        from: jiff::Timestamp::from_second((now.as_second() / 86_400 + 2) * 86_400).ok(),
+        fit: Some(format!("{}x1,2GiB", pods.max(10)).parse().ok()?),
+        ..Schedule::default()
+    };
+    Some(("class".parse().ok()?, schedule))
 }
 
 /// The delays are short enough to show a heal and a scale-up in the first minute.

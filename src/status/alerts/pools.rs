@@ -46,7 +46,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         .collect();
     // An open run, even a paused one, has an alert of its own and explains these.
     if snapshot.open_run_of(&row.name).is_none() {
-        alerts.extend(below_desired(pool));
+        alerts.extend(below_desired(pool).filter(|_| pool.limits_at(now).lowered_by.is_empty()));
         alerts.extend(incomplete_control_planes(pool, row));
         alerts.extend(version_skew(pool, row));
     }

@@ -13,6 +13,9 @@ use std::{
 use jiff::Timestamp;
 
 use super::UiEvent;
+use crate::model::pool_usage::Grouping;
+use crate::model::usage::HistoryRange;
+use crate::status::usage_totals::UsageTotals;
 use crate::{
     client::{self, StatusReader},
     run::Run,
@@ -196,6 +199,24 @@ impl StoreWatcher {
                 )
             });
             self.send(Msg::History(history.collect()));
+            if let Some(snapshot) = self
+                .reader
+                .snapshot()
+                .filter(|_| self.subscription.usage_totals)
+            {
+                let now = (self.now)();
+                let month = now - UsageTotals::length(HistoryRange::Month)..now;
+                let totals = client::usage_totals(
+                    store,
+                    snapshot.fleet.pools.values(),
+                    Grouping::Label,
+                    month,
+                    now,
+                );
+                self.send(
+                    totals.map_or_else(|error| Msg::ReadError(error.into()), Msg::UsageTotals),
+                );
+            }
             if let Some((pool, range)) = &self.subscription.pool_usage {
                 self.send(match client::pool_usage(store, pool, *range) {
                     Ok(usage) => Msg::PoolUsage(Box::new(usage)),

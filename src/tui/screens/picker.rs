@@ -20,7 +20,11 @@ use super::{
     servers,
     usage::requested_percent,
 };
+use crate::ops::Move;
+use crate::plan::pods::Allocatable;
+use crate::tui::forms;
 use crate::{
+    client,
     model::{
         Bytes, Capacity, Cni, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName, SizeChange,
         labels::PoolScheduling,
@@ -140,6 +144,8 @@ pub struct Picker {
     planning: Planning,
     /// The plan for the current input, once it has arrived.
     result: Option<PlanResult>,
+    /// The workers that other pools can spare, if the result is a shortage.
+    loan: Option<Move>,
 }
 
 impl Screen for Picker {
@@ -353,6 +359,15 @@ impl Screen for Picker {
                 self.list_servers(ctx);
                 self.table.on_command(Command::Top);
             }
+        }
+        if self.result.as_ref().map(|old| old.as_ref().err()) != Some(result.as_ref().err()) {
+            let request = self
+                .request(&ctx.status)
+                .ok()
+                .flatten()
+                .filter(|_| result.is_err());
+            self.loan = request
+                .and_then(|request| client::suggest_move(&ctx.status.snapshot, &request, ctx.now));
         }
         ctx.urgent |= self.result.replace(result).is_none();
     }
@@ -589,6 +604,7 @@ impl Picker {
                 pool: name,
                 desired: Capacity::new(cores.unwrap_or(0), memory.unwrap_or_default())
                     .with_gpus(gpus.unwrap_or(0)),
+                fit: None,
                 control_planes: self.control_plane_count,
                 control_plane_servers: self.control_planes.clone(),
                 servers: picked(&mut self.added()),
@@ -622,13 +638,28 @@ impl Picker {
         };
         let is_idle = request.is_none();
         if self.planning.request(ctx, request) || is_idle {
-            self.result = None;
+            (self.result, self.loan) = (None, None);
         }
     }
 
     /// Opens the review, or moves the focus to the first invalid field.
     fn review(&mut self, ctx: &mut Context) {
         self.submitted = true;
+        if let Some(loan) = &self.loan {
+            let servers = loan
+                .servers
+                .keys()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(" ");
+            let (title, fixed) = (
+                format!("Borrow {} for {}", names(loan.servers.keys()), loan.to),
+                [("servers", servers), ("to", loan.to.to_string())],
+            );
+            if let Some(dialog) = forms::dialog(ctx, title, "server move", &fixed) {
+                return ctx.push(dialog);
+            }
+        }
         match self.request(&ctx.status) {
             Ok(Some(request)) => ctx.push(Review::new(request).naming(self.field_names(ctx))),
             Ok(None) => {
@@ -714,7 +745,11 @@ impl Picker {
         };
         match name.cloned() {
             Some(name) => self.toggle_worker(name),
-            None if grow => ctx.warn("There are no more spare servers."),
+            None if grow => ctx.warn(if self.pool.is_some() {
+                "No spare is left. Type a size to see what other pools can lend."
+            } else {
+                "There are no more spare servers."
+            }),
             None => ctx.warn("A pool needs at least one worker."),
         }
     }
@@ -1050,7 +1085,24 @@ impl Picker {
         }
         text.gap();
         match &self.result {
-            Some(Err(error)) => text.error(Health::Down, &names.error(error)),
+            Some(Err(error)) => match &self.loan {
+                Some(loan) => {
+                    let key = Span::styled(ctx.key(Command::Open) + " ", theme.accent);
+                    text.hanging(
+                        key,
+                        &format!("borrow {}", crate::tui::actions::names(loan.servers.keys())),
+                        Style::new(),
+                    );
+                    text.error(
+                        Health::Down,
+                        &Diagnostic {
+                            hint: None,
+                            ..error.clone()
+                        },
+                    );
+                }
+                None => text.error(Health::Down, &names.error(error)),
+            },
             Some(Ok(plan)) => self.describe_plan(ctx, plan, &mut text),
             None if self.has_target() || !self.changes.is_empty() => {
                 text.styled("Checking…", theme.dim);
@@ -1125,6 +1177,14 @@ impl Picker {
                 Style::new(),
             );
             text.gap();
+        }
+        for line in plan
+            .summary
+            .allocatable
+            .iter()
+            .flat_map(Allocatable::describe)
+        {
+            text.styled(&format::sentence(&line), ctx.theme().dim);
         }
         if let Some(server) = &plan.summary.pods.safer_removal {
             text.hanging(

@@ -140,6 +140,7 @@ pub fn state_label(run: &Run) -> &'static str {
         (None, RunActivity::Paused(_)) => "paused",
         (None, RunActivity::Waiting(_)) => "waiting",
         (None, RunActivity::RollingBack) => "rolling back",
+        (None, RunActivity::Finishing) => "finishing",
         (None, RunActivity::Running) => "running",
     }
 }

@@ -39,6 +39,14 @@ impl TextPage {
         }
     }
 
+    /// Subscribes to data that the status does not have.
+    pub fn subscribing(self, subscription: Subscription) -> Self {
+        Self {
+            subscription,
+            ..self
+        }
+    }
+
     /// Subscribes to step output and keeps its end in view.
     pub fn following(self, subscription: Subscription) -> Self {
         Self {

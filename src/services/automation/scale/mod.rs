@@ -1,6 +1,9 @@
-//! Autoscale: grows a pool for unschedulable pods, its minimum or its headroom, and removes one
-//! underused worker at a time.
+//! Autoscale: grows a pool for its schedules, unschedulable pods, its minimum or its headroom, and removes one
+//! worker at a time.
 
+mod calendar;
+
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
@@ -10,6 +13,11 @@ use super::{
     timers::{Condition, Timers},
     vms::NewVm,
 };
+use crate::model::schedule::Limits;
+use crate::ops::Request;
+use crate::plan::forecast;
+use crate::plan::pods::{Eviction, Rooms};
+use crate::plan::workers::{self, Worker};
 use crate::{
     model::{
         Automation, AutomationMode, Capacity, ClusterStatus, NodeStatus, Pool, Role, ServerName,
@@ -35,9 +43,7 @@ const RECHECK_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 const MAX_SIMULATIONS: usize = 3;
 
 /// Why each underused worker could not be removed, and when to simulate its removal again.
-pub(super) type Blockers = BTreeMap<ServerName, (String, Timestamp)>;
-
-type Spare<'a> = (&'a ServerName, Capacity);
+pub(super) type Blockers = BTreeMap<(ServerName, Eviction), (String, Timestamp)>;
 
 pub(super) fn decide<'a>(
     scan: &mut Scan<'a>,
@@ -56,6 +62,9 @@ pub(super) fn decide<'a>(
         .collect();
     blockers.retain(|_, (_, until)| scan.now < *until);
     Scaler {
+        limits: pool.limits_at(scan.now),
+        rooms: Rooms::of(&scan.context, pool, cluster),
+        simulations: Cell::new(0),
         scan,
         pool,
         cluster,
@@ -71,6 +80,11 @@ struct Scaler<'s, 'a> {
     cluster: &'a ClusterStatus,
     /// The schedulable members that run workloads.
     workers: BTreeMap<&'a ServerName, &'a NodeStatus>,
+    /// The limits of the schedules that apply now.
+    limits: Limits<'a>,
+    rooms: Rooms<'a>,
+    /// The number of removals that this decision has simulated.
+    simulations: Cell<usize>,
 }
 
 /// A reason to grow.
@@ -80,6 +94,20 @@ struct Demand {
     servers: Vec<ServerName>,
     /// Why some pods fit no spare.
     misfit: Option<String>,
+    /// Whether a schedule, or the end of one, calls for it.
+    is_scheduled: bool,
+}
+
+impl Demand {
+    fn new(reason: String, spares: &[Worker<'_>], is_scheduled: bool) -> Self {
+        let servers = spares.iter().map(|(name, _)| (*name).clone()).collect();
+        Self {
+            reason,
+            servers,
+            misfit: None,
+            is_scheduled,
+        }
+    }
 }
 
 impl<'a> Scaler<'_, 'a> {
@@ -112,21 +140,49 @@ impl<'a> Scaler<'_, 'a> {
             ));
         }
 
+        let overdue = self
+            .end_loans(blockers)
+            .or_else(|| self.shrink_to_maximum(blockers));
+        if let Some(verdict) = overdue.as_ref().filter(|verdict| verdict.action.is_some()) {
+            return Ok(verdict.clone());
+        }
         let growth = self.grow(timers)?;
-        if let Some(verdict) = growth.as_ref().filter(|it| it.action.is_some()) {
+        if let Some(verdict) = growth
+            .as_ref()
+            .filter(|verdict| verdict.state == DecisionState::Acting)
+        {
             return Ok(verdict.clone());
         }
         let shrink = match failed.first() {
             Some(name) => Verdict::idle(format!("no scale-down while {name} is NotReady")),
-            None => self.shrink(&underused, blockers),
+            None => self.return_to_desired(blockers).unwrap_or_else(|| {
+                match pool.automation.autoscale {
+                    AutomationMode::Off => self.describe_calendar(),
+                    _ => self.shrink(&underused, blockers),
+                }
+            }),
         };
         // A pod that fits no server at all must not prevent scale-down forever.
-        Ok(growth
-            .filter(|_| shrink.state != DecisionState::Acting)
-            .unwrap_or(shrink))
+        if shrink.state == DecisionState::Acting
+            && growth
+                .as_ref()
+                .is_none_or(|verdict| verdict.action.is_none())
+        {
+            return Ok(shrink);
+        }
+        let mut verdicts: Vec<_> = overdue
+            .into_iter()
+            .chain(growth)
+            .chain(self.warn_of_shortage())
+            .chain([shrink])
+            .collect();
+        // An alert is not hidden by a decision that needs nobody.
+        let urgent = verdicts.iter().position(|verdict| verdict.hint.is_some());
+        Ok(verdicts.swap_remove(urgent.unwrap_or(0)))
     }
 
-    fn resize(&self, reason: String, request: Resize) -> Verdict {
+    /// Returns the verdict for a change. One that `is_scheduled` was confirmed with its schedule or loan.
+    fn change(&self, reason: String, request: impl Into<Request>, is_scheduled: bool) -> Verdict {
         match self.scan.cancellation(self.pool, Automation::Autoscale) {
             Some(cancellation) => Verdict::run(
                 false,
@@ -134,21 +190,41 @@ impl<'a> Scaler<'_, 'a> {
                 request,
             ),
             None => Verdict::run(
-                self.pool.automation.autoscale == AutomationMode::Auto,
+                is_scheduled || self.pool.automation.autoscale == AutomationMode::Auto,
                 reason,
                 request,
             ),
         }
     }
 
-    /// Returns the workers' hardware, without dead ones that have already been replaced.
-    fn capacity(&self) -> Capacity {
+    fn resize(
+        &self,
+        reason: String,
+        add: &[ServerName],
+        remove: Option<&ServerName>,
+        is_scheduled: bool,
+    ) -> Verdict {
+        let request = Resize {
+            add: add.iter().cloned().collect(),
+            remove: remove.into_iter().cloned().collect(),
+            // In `auto` mode, the pool has no size to which it would return.
+            scheduled: is_scheduled && self.pool.automation.autoscale != AutomationMode::Auto,
+            ..Resize::unchanged(self.pool.name.clone())
+        };
+        self.change(reason, request, is_scheduled)
+    }
+
+    /// Returns the members that run workloads, without dead ones that have already been replaced.
+    fn members(&self) -> Vec<Worker<'a>> {
         let quarantined = &self.scan.snapshot.fleet.quarantined;
-        self.pool
-            .workload_nodes()
+        let members = self.pool.workload_nodes();
+        members
             .filter(|(name, _)| self.workers.contains_key(name) || !quarantined.contains_key(*name))
-            .map(|(_, capacity)| capacity)
-            .sum()
+            .collect()
+    }
+
+    fn capacity(&self) -> Capacity {
+        forecast::total(&self.members())
     }
 
     /// Returns the total requested and allocatable resources of the schedulable workers.
@@ -174,17 +250,20 @@ impl<'a> Scaler<'_, 'a> {
         let mut spares = self.scan.spares(pool, Automation::Autoscale);
         let needs_gpus = self.needs_gpus();
         spares.retain(|it| placement::worker_objection(&pool.scheduling, it, needs_gpus).is_none());
-        let spares: Vec<Spare<'_>> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
+        let spares: Vec<Worker<'_>> = spares.iter().map(|it| (it.name(), it.capacity)).collect();
         let reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
         let below_maximum = pool
-            .automation
-            .upper_limit()
+            .autoscaling_limit()
+            .min(self.limits.max)
             .saturating_sub(self.capacity());
         let room = self
             .quotas()
             .fold(below_maximum, |room, (_, left)| room.min(left));
         let Some(Demand {
-            reason, servers, ..
+            reason,
+            servers,
+            is_scheduled,
+            ..
         }) = self.demand(&spares, spares.len().saturating_sub(reserve), room)
         else {
             return Ok(None);
@@ -199,13 +278,7 @@ impl<'a> Scaler<'_, 'a> {
             return Ok(Some(self.create_vm(&spares, room).unwrap_or_else(explain)));
         }
         let reason = format!("{reason}: add {}", format::list(&servers, 3));
-        Ok(Some(self.resize(
-            reason,
-            Resize {
-                add: servers.into_iter().collect(),
-                ..Resize::unchanged(pool.name.clone())
-            },
-        )))
+        Ok(Some(self.resize(reason, &servers, None, is_scheduled)))
     }
 
     /// Returns whether the pool should get more GPUs.
@@ -216,7 +289,15 @@ impl<'a> Scaler<'_, 'a> {
         let is_starting = |(name, node): (&&ServerName, &&NodeStatus)| {
             self.pool.members[*name].capacity.gpus > 0 && node.allocatable_gpus() == 0
         };
-        self.capacity().gpus < self.pool.automation.min.gpus
+        self.capacity().gpus
+            < self
+                .pool
+                .automation
+                .min
+                .max(self.limits.min)
+                .max(self.return_size())
+                .gpus
+            || self.limits.fits.iter().any(|fit| fit.gpus > 0)
             || pods::awaits_gpus(self.cluster) && !self.workers.iter().any(is_starting)
     }
 
@@ -231,13 +312,14 @@ impl<'a> Scaler<'_, 'a> {
     }
 
     /// Returns `None` unless VMs are allowed and one that fits into `room` would help.
-    fn create_vm(&self, spares: &[Spare<'_>], room: Capacity) -> Option<Verdict> {
+    fn create_vm(&self, spares: &[Worker<'_>], room: Capacity) -> Option<Verdict> {
         let vm = NewVm::allowed(self.scan, self.pool).filter(|vm| room.covers(vm.nominal))?;
         let demand = self.demand(&[(&vm.name, vm.capacity)], 1, room);
         let demand = demand.filter(|it| !it.servers.is_empty())?;
         // The reserve for auto-heal is filled first.
         let reserve = self.scan.snapshot.fleet.settings.reserve_spares as usize;
-        let is_auto = self.pool.automation.autoscale == AutomationMode::Auto
+        let is_auto = (demand.is_scheduled
+            || self.pool.automation.autoscale == AutomationMode::Auto)
             && (self.scan.cancellation(self.pool, Automation::Autoscale)).is_none();
         Some(vm.decide(
             self.scan,
@@ -248,8 +330,11 @@ impl<'a> Scaler<'_, 'a> {
         ))
     }
 
-    fn explain_no_growth(&self, reason: &str, spares: &[Spare<'_>], room: Capacity) -> Verdict {
+    fn explain_no_growth(&self, reason: &str, spares: &[Worker<'_>], room: Capacity) -> Verdict {
         let helps = |demand: &Demand| !demand.servers.is_empty();
+        if let Some(verdict) = self.held_at_maximum(reason, spares) {
+            return verdict;
+        }
         let unlimited = self.demand(spares, 1, Capacity::UNLIMITED);
         let awaits_gpus = pods::awaits_gpus(self.cluster);
         let (obstacle, hint) = if awaits_gpus
@@ -312,9 +397,14 @@ impl<'a> Scaler<'_, 'a> {
 
     /// Returns the most urgent demand that at most `limit` spares within `room` can help with, or
     /// else the most urgent one.
-    fn demand(&self, spares: &[Spare<'_>], limit: usize, room: Capacity) -> Option<Demand> {
+    fn demand(&self, spares: &[Worker<'_>], limit: usize, room: Capacity) -> Option<Demand> {
         let (pool, settings) = (self.pool, &self.pool.automation);
-        let mut demands = Vec::new();
+        let mut demands = self.scheduled_demands(spares, (limit, room));
+        if settings.autoscale == AutomationMode::Off {
+            return demands
+                .into_iter()
+                .min_by_key(|demand| demand.servers.is_empty());
+        }
         if self.cluster.pending > 0 {
             let found = pods::scale_up(&self.scan.context, pool, spares, limit, room);
             let count = if found.helpable > 0 {
@@ -327,51 +417,50 @@ impl<'a> Scaler<'_, 'a> {
                     reason: format!("{} cannot be scheduled", format::count(count, "pod")),
                     servers: found.servers,
                     misfit: found.reason,
+                    is_scheduled: false,
                 });
             }
         }
-        let mut require = |reason, with_gpus: bool, is_enough: &dyn Fn(&[Capacity]) -> bool| {
-            if !is_enough(&[]) {
-                let spares = spares.iter().filter(|(_, it)| (it.gpus > 0) == with_gpus);
-                let spares = &spares.copied().collect::<Vec<_>>();
-                demands.push(Demand {
-                    reason,
-                    servers: select(spares, limit, room, is_enough),
-                    misfit: None,
-                });
-            }
-        };
         let capacity = self.capacity();
-        // GPU servers come first, because they also provide cores and memory.
-        let lacks_gpus = capacity.gpus < settings.min.gpus;
-        let min = if lacks_gpus {
-            Capacity::default().with_gpus(settings.min.gpus)
-        } else {
-            settings.min
-        };
-        require(
-            format!(
+        if !capacity.covers(settings.min) {
+            let reason = format!(
                 "the pool is below its minimum of {}",
                 format::amount(settings.min)
-            ),
-            lacks_gpus,
-            &|added| (capacity + added.iter().copied().sum()).covers(min),
-        );
+            );
+            demands.push(Demand::new(
+                reason,
+                &forecast::select_for_minimum(settings.min, capacity, spares, (limit, room)),
+                false,
+            ));
+        }
         let (requested, total) = self.load();
-        require(
-            format!(
+        let is_enough = |added: &[Worker<'_>]| {
+            let added = added
+                .iter()
+                .map(|(_, capacity)| pods::allocatable(&pool.repos, *capacity));
+            settings.headroom == 0
+                || has_headroom(
+                    requested,
+                    added.fold(total, Resources::saturating_add),
+                    settings.headroom,
+                )
+        };
+        if !is_enough(&[]) {
+            let spares: Vec<_> = spares
+                .iter()
+                .copied()
+                .filter(|(_, capacity)| capacity.gpus == 0)
+                .collect();
+            let reason = format!(
                 "less than {}% of CPU or memory is unrequested",
                 settings.headroom
-            ),
-            false,
-            &|added| {
-                let total = added
-                    .iter()
-                    .map(|it| pods::allocatable(pool, *it))
-                    .fold(total, Resources::saturating_add);
-                settings.headroom == 0 || has_headroom(requested, total, settings.headroom)
-            },
-        );
+            );
+            demands.push(Demand::new(
+                reason,
+                &workers::select_until(&spares, (limit, room), workers::hardware_size, &is_enough),
+                false,
+            ));
+        }
         demands.into_iter().min_by_key(|it| it.servers.is_empty())
     }
 
@@ -418,12 +507,17 @@ impl<'a> Scaler<'_, 'a> {
                 .map(|it| it.role.usable(it.capacity))
                 .sum(),
         );
-        let (mut first_obstacle, mut simulations) = (None, 0);
+        let mut first_obstacle = None;
         for &(due, percent, name) in underused {
             let usage = format!("{name} is {percent}% requested");
-            let mut obstacle = self
-                .removal_limit(name, load, capacity)
-                .or_else(|| Some(blockers.get(name)?.0.clone()));
+            let mut obstacle = self.removal_limit(name, load, capacity).or_else(|| {
+                Some(
+                    blockers
+                        .get(&(name.clone(), Eviction::MustReschedule))?
+                        .0
+                        .clone(),
+                )
+            });
             if obstacle.is_none() {
                 if let Some(run) = cooldown.filter(|run| due < run.last_event_at + delay) {
                     return Verdict::waiting(
@@ -437,21 +531,19 @@ impl<'a> Scaler<'_, 'a> {
                         Some(due),
                     );
                 }
-                if simulations == MAX_SIMULATIONS {
+                let Some(simulated) =
+                    self.simulate_removal(name, Eviction::MustReschedule, blockers)
+                else {
                     break;
-                }
-                simulations += 1;
-                obstacle = pods::scale_down_blocker(&self.scan.context, pool, name);
-                let recheck = now + RECHECK_TIMEOUT.min(settings.scale_down_unneeded_time);
-                blockers.extend(obstacle.clone().map(|it| (name.clone(), (it, recheck))));
+                };
+                obstacle = simulated.err();
             }
             let Some(obstacle) = obstacle else {
                 return self.resize(
                     format!("{usage} and its pods fit elsewhere: remove it"),
-                    Resize {
-                        remove: [name.clone()].into(),
-                        ..Resize::unchanged(pool.name.clone())
-                    },
+                    &[],
+                    Some(name),
+                    false,
                 );
             };
             first_obstacle.get_or_insert_with(|| format!("{usage}, but stays: {obstacle}"));
@@ -464,34 +556,72 @@ impl<'a> Scaler<'_, 'a> {
         }))
     }
 
-    /// Returns a reason to keep the worker that needs no scheduling simulation.
+    /// Returns whether the worker's pods can be evicted, or why not. `None` if this decision has used up its
+    /// simulations.
+    fn simulate_removal(
+        &self,
+        name: &ServerName,
+        eviction: Eviction,
+        blockers: &mut Blockers,
+    ) -> Option<Result<(), String>> {
+        let key = (name.clone(), eviction);
+        if let Some((obstacle, _)) = blockers.get(&key) {
+            return Some(Err(obstacle.clone()));
+        }
+        if self.simulations.replace(self.simulations.get() + 1) >= MAX_SIMULATIONS {
+            return None;
+        }
+        let Some(obstacle) =
+            pods::scale_down_blocker(&self.scan.context, self.pool, name, eviction)
+        else {
+            return Some(Ok(()));
+        };
+        let recheck =
+            self.scan.now + RECHECK_TIMEOUT.min(self.pool.automation.scale_down_unneeded_time);
+        blockers.insert(key, (obstacle.clone(), recheck));
+        Some(Err(obstacle))
+    }
+
+    /// Returns a reason to keep an underused worker that needs no scheduling simulation.
     fn removal_limit(
         &self,
         name: &ServerName,
         (requested, total): (Resources, Resources),
         capacity: Capacity,
     ) -> Option<String> {
-        let (snapshot, settings) = (self.scan.snapshot, &self.pool.automation);
+        let settings = &self.pool.automation;
         let headroom = settings.headroom + HYSTERESIS;
+        if self.workers.len() > 1 {
+            if !capacity
+                .saturating_sub(self.pool.members[name].capacity)
+                .covers(settings.min)
+            {
+                return Some(format!("the minimum is {}", format::amount(settings.min)));
+            }
+            if !has_headroom(
+                requested,
+                total.saturating_sub(allocatable(self.workers[name])),
+                headroom,
+            ) {
+                return Some(format!(
+                    "less than {headroom}% of the pool would be unrequested"
+                ));
+            }
+        }
+        self.reserved_by_calendar(name)
+            .or_else(|| self.removal_obstacle(name))
+    }
+
+    /// Returns a reason to keep the worker, whatever calls for its removal.
+    fn removal_obstacle(&self, name: &ServerName) -> Option<String> {
+        let snapshot = self.scan.snapshot;
+        let quarantined = &snapshot.fleet.quarantined;
         Some(if self.workers.len() == 1 {
             "it is the only schedulable worker".to_owned()
-        } else if !capacity
-            .saturating_sub(self.pool.members[name].capacity)
-            .covers(settings.min)
-        {
-            format!("the minimum is {}", format::amount(settings.min))
-        } else if !has_headroom(
-            requested,
-            total.saturating_sub(allocatable(self.workers[name])),
-            headroom,
-        ) {
-            format!("less than {headroom}% of the pool would be unrequested")
-        } else if let Some(other) = snapshot
-            .fleet
-            .quarantined
+        } else if let Some(other) = quarantined
             .keys()
-            .find(|it| self.workers.contains_key(it))
-            && !snapshot.fleet.quarantined.contains_key(name)
+            .find(|other| self.workers.contains_key(other))
+            && !quarantined.contains_key(name)
         {
             format!("the pool would depend on {other}, which is quarantined")
         } else if !snapshot.allows_background_work(name, self.scan.now) {
@@ -517,30 +647,4 @@ fn has_headroom(requested: Resources, allocatable: Resources, percent: u8) -> bo
     };
     fits(requested.millicores, allocatable.millicores)
         && fits(requested.memory.0, allocatable.memory.0)
-}
-
-/// Repeatedly takes the smallest spare that is enough, or else the largest, within the limits.
-fn select(
-    spares: &[Spare<'_>],
-    limit: usize,
-    mut room: Capacity,
-    is_enough: &dyn Fn(&[Capacity]) -> bool,
-) -> Vec<ServerName> {
-    let mut spares = spares.to_vec();
-    spares.sort_by_key(|(_, capacity)| (capacity.cores, capacity.memory.0 >> 30));
-    let (mut names, mut added) = (Vec::new(), Vec::new());
-    while names.len() < limit && !is_enough(&added) {
-        spares.retain(|(_, capacity)| room.covers(*capacity));
-        let enough = spares
-            .iter()
-            .position(|(_, capacity)| is_enough(&[&added[..], &[*capacity]].concat()));
-        let Some(index) = enough.or(spares.len().checked_sub(1)) else {
-            break;
-        };
-        let (name, capacity) = spares.remove(index);
-        room = room.saturating_sub(capacity);
-        names.push(name.clone());
-        added.push(capacity);
-    }
-    names
 }

@@ -1,0 +1,102 @@
+//! Offers the workers of other pools when a request finds too few spares.
+
+use jiff::Timestamp;
+
+use crate::{
+    model::{Diagnostic, PoolName},
+    ops::{Move, Request, Resize},
+    plan::{
+        PlanContext, PlanError, Site,
+        lending::{self, Offer},
+    },
+    store::snapshot::Snapshot,
+};
+
+/// Returns the offers of the visible pools that would ease `error`, which is none unless it is a shortage.
+fn offers(
+    snapshot: &Snapshot,
+    request: &Request,
+    error: &PlanError,
+    now: Timestamp,
+    is_visible: &dyn Fn(&PoolName) -> bool,
+) -> Vec<Offer> {
+    let (PlanError::Shortage(shortage), Some(pool)) = (error, request.pool()) else {
+        return Vec::new();
+    };
+    let context = PlanContext {
+        fleet: &snapshot.fleet,
+        observed: &snapshot.observed,
+        now,
+        site: &Site::default(),
+    };
+    lending::offers(&context, pool, shortage.missing(), is_visible)
+}
+
+/// Returns the move that takes up `offers`, if the request resizes a pool.
+fn move_for(request: &Request, offers: &[Offer]) -> Option<Move> {
+    let Request::Resize(Resize { pool, .. }) = request else {
+        return None;
+    };
+    let servers = offers.iter().flat_map(|offer| {
+        offer
+            .servers
+            .iter()
+            .map(|server| (server.clone(), offer.pool.clone()))
+    });
+    (!offers.is_empty()).then(|| Move {
+        servers: servers.collect(),
+        to: pool.clone(),
+        until: None,
+    })
+}
+
+/// Converts `error`, and adds what the visible pools can spare.
+pub(super) fn explain(
+    snapshot: &Snapshot,
+    request: &Request,
+    error: PlanError,
+    now: Timestamp,
+    is_visible: &dyn Fn(&PoolName) -> bool,
+) -> Diagnostic {
+    let offers = offers(snapshot, request, &error, now, is_visible);
+    let mut error = Diagnostic::from(error);
+    let Some(first) = offers.first() else {
+        return error;
+    };
+    let causes: Vec<_> = error
+        .cause
+        .take()
+        .into_iter()
+        .chain(offers.iter().map(Offer::describe))
+        .collect();
+    let release = || {
+        Request::from(Resize {
+            remove: first.servers.iter().cloned().collect(),
+            ..Resize::unchanged(first.pool.clone())
+        })
+    };
+    let advice = match move_for(request, &offers) {
+        Some(request) => format!(
+            "or first borrow workers with `{} --until 3d`",
+            Request::from(request)
+        ),
+        None => format!("or first free workers, as with `{}`", release()),
+    };
+    let hint: Vec<_> = error.hint.take().into_iter().chain([advice]).collect();
+    error
+        .with_cause(causes.join("\n"))
+        .with_hint(hint.join("; "))
+}
+
+/// Returns the move that would ease the shortage of a resize, if it fails for that reason.
+pub fn suggest_move(snapshot: &Snapshot, request: &Request, now: Timestamp) -> Option<Move> {
+    let error = crate::ops::plan(
+        &snapshot.fleet,
+        &snapshot.observed,
+        request,
+        now,
+        &Site::default(),
+    )
+    .err()?;
+    move_for(request, &offers(snapshot, request, &error, now, &|_| true))
+}
