@@ -6,6 +6,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
+use pooldeck::model::power::{OffReason, PowerGoal};
 use pooldeck::{
     model::{Automation, AutomationMode, Epoch, PoolName, Role, RunId, Script, ServerName},
     ops::Request,
@@ -69,7 +70,8 @@ pub enum Invariant {
     NoSecret,
     /// A controller exits only when it is killed or fenced.
     NoUnexpectedExit,
-    /// An automatic run starts only in `auto` mode and without an emergency stop. Auto-heal stays
+    /// An automatic run starts only in `auto` mode or for a schedule or loan, and without an emergency stop.
+    /// Auto-heal stays
     /// within `max_repairs_per_hour`. Autoscale stays within the pool's minimum and maximum,
     /// leaves `reserve_spares` free and evicts no pod that would lose data.
     AutomationLimits,
@@ -88,6 +90,14 @@ pub enum Invariant {
     Authorized,
     /// Every VM that pooldeck cloned has a record.
     NoOrphanedVm,
+    /// No server joins a pool that its tenancy excludes.
+    Tenancy,
+    /// Auto-heal starts no run in a pool that is shut down.
+    OffOnPurpose,
+    /// A control plane is powered off after the workers, and a worker is started after a control plane.
+    PowerOrder,
+    /// Only a clean, unclaimed spare with a BMC enters standby.
+    Standby,
     /// Every command gets a result.
     CommandsComplete,
     /// Every run finishes once faults stop.
@@ -505,6 +515,7 @@ impl InvariantChecker {
         } = &event.kind
         {
             self.check_batch_start(view, run, run.plan().step(*step).unwrap());
+            self.check_power_step(view, run, run.plan().step(*step).unwrap());
         }
         match &event.kind {
             EventKind::Started { step, executor, .. }
@@ -518,7 +529,12 @@ impl InvariantChecker {
                     .or_insert(event.epoch);
                 // A stale controller rarely wakes at the harmful moment, so check the fence itself.
                 // Undos are exempt: one that cannot be fenced is journaled as started, then failed.
-                if *first < event.epoch && matches!(event.kind, EventKind::Started { .. }) {
+                // So are steps that switch the power, because a server that is off cannot be fenced.
+                let switches_power = run.plan().step(*step).is_some_and(Step::switches_power);
+                if *first < event.epoch
+                    && matches!(event.kind, EventKind::Started { .. })
+                    && !switches_power
+                {
                     let claim = view.sim.claim(&host).filter(|it| it.fleet == view.fleet);
                     let fenced = claim.is_none_or(|it| event.epoch.0 <= it.epoch);
                     require(Invariant::Fenced, fenced, &|| {
@@ -529,6 +545,16 @@ impl InvariantChecker {
                 if latest.0 < event.epoch {
                     *latest = (event.epoch, now);
                 }
+            }
+            // No script can verify that its server is off.
+            EventKind::Verified { step }
+                if run.plan().step(*step).unwrap().action == Action::PowerOff =>
+            {
+                let name = &run.plan().step(*step).unwrap().target;
+                let is_off = view.sim.powered_off().contains(name);
+                require(Invariant::Verified, is_off, &|| {
+                    format!("{name} is still running")
+                });
             }
             EventKind::Verified { step } => {
                 let tracked = self.tracked.lock().unwrap();
@@ -670,6 +696,48 @@ impl InvariantChecker {
         }
     }
 
+    /// Checks the order of a shutdown or a start, and which servers enter standby.
+    fn check_power_step(&self, view: &CheckContext<'_>, run: &Run, step: &Step) {
+        let (name, off) = (&step.target, view.sim.powered_off());
+        let has_failed = |server: &ServerName| {
+            run.steps_on(server)
+                .any(|(_, progress)| progress.has_failed)
+        };
+        let with_role = |role| {
+            run.plan().targets().into_iter().filter(move |server| {
+                run.plan()
+                    .pool
+                    .as_ref()
+                    .is_some_and(|pool| pool.members[*server].role == role)
+            })
+        };
+        let (invariant, holds) = match (step.action, run.plan().policy.power) {
+            (Action::PowerOff, Some(PowerGoal::Off(OffReason::Standby))) => {
+                let has_bmc = view.snapshot.fleet.servers[name].bmc.is_some();
+                (
+                    Invariant::Standby,
+                    has_bmc && view.sim.claim(name).is_none() && view.sim.traces(name).is_empty(),
+                )
+            }
+            (Action::PowerOff, _) if is_control_plane(view, run, name) => (
+                Invariant::PowerOrder,
+                with_role(Role::Worker).all(|worker| off.contains(worker) || has_failed(worker)),
+            ),
+            (Action::PowerOn, Some(PowerGoal::On))
+                if run.plan().pool.is_some() && !is_control_plane(view, run, name) =>
+            {
+                (
+                    Invariant::PowerOrder,
+                    with_role(Role::ControlPlane).any(|server| !off.contains(server)),
+                )
+            }
+            _ => return,
+        };
+        self.require(invariant, view.violations, holds, || {
+            format!("{} of {name}", step.action.name())
+        });
+    }
+
     fn check_automatic_run(&self, view: &CheckContext<'_>, run: &Run, automation: Automation) {
         let (fleet, plan, now) = (&view.snapshot.fleet, run.plan(), run.record.accepted);
         let settings = fleet.pools[plan.request.pool().unwrap()].automation;
@@ -700,6 +768,11 @@ impl InvariantChecker {
         }
         if automation == Automation::AutoHeal {
             limit(settings.auto_heal == AutomationMode::Auto, "wrong mode");
+            require(
+                Invariant::OffOnPurpose,
+                !fleet.is_shut_down(&fleet.pools[plan.request.pool().unwrap()]),
+                "the pool is shut down",
+            );
             let healed: BTreeSet<_> = runs_within(SignedDuration::from_hours(1))
                 .filter(|it| it.automation().is_some())
                 .filter(|it| it.plan().request.pool() == plan.request.pool())
@@ -718,7 +791,28 @@ impl InvariantChecker {
             }
             return;
         }
-        limit(settings.autoscale == AutomationMode::Auto, "wrong mode");
+        let pool = &fleet.pools[plan.request.pool().unwrap()];
+        let (scheduled, is_continued) = (
+            pool.limits_at(now),
+            view.snapshot
+                .runs
+                .values()
+                .any(|earlier| earlier.next == Some(run.id())),
+        );
+        if is_continued || matches!(plan.request, Request::Move(_)) {
+            limit(
+                plan.policy
+                    .leaving
+                    .iter()
+                    .all(|name| pool.loans.get(name).is_some_and(|loan| loan.until <= now)),
+                "the loan has not ended",
+            );
+            return limit(plan.summary.pods.losing().next().is_none(), "loses data");
+        }
+        limit(
+            settings.autoscale == AutomationMode::Auto || pool.follows_calendar(now),
+            "wrong mode",
+        );
         if plan.policy.leaving.is_empty() {
             let workers = plan
                 .pool
@@ -727,8 +821,8 @@ impl InvariantChecker {
                 .with_role(Role::Worker)
                 .filter(|(name, _)| !fleet.quarantined.contains_key(*name));
             limit(
-                settings
-                    .upper_limit()
+                pool.autoscaling_limit()
+                    .min(scheduled.max)
                     .covers(workers.map(|(_, it)| it.capacity).sum()),
                 "above the maximum",
             );
@@ -741,13 +835,20 @@ impl InvariantChecker {
                 "took the reserve",
             );
         } else {
-            limit(plan.summary.after.covers(settings.min), "below the minimum");
+            limit(
+                plan.summary.after.covers(settings.min.max(scheduled.min)),
+                "below the minimum",
+            );
             limit(plan.summary.pods.losing().next().is_none(), "loses data");
             let grew = runs_within(settings.scale_down_delay_after_add).any(|it| {
                 it.plan().request.pool() == plan.request.pool()
                     && !it.plan().policy.joining.is_empty()
             });
-            require(Invariant::NoOscillation, !grew, "during the cooldown");
+            require(
+                Invariant::NoOscillation,
+                !grew || pool.follows_calendar(now),
+                "during the cooldown",
+            );
         }
     }
 
@@ -782,6 +883,18 @@ impl InvariantChecker {
             });
         }
         for new in &run.plan().summary.incoming {
+            let tenancy = view
+                .snapshot
+                .fleet
+                .tenancies
+                .get(&new.server)
+                .zip(run.plan().request.pool());
+            self.require(
+                Invariant::Tenancy,
+                view.violations,
+                tenancy.is_none_or(|(tenancy, pool)| tenancy.allows(pool)),
+                || format!("{} is restricted", new.server),
+            );
             let holds =
                 view.snapshot.is_enabled(&new.server) && !view.off_limits.contains(&new.server);
             self.require(Invariant::OnlyEnabled, view.violations, holds, || {

@@ -500,6 +500,9 @@ async fn attack() {
     let (server, clients) = start_hostile_token(shared, rack.hostile.first().unwrap(), &stop).await;
 
     let resize = Request::Resize(Resize {
+        fit: None,
+        keep_until: None,
+        scheduled: false,
         pool: "batch".parse().unwrap(),
         cores: Some("+4".parse().unwrap()),
         memory: None,

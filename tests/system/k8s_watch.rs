@@ -1,5 +1,6 @@
 //! Tests the Kubernetes watch over a tunnel through a real sshd. The lab covers real clusters.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pooldeck::{
@@ -52,6 +53,9 @@ async fn watch_reports_closed_ssh_connection() {
         backups: None,
         scheduling: PoolScheduling::default(),
         usage_label: None,
+        schedules: BTreeMap::new(),
+        resized_by_schedule: false,
+        loans: BTreeMap::new(),
         security: pooldeck::model::security::PoolSecurity::default(),
         generation: 1,
         members: std::collections::BTreeMap::new(),

@@ -303,6 +303,7 @@ pub fn resources(millicores: u64, gib: u64) -> Resources {
 
 pub fn create(text: &str, cores: u32, gib: u64) -> Create {
     Create {
+        fit: None,
         pool: pool(text),
         desired: Capacity::new(cores, Bytes::gib(gib)),
         control_planes: 1,
@@ -323,6 +324,9 @@ pub fn create(text: &str, cores: u32, gib: u64) -> Create {
 
 pub fn resize(text: &str, cores: &str, memory: &str) -> Resize {
     Resize {
+        fit: None,
+        keep_until: None,
+        scheduled: false,
         pool: pool(text),
         cores: (!cores.is_empty()).then(|| cores.parse().unwrap()),
         memory: (!memory.is_empty()).then(|| memory.parse().unwrap()),

@@ -69,7 +69,11 @@ impl Runtime {
 /// Evaluates a filter such as `labels."a.b"==c,labels.d=="e"`.
 fn matches(filter: &str, labels: &BTreeMap<String, String>) -> bool {
     filter.replace('"', "").split(',').all(|condition| {
+        let label = |key: &str| labels.get(key.trim_start_matches("labels."));
+        if let Some((key, pattern)) = condition.split_once("~=") {
+            return label(key).is_some_and(|own| regex::Regex::new(pattern).unwrap().is_match(own));
+        }
         let (key, value) = condition.split_once("==").unwrap();
-        (labels.get(key.trim_start_matches("labels."))).is_some_and(|own| own == value)
+        label(key).is_some_and(|own| own == value)
     })
 }

@@ -37,6 +37,7 @@ mod restart;
 mod restart_network;
 mod restore;
 mod rollout;
+mod shutdown;
 mod single_sign_on;
 mod sources;
 mod startup;

@@ -367,12 +367,7 @@ impl Scenario {
             Self::Move => {
                 let web = site.pool("web").unwrap();
                 let server = web.with_role(Role::Worker).next().unwrap().0.clone();
-                Move {
-                    server,
-                    from: web.name,
-                    to: "fast".parse().unwrap(),
-                }
-                .into()
+                Move::one(server, web.name, "fast".parse().unwrap()).into()
             }
             Self::Maintain => maintenance_request(site).1,
             Self::Return => {

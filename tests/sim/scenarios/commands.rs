@@ -265,11 +265,7 @@ async fn scoped_token_does_not_see_the_destination_of_a_move() {
     site.captain();
     let (from, to) = (site.pool("web").unwrap(), site.pool("lab").unwrap());
     let server = from.with_role(Role::Worker).next().unwrap().0.clone();
-    let request = pooldeck::ops::Move {
-        server,
-        from: from.name,
-        to: to.name.clone(),
-    };
+    let request = pooldeck::ops::Move::one(server, from.name, to.name.clone());
     let key = key::run(site.start(request.into()).await);
     let stored = site.store.get(&key).unwrap().unwrap();
     let entry = Entry {

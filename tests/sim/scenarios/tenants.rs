@@ -158,11 +158,11 @@ async fn server_of_a_revoked_token_stays_in_its_scope_until_released() {
     let token = shop_token(&site).await;
     apply(&site, CommandKind::RevokeToken(token.name));
     let server = remove_worker(&site, "shop").await;
-    let moved = Move {
-        server: site.workers("shop").remove(0),
-        from: "shop".parse().unwrap(),
-        to: "web".parse().unwrap(),
-    };
+    let moved = Move::one(
+        site.workers("shop").remove(0),
+        "shop".parse().unwrap(),
+        "web".parse().unwrap(),
+    );
     for request in [
         change("web", &[&server], &[]),
         resize("web", "+16"),
@@ -377,16 +377,7 @@ async fn second_run_of_a_move_does_not_start_during_a_stop() {
     site.captain();
     let server = site.workers("shop").remove(0);
     let (from, to) = ("shop".parse().unwrap(), "web".parse().unwrap());
-    let run = site
-        .start(
-            Move {
-                server: server.clone(),
-                from,
-                to,
-            }
-            .into(),
-        )
-        .await;
+    let run = site.start(Move::one(server.clone(), from, to).into()).await;
     apply(&site, CommandKind::Stop { all: false });
     assert_eq!(
         site.wait_for_outcome(run).await,

@@ -298,15 +298,7 @@ fn random_spare_action(
             let others = it.fleet.pools.values().filter(|it| it.name != to);
             let from = others.max_by_key(|it| it.members.len())?;
             let server = from.with_role(Role::Worker).last()?.0.clone();
-            (
-                "move",
-                run(Move {
-                    server,
-                    from: from.name.clone(),
-                    to,
-                }
-                .into()),
-            )
+            ("move", run(Move::one(server, from.name.clone(), to).into()))
         }
     })
 }
@@ -367,6 +359,7 @@ fn restart(pool: PoolName) -> Request {
 
 fn random_create(prng: &mut Prng) -> Request {
     Request::Create(Create {
+        fit: None,
         pool: ["fast", "tmp"][random_index(prng, 2)].parse().unwrap(),
         desired: Capacity::new(u32::try_from(prng.between(1, 40)).unwrap(), Bytes::gib(4)),
         control_planes: if prng.chance(25) { 3 } else { 1 },
@@ -387,6 +380,9 @@ fn random_create(prng: &mut Prng) -> Request {
 
 fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
     let mut params = Resize {
+        fit: None,
+        keep_until: None,
+        scheduled: false,
         pool,
         cores: None,
         memory: None,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use pooldeck::commands::{self, Intent, State};
+use pooldeck::model::Diagnostic;
 use pooldeck::{
     model::{Automation, AutomationSettings, Bytes, Capacity, FleetSettings, Role, ServerName},
     ops::Request,
@@ -100,6 +102,71 @@ impl TestSite {
         let mut settings = self.store.with(|it| it.fleet.settings);
         change(&mut settings);
         self.write(key::SETTINGS.to_owned(), &settings);
+    }
+
+    /// Resolves a command of the registry, given as its path and its fields, as the API does.
+    pub fn resolve(&self, path: &str, fields: &[(&str, &str)]) -> Result<Intent, Diagnostic> {
+        let words = |id: &str, text: &str| match (id, text) {
+            (_, "") => Vec::new(),
+            ("servers", _) => text.split(' ').map(str::to_owned).collect(),
+            _ => vec![text.to_owned()],
+        };
+        let values = fields
+            .iter()
+            .map(|(id, text)| ((*id).to_owned(), words(id, text)))
+            .collect();
+        let state = State {
+            snapshot: &self.snapshot(),
+            now: self.sim.clock.now(),
+            zone: &jiff::tz::TimeZone::UTC,
+        };
+        commands::find(path)
+            .unwrap()
+            .parse(&values)
+            .map_err(|invalid| invalid.error)?
+            .resolve(&state)
+    }
+
+    /// Like [`Self::resolve`], for a command that starts a run.
+    pub fn request(&self, path: &str, fields: &[(&str, &str)]) -> Request {
+        match self.resolve(path, fields).unwrap() {
+            Intent::Run(request) => request,
+            Intent::Command(kind) => panic!("{kind:?} starts no run"),
+        }
+    }
+
+    /// Waits until no run is open.
+    pub async fn wait_until_idle(&self) {
+        self.wait_until("no run is open", |snapshot| {
+            (!snapshot.runs.values().any(Run::is_open)).then_some(())
+        })
+        .await;
+    }
+
+    /// Returns the IDs of the current alerts, except those that every new pool has.
+    pub fn alerts(&self) -> Vec<String> {
+        let alerts = FleetStatus::new(self.snapshot(), self.sim.clock.now()).alerts;
+        alerts
+            .iter()
+            .map(|alert| alert.id.to_string())
+            .filter(|id| !id.ends_with("backup"))
+            .collect()
+    }
+
+    /// Kills the captain after every `commits` commits, alternately before and after the write.
+    pub fn crash_every(&self, commits: u64) -> tokio::task::JoinHandle<()> {
+        let store = std::sync::Arc::clone(&self.store);
+        tokio::spawn(async move {
+            loop {
+                let next = store.commits.load(std::sync::atomic::Ordering::SeqCst) + commits;
+                store
+                    .crash_at
+                    .lock()
+                    .unwrap()
+                    .get_or_insert((next, next.is_multiple_of(2)));
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        })
     }
 
     pub fn write(&self, key: String, value: &impl serde::Serialize) {

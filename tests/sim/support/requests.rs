@@ -12,6 +12,7 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
     Request::Create(Create {
         pool: pool.parse().unwrap(),
         desired: Capacity::new(cores, Bytes::gib(gib)),
+        fit: None,
         control_planes: 1,
         control_plane_servers: BTreeSet::new(),
         version: None,
@@ -32,15 +33,9 @@ pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
 pub fn resize(pool: &str, cores: &str) -> Request {
     let cores: SizeChange<u32> = cores.parse().unwrap();
     Request::Resize(Resize {
-        pool: pool.parse().unwrap(),
         cores: Some(cores),
-        memory: None,
-        gpus: None,
-        add: BTreeSet::new(),
-        remove: BTreeSet::new(),
         shrink: true,
-        accept_less: false,
-        if_blocked: IfBlocked::default(),
+        ..Resize::unchanged(pool.parse().unwrap())
     })
 }
 

@@ -152,7 +152,7 @@ fn merge_creates_a_private_kubeconfig_and_prints_no_secret() {
     let config = kube::config::Kubeconfig::read_from(path).unwrap();
     assert_eq!(config.current_context.as_deref(), Some("web"));
     let users: Vec<_> = config.auth_infos.iter().map(|it| &it.name).collect();
-    assert_eq!(users, ["web-admin", "other-admin"]);
+    assert_eq!(users, ["web-personal", "other-personal"]);
 }
 
 #[test]

@@ -89,6 +89,9 @@ fn resizes() -> impl Strategy<Value = Request> {
                 SizeChange::Less(n) => SizeChange::Less(mib(n)),
             });
             Request::Resize(Resize {
+                fit: None,
+                keep_until: None,
+                scheduled: false,
                 pool,
                 cores,
                 memory,
@@ -107,6 +110,7 @@ fn requests() -> impl Strategy<Value = Request> {
     let creates = (0..60_u32, 0..200_u64, servers(20..30), any::<bool>());
     let creates = creates.prop_map(|(cores, gib, servers, accept_less)| {
         Request::Create(Create {
+            fit: None,
             endpoint: pooldeck::plan::endpoint::EndpointRequest {
                 vip: Some([10, 0, 0, 9].into()),
                 vrrp_id: Some(7),

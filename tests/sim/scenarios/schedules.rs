@@ -1,0 +1,455 @@
+//! Schedules, loans and sizing by pods. Every worker has 16 cores, and the clock starts on a Monday at 09:00 UTC.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use pooldeck::{
+    client,
+    commands::{self, Intent},
+    model::{
+        Automation::Autoscale,
+        AutomationMode, Bytes, Capacity, Diagnostic,
+        token::{Token, TokenRole},
+    },
+    sim::cluster::PodController,
+    status::capacity::CapacityWeek,
+    store::{
+        command::CommandKind,
+        decision::DecisionState::{Blocked, Idle},
+    },
+};
+
+use crate::support::{
+    automation::sleep_minutes,
+    site::{TestSite, resize},
+};
+
+fn two_pools(web: usize, batch: usize) -> TestSite {
+    let site = TestSite::uniform(&[("web", web), ("batch", batch)], 0);
+    site.configure_fleet(|settings| settings.reserve_spares = 0);
+    site
+}
+
+/// Runs `pool schedule`, and returns the warnings of its preview.
+fn schedule(
+    site: &TestSite,
+    pool: &str,
+    name: &str,
+    fields: &[(&str, &str)],
+) -> Result<Vec<String>, Diagnostic> {
+    let Intent::Command(kind) = site.resolve(
+        "pool schedule",
+        &[&[("pool", pool), ("name", name)], fields].concat(),
+    )?
+    else {
+        unreachable!()
+    };
+    let mut warnings = commands::preview(&site.snapshot(), &kind, site.sim.clock.now())?.warnings;
+    warnings.retain(|warning| !warning.contains("permanent captain"));
+    client::send(&*site.store, &"ops1".into(), kind, site.sim.clock.now()).map(|_| warnings)
+}
+
+fn sizes(site: &TestSite) -> [usize; 2] {
+    ["web", "batch"].map(|pool| site.workers(pool).len())
+}
+
+async fn await_sizes(site: &TestSite, expected: [usize; 2]) {
+    site.wait_until("the pools have their sizes", |snapshot| {
+        (sizes(site) == expected && snapshot.fleet.busy.is_empty()).then_some(())
+    })
+    .await;
+}
+
+async fn sleep_until(site: &TestSite, time: Timestamp) {
+    tokio::time::sleep(Duration::try_from(time.duration_since(site.sim.clock.now())).unwrap())
+        .await;
+}
+
+fn pending(site: &TestSite, pool: &str) -> usize {
+    site.sim.with(pooldeck::sim::simulator::SimState::advance);
+    site.sim
+        .cluster(pool, |cluster| {
+            cluster.pods.iter().filter(|pod| pod.node.is_none()).count()
+        })
+        .unwrap()
+}
+
+fn create_token(site: &TestSite, pool: &str, cores: u32) {
+    let now = site.sim.clock.now();
+    let token = Token {
+        name: "team".parse().unwrap(),
+        role: TokenRole::Operator,
+        pools: vec![pool.parse().unwrap()],
+        quota: Capacity::new(cores, Bytes(0)),
+        networks: Vec::new(),
+        created: now,
+        expires: now + SignedDuration::from_hours(24),
+        sha256: String::new(),
+    };
+    client::send(
+        &*site.store,
+        &"ops1".into(),
+        CommandKind::CreateToken(token),
+        now,
+    )
+    .unwrap();
+}
+
+/// The captain runs only around each boundary, and is killed after every eleventh commit.
+#[tokio::test(start_paused = true)]
+async fn two_workers_change_pool_once_per_boundary_across_daylight_saving_and_crashes() {
+    let site = two_pools(1, 3);
+    site.sim
+        .deploy("batch", "ml/train", 3, None, (10_000, Bytes::gib(1)));
+    schedule(
+        &site,
+        "batch",
+        "day",
+        &[
+            ("during", "Mon-Fri 07:30-18:00 Europe/Berlin"),
+            ("max_cores", "16"),
+            ("from", "2026-03-27"),
+        ],
+    )
+    .unwrap();
+    schedule(
+        &site,
+        "web",
+        "class",
+        &[
+            ("during", "Mon-Fri 08:00-18:00 Europe/Berlin"),
+            ("fit", "40x1,2GiB"),
+            ("from", "2026-03-27"),
+        ],
+    )
+    .unwrap();
+    let mut runs = 0;
+    // Berlin changes to summer time on Sunday, 29 March.
+    for (time, before, after) in [
+        ("2026-03-27T06:30:00Z", [1, 3], [3, 1]),
+        ("2026-03-27T17:00:00Z", [3, 1], [1, 3]),
+        ("2026-03-28T06:30:00Z", [1, 3], [1, 3]),
+        ("2026-03-30T05:30:00Z", [1, 3], [3, 1]),
+        ("2026-03-30T16:00:00Z", [3, 1], [1, 3]),
+    ] {
+        let boundary: Timestamp = time.parse().unwrap();
+        sleep_until(&site, boundary - SignedDuration::from_mins(2)).await;
+        let (captain, crashes) = (site.restarting_captain(), site.crash_every(11));
+        sleep_until(&site, boundary - SignedDuration::from_secs(1)).await;
+        assert_eq!(sizes(&site), before, "{time}");
+        if before == [3, 1] {
+            site.sim.cluster("web", |cluster| {
+                cluster.pods.retain(|pod| pod.workload != "hub/user")
+            });
+        }
+        // This waits for no longer than the lead time.
+        await_sizes(&site, after).await;
+        if after == [3, 1] {
+            site.sim
+                .deploy("web", "hub/user", 40, None, (1000, Bytes::gib(2)));
+        }
+        sleep_minutes(3).await;
+        assert_eq!(
+            (sizes(&site), pending(&site, "web"), pending(&site, "batch")),
+            (after, 0, 3 - after[1]),
+            "{time}"
+        );
+        let snapshot = site.snapshot();
+        let joins: usize = snapshot
+            .runs
+            .values()
+            .skip(runs)
+            .map(|run| run.plan().policy.joining.len())
+            .sum();
+        assert_eq!(joins, before[0].abs_diff(after[0]), "{time}");
+        runs = snapshot.runs.len();
+        crashes.abort();
+        captain.abort();
+    }
+    assert!(
+        site.snapshot()
+            .fleet
+            .pools
+            .values()
+            .all(|pool| !pool.resized_by_schedule && pool.desired.cores == pool.capacity().cores)
+    );
+    site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_shrink_raises_an_alert_and_is_never_forced() {
+    let site = two_pools(1, 2);
+    site.sim
+        .deploy("batch", "db/main", 2, Some(1), (10_000, Bytes::gib(1)));
+    site.captain();
+    schedule(
+        &site,
+        "batch",
+        "day",
+        &[("until", "2h"), ("max_cores", "-16")],
+    )
+    .unwrap();
+    site.expect_decision(Autoscale, Blocked, "db/main would not reschedule")
+        .await;
+    assert!(site.has_alert("batch/scale-blocked"));
+
+    site.sim.cluster("batch", |cluster| {
+        cluster.budgets.clear();
+        cluster
+            .pods
+            .iter_mut()
+            .filter(|pod| pod.workload == "db/main")
+            .for_each(|pod| pod.owner = PodController::None);
+    });
+    site.expect_decision(Autoscale, Blocked, "has no controller")
+        .await;
+    assert_eq!(site.automatic_runs(), [""; 0]);
+
+    site.sim.cluster("batch", |cluster| {
+        cluster.pods.retain(|pod| pod.workload != "db/main")
+    });
+    await_sizes(&site, [1, 1]).await;
+    site.expect_decision(Autoscale, Idle, "the size of schedule day")
+        .await;
+    assert_eq!(site.alerts(), [""; 0]);
+    schedule(&site, "batch", "day", &[("remove", "")]).unwrap();
+    await_sizes(&site, [1, 2]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn overbooking_is_previewed_and_alerted_in_advance() {
+    let site = two_pools(1, 3);
+    site.captain();
+    sleep_minutes(1).await;
+    let class = [("during", "Tue 08:00-12:00 UTC"), ("min_cores", "+32")];
+    let warnings = schedule(&site, "web", "class", &class).unwrap();
+    assert!(
+        warnings.concat().contains("web is 32 cores short"),
+        "{warnings:?}"
+    );
+    site.expect_decision(
+        Autoscale,
+        Blocked,
+        "starts on Tue 08:00 UTC, the pool is 32 cores short",
+    )
+    .await;
+
+    let late = schedule(
+        &site,
+        "batch",
+        "day",
+        &[("during", "Tue 08:00-12:00 UTC"), ("max_cores", "16")],
+    )
+    .unwrap();
+    assert!(
+        late.concat().contains("another pool is 32 cores short"),
+        "{late:?}"
+    );
+    assert_eq!(
+        schedule(
+            &site,
+            "batch",
+            "day",
+            &[("during", "Tue 07:00-12:00 UTC"), ("max_cores", "16")]
+        ),
+        Ok(Vec::new())
+    );
+    site.expect_decision(Autoscale, Idle, "schedule class starts")
+        .await;
+    let week = CapacityWeek::new(&site.snapshot(), site.sim.clock.now());
+    let cores: Vec<_> = week
+        .periods
+        .iter()
+        .map(|period| {
+            (
+                period.pools["web"].capacity.cores,
+                period.pools["batch"].capacity.cores,
+                period.free.cores,
+            )
+        })
+        .collect();
+    assert_eq!(cores, [(16, 48, 0), (16, 16, 32), (48, 16, 0), (16, 48, 0)]);
+
+    let conflict = schedule(
+        &site,
+        "web",
+        "small",
+        &[("during", "Mon-Tue 11:00-13:00 UTC"), ("max_cores", "32")],
+    )
+    .unwrap_err();
+    assert_eq!(
+        conflict.message,
+        "the minimum of schedule class is above the maximum of schedule small"
+    );
+    schedule(
+        &site,
+        "web",
+        "small",
+        &[("during", "Mon-Tue 12:00-13:00 UTC"), ("max_cores", "32")],
+    )
+    .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn schedule_respects_the_reserve_and_the_quota_and_ends_with_its_token() {
+    let site = TestSite::uniform(&[("web", 1)], 4);
+    create_token(&site, "web", 48);
+    site.captain();
+    sleep_minutes(1).await;
+    let warnings = schedule(&site, "web", "all", &[("until", "1d"), ("min_cores", "80")])
+        .unwrap()
+        .concat();
+    assert!(
+        warnings.contains("16 cores short") && warnings.contains("restricts 3 more servers"),
+        "{warnings}"
+    );
+    site.expect_decision(Autoscale, Blocked, "quota of token")
+        .await;
+    assert_eq!(site.workers("web").len(), 2);
+    client::send(
+        &*site.store,
+        &"ops1".into(),
+        CommandKind::RevokeToken("team".parse().unwrap()),
+        site.sim.clock.now(),
+    )
+    .unwrap();
+    site.expect_runs(&["scale up", "scale down"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn manual_resize_is_kept_from_autoscale_until_its_time() {
+    let site = TestSite::uniform(&[("web", 1)], 2);
+    site.configure("web", |settings| {
+        settings.autoscale = AutomationMode::Auto;
+        (
+            settings.scale_down_unneeded_time,
+            settings.scale_down_delay_after_add,
+        ) = (SignedDuration::from_secs(30), SignedDuration::from_secs(30));
+    });
+    site.captain();
+    site.expect_success(
+        site.start(site.request(
+            "pool resize",
+            &[("pool", "web"), ("cores", "+16"), ("keep_until", "09:10")],
+        ))
+        .await,
+    )
+    .await;
+    sleep_until(&site, "2026-01-05T09:09:50Z".parse().unwrap()).await;
+    site.expect_decision(Autoscale, Idle, "schedule kept-resize needs it")
+        .await;
+    assert_eq!(site.workers("web").len(), 2);
+    site.expect_runs(&["scale down"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn promised_pods_run_after_the_failure_that_they_must_survive() {
+    let site = TestSite::uniform(&[("web", 1)], 8);
+    site.captain();
+    for (verb, pool) in [("resize", "web"), ("create", "hub")] {
+        let run = site
+            .start(site.request(
+                &format!("pool {verb}"),
+                &[("pool", pool), ("fit", "28x1,4GiB"), ("survive", "1")],
+            ))
+            .await;
+        site.expect_success(run).await;
+        let promised = site
+            .run(run)
+            .plan()
+            .summary
+            .allocatable
+            .unwrap()
+            .fit
+            .unwrap()
+            .after_failure;
+        assert_eq!((site.workers(pool).len(), promised), (3, 28));
+        site.sim.power_off(&site.workers(pool)[0]);
+        sleep_minutes(2).await;
+        site.sim
+            .deploy(pool, "hub/user", 28, None, (1000, Bytes::gib(4)));
+        assert_eq!(pending(&site, pool), 0);
+    }
+    let error = site
+        .try_start(&site.request("pool resize", &[("pool", "web"), ("fit", "500x1,4GiB")]))
+        .await
+        .unwrap_err();
+    assert!(
+        error
+            .message
+            .contains("requested 500 pods of 1 core, 4 GiB, room for 56"),
+        "{error}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn workers_of_two_pools_are_offered_lent_and_returned_while_the_captain_crashes() {
+    let site = TestSite::uniform(&[("web", 1), ("batch", 2), ("lab", 2), ("busy", 2)], 0);
+    site.sim
+        .deploy("busy", "ml/train", 2, None, (10_000, Bytes::gib(1)));
+    site.restarting_captain();
+    sleep_minutes(1).await;
+    let (snapshot, now, request) = (site.snapshot(), site.sim.clock.now(), resize("web", "+48"));
+    let cause = client::preview(&snapshot, &request, now)
+        .unwrap_err()
+        .cause
+        .unwrap();
+    assert!(
+        cause.contains("batch can spare")
+            && cause.contains("lab can spare")
+            && !cause.contains("busy"),
+        "{cause}"
+    );
+    let scoped = client::preview_within(&snapshot, &request, now, &|pool| pool.as_str() == "web")
+        .unwrap_err();
+    assert_eq!(scoped.cause, None);
+
+    let mut loan = client::suggest_move(&snapshot, &request, now).unwrap();
+    loan.until = Some(now + SignedDuration::from_mins(15));
+    let before = snapshot.fleet.pools;
+    site.crash_every(13);
+    site.start(loan.into()).await;
+    await_sizes(&site, [3, 1]).await;
+    assert_eq!(site.pool("web").unwrap().loans.len(), 2);
+    await_sizes(&site, [1, 2]).await;
+    for (name, pool) in site.snapshot().fleet.pools {
+        assert_eq!(
+            (&pool.members, pool.desired, pool.loans.len()),
+            (&before[&name].members, before[&name].desired, 0)
+        );
+    }
+    site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_is_not_lent_to_a_tenant_that_could_not_return_it() {
+    let site = two_pools(1, 2);
+    create_token(&site, "web", 0);
+    site.captain();
+    let fields = [
+        ("servers", site.workers("batch")[0].to_string()),
+        ("to", "web".to_owned()),
+        ("until", "1d".to_owned()),
+    ];
+    let fields = fields.each_ref().map(|(id, text)| (*id, text.as_str()));
+    let error = site
+        .try_start(&site.request("server move", &fields))
+        .await
+        .unwrap_err();
+    assert!(
+        error.message.contains("batch could not take it back"),
+        "{error}"
+    );
+    let plan = site
+        .plan(&site.request("server move", &fields[..2]))
+        .await
+        .unwrap();
+    assert!(
+        plan.next
+            .unwrap()
+            .summary
+            .cautions
+            .concat()
+            .contains("moved for good")
+    );
+}

@@ -1,0 +1,239 @@
+//! Shutting pools down and starting them, also after an outage and while the captain crashes.
+
+use pooldeck::{
+    commands::Intent,
+    model::{AutomationMode, Bytes, RunId, ScriptVerb},
+    run::Outcome,
+    sim::fault::ScriptFault,
+    store::command::CommandResult,
+};
+
+use crate::support::{
+    automation::sleep_minutes,
+    control_planes::resize_to,
+    site::{TestSite, describe_run, reboot, resize},
+};
+
+fn site(pools: &[(&'static str, usize)], spares: usize) -> TestSite {
+    let site = TestSite::uniform(pools, spares);
+    for (name, _) in pools {
+        site.configure(name, |settings| settings.auto_heal = AutomationMode::Auto);
+        site.sim
+            .deploy(name, "shop/front", 4, Some(3), (1000, Bytes::gib(1)));
+    }
+    site
+}
+
+fn pods(site: &TestSite) -> Vec<(String, Option<String>)> {
+    site.sim
+        .cluster("web", |cluster| {
+            cluster
+                .pods
+                .iter()
+                .map(|pod| (pod.name.clone(), pod.node.clone()))
+                .collect()
+        })
+        .unwrap()
+}
+
+async fn switch(site: &TestSite, verb: &str, options: &[(&str, &str)]) -> RunId {
+    site.start(site.request(
+        &format!("pool {verb}"),
+        &[&[("pool", "web")], options].concat(),
+    ))
+    .await
+}
+
+async fn switch_fleet(site: &TestSite, verb: &str, options: &[(&str, &str)]) -> Vec<Outcome> {
+    let Ok(Intent::Command(kind)) = site.resolve(&format!("fleet {verb}"), options) else {
+        panic!("not a command")
+    };
+    let result = site.submit(kind.typed(Some("fleet".to_owned()))).await;
+    let CommandResult::Runs { started, failures } = result else {
+        panic!("{result:?}")
+    };
+    assert_eq!(failures, []);
+    site.wait_until_idle().await;
+    started
+        .into_iter()
+        .filter_map(|id| site.run(id).outcome)
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_keeps_its_members_and_pods_while_the_captain_crashes() {
+    for commits in [5, 8, 1000] {
+        let site = site(&[("web", 2)], 3);
+        let captain = site.restarting_captain();
+        site.expect_success(site.start(resize_to("web", 3)).await)
+            .await;
+        let (members, placed, crashes) = (
+            site.pool("web").unwrap().members,
+            pods(&site),
+            site.crash_every(commits),
+        );
+        site.expect_success(switch(&site, "shutdown", &[]).await)
+            .await;
+        assert!(site.sim.powered_off().iter().eq(members.keys()));
+
+        sleep_minutes(8).await;
+        assert_eq!(
+            (site.alerts(), site.sim.powered_off().len()),
+            (Vec::new(), 5)
+        );
+        let refusal = site.try_start(&resize("web", "+16")).await.unwrap_err();
+        assert!(refusal.message.contains("is shut down"), "{refusal}");
+
+        site.expect_success(switch(&site, "start", &[]).await).await;
+        crashes.abort();
+        sleep_minutes(2).await;
+        assert_eq!(
+            (site.pool("web").unwrap().members, pods(&site)),
+            (members, placed)
+        );
+        assert_eq!(
+            (site.alerts(), site.automatic_runs()),
+            (Vec::new(), Vec::new())
+        );
+        site.assert_consistent();
+        captain.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fleet_starts_after_an_outage_that_includes_the_captain() {
+    let site = site(&[("web", 2), ("batch", 2)], 2);
+    let captain = site.captain();
+    sleep_minutes(2).await;
+    let members = site.snapshot().fleet.pools;
+    captain.abort();
+    site.fleet
+        .inventory
+        .keys()
+        .for_each(|name| site.sim.power_off(name));
+    sleep_minutes(60).await;
+    site.captain();
+    sleep_minutes(1).await;
+    assert_eq!(
+        switch_fleet(&site, "start", &[]).await,
+        vec![Outcome::Succeeded; 3]
+    );
+    sleep_minutes(6).await;
+    assert_eq!(
+        (site.sim.powered_off(), site.alerts(), site.automatic_runs()),
+        Default::default()
+    );
+    assert!(
+        site.snapshot()
+            .fleet
+            .pools
+            .values()
+            .all(|pool| pool.members == members[&pool.name].members)
+    );
+    site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn deadline_holds_although_a_step_hangs_and_another_run_is_open() {
+    let site = site(&[("web", 3)], 1);
+    site.captain();
+    let rolling = site.start(reboot("web", 1, false)).await;
+    site.sim.inject_fault(
+        &site.workers("web")[2],
+        "stop-pods",
+        ScriptVerb::Apply,
+        ScriptFault::Slow(3600),
+        1,
+    );
+    let started = site.sim.clock.now();
+    let Ok(Intent::Command(kind)) = site.resolve("fleet shutdown", &[("deadline", "5m")]) else {
+        panic!("not a command")
+    };
+    let CommandResult::Runs { started: runs, .. } =
+        site.submit(kind.typed(Some("fleet".to_owned()))).await
+    else {
+        panic!("no runs")
+    };
+    let outcome = site.wait_for_outcome(runs[0]).await;
+    assert!(
+        matches!(outcome, Outcome::Degraded(_)),
+        "{}",
+        describe_run(&site.run(runs[0]))
+    );
+    assert!(site.sim.clock.now().duration_since(started).as_secs() <= 300);
+    assert_eq!(site.sim.powered_off().len(), site.fleet.inventory.len());
+
+    sleep_minutes(5).await;
+    site.expect_success(switch(&site, "start", &[]).await).await;
+    site.expect_success(rolling).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_waits_for_a_server_without_a_bmc_and_reports_one_that_stays_off() {
+    let mut site = site(&[("web", 3)], 0);
+    site.configure("web", |settings| settings.auto_heal = AutomationMode::Off);
+    let workers = site.workers("web");
+    site.fleet.inventory.get_mut(&workers[0]).unwrap().bmc = None;
+    site.captain();
+    sleep_minutes(2).await;
+    let shutdown = switch(&site, "shutdown", &[]).await;
+    let cautions = site.run(shutdown).plan().summary.cautions.join("\n");
+    assert!(
+        cautions.ends_with(&format!("no verified BMC: {}", workers[0])),
+        "{cautions}"
+    );
+    site.expect_success(shutdown).await;
+
+    site.sim.break_down(&workers[1]);
+    let start = switch(&site, "start", &[("boot_timeout", "4m")]).await;
+    sleep_minutes(3).await;
+    assert!(site.run(start).is_open());
+    site.sim.power_on(&workers[0]);
+    assert_eq!(
+        site.wait_for_outcome(start).await,
+        Outcome::SucceededWithout([workers[1].clone()].into())
+    );
+    assert!(
+        site.alerts()
+            .iter()
+            .any(|id| id.starts_with(workers[1].as_str())),
+        "{:?}",
+        site.alerts()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_backup_stops_nothing_and_servers_that_boot_by_themselves_are_reported() {
+    let site = site(&[("web", 1)], 1);
+    let control_plane = &site.control_planes("web")[0];
+    site.sim.inject_fault(
+        control_plane,
+        "backup",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(1),
+        u32::MAX,
+    );
+    site.captain();
+    assert_ne!(
+        site.wait_for_outcome(switch(&site, "shutdown", &[]).await)
+            .await,
+        Outcome::Succeeded
+    );
+    assert_eq!(site.sim.powered_off(), []);
+
+    assert_eq!(
+        switch_fleet(&site, "shutdown", &[("no_backup", "")]).await,
+        vec![Outcome::Succeeded; 2]
+    );
+    site.fleet
+        .inventory
+        .keys()
+        .for_each(|name| site.sim.power_on(name));
+    sleep_minutes(3).await;
+    assert!(site.has_alert("web/not-started"), "{:?}", site.alerts());
+    assert_eq!(
+        switch_fleet(&site, "start", &[]).await,
+        [Outcome::Succeeded]
+    );
+    site.assert_consistent();
+}
