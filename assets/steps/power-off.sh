@@ -8,6 +8,12 @@
 
 may_run_unclaimed() { true; }
 
+# A step that hangs must not keep a member running until its power fails.
+take_lock() {
+    exec 9>>"$STATE/lock" || fail "cannot write $STATE/lock" 'free up disk space on this server'
+    flock -w 5 9 || [ -n "${POOLDECK_GRACE:-}" ] || keep_waiting 'another step holds the lock on this server'
+}
+
 check() { unsatisfied 'the server is running'; }
 
 apply() {

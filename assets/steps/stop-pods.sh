@@ -5,7 +5,7 @@
 # include: shutdown-lib
 
 check() {
-    ! is_running kubelet || { unsatisfied 'the kubelet is running'; return; }
+    ! systemctl -q is-active kubelet || { unsatisfied 'the kubelet is running'; return; }
     containers=$(application_containers 2>&1) || inconclusive "$containers"
     [ -z "$containers" ] || unsatisfied 'containers are running'
 }
@@ -24,5 +24,4 @@ apply() {
 
 undo() {
     systemctl start kubelet || retry_later 'failed to start the kubelet' 'check `systemctl status kubelet`'
-    wait_until 10 is_running kubelet || :
 }

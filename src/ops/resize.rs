@@ -243,6 +243,12 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
         .totals
         .as_ref()
         .map_or(next.desired, |totals| totals.desired);
+    // A schedule leaves the desired size in the record, but does not aim for it.
+    let desired = if request.scheduled {
+        desired.min(select::total(&resolution.workers))
+    } else {
+        desired
+    };
     let mut draft = Draft::for_pool(Request::Resize(request.clone()), next, steps);
     draft.policy.if_blocked = request.if_blocked;
     draft.policy.has_alternatives = true;

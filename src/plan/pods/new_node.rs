@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// kubelet's default `maxPods`.
-const DEFAULT_MAX_PODS: u32 = 110;
+pub(super) const DEFAULT_MAX_PODS: u32 = 110;
 
 /// Returns what pods can request on a server of this size, including `DaemonSet` pods.
 pub(crate) fn allocatable(repos: &Repos, capacity: Capacity) -> Resources {

@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 
-use super::new_node::{allocatable, max_pods, new_node};
+use super::new_node::{DEFAULT_MAX_PODS, allocatable, max_pods, new_node};
 use crate::{
     model::{
         Bytes, Capacity, ClusterStatus, NodeStatus, Pool, Repos, ServerName, fit::Fit,
@@ -171,16 +171,23 @@ impl<'a> Rooms<'a> {
             u32::try_from(self.movable.len()).unwrap_or(u32::MAX),
         );
         let rooms = workers.into_iter().map(|worker| self.room(worker));
-        let (mut held, mut displaced): (Vec<_>, Vec<_>) = rooms
+        let counts: Vec<_> = rooms
             .map(|room| {
-                let held = room.holds(fit, Default::default());
-                (held, held - room.holds(fit, movable))
+                (
+                    room.holds(fit, Default::default()),
+                    room.holds(fit, movable),
+                )
             })
-            .unzip();
-        held.sort_unstable();
-        displaced.sort_unstable();
-        // Two upper bounds: all of the system pods on each of as many nodes, or each displacing its own size.
-        let by_node: u32 = displaced.iter().rev().take(self.movable.len()).sum();
+            .collect();
+        let descending = |of: fn(&(u32, u32)) -> u32| {
+            let mut values: Vec<_> = counts.iter().map(of).collect();
+            values.sort_unstable();
+            values.into_iter().rev()
+        };
+        // Two upper bounds on what the system pods displace: all of them on each of as many nodes, or each its own size.
+        let by_node: u32 = descending(|(empty, crowded)| empty - crowded)
+            .take(self.movable.len())
+            .sum();
         let by_pod = self.movable.iter().map(|pod| {
             let ratio = |own: u64, other: u64| {
                 if other == 0 {
@@ -193,8 +200,10 @@ impl<'a> Rooms<'a> {
                 .max(ratio(pod.memory.0, fit.requests.memory.0))
         });
         let by_pod = u32::try_from(by_pod.fold(0, u64::saturating_add)).unwrap_or(u32::MAX);
-        let held: u32 = held.iter().rev().skip(fit.survive.into()).sum();
-        held.saturating_sub(by_node.min(by_pod))
+        let surviving = |of| descending(of).skip(fit.survive.into()).sum::<u32>();
+        surviving(|counts| counts.0)
+            .saturating_sub(by_node.min(by_pod))
+            .max(surviving(|counts| counts.1))
     }
 
     /// Returns whether all pods of `fit` fit on `workers`.
@@ -325,7 +334,11 @@ fn observed_room(
         free: node.allocatable(),
         // A GPU that is split into several counts as that many. One that is not advertised yet counts once.
         gpus: node.allocatable_gpus().max(capacity.gpus.into()),
-        pods: node.max_pods,
+        pods: if node.max_pods == 0 {
+            DEFAULT_MAX_PODS
+        } else {
+            node.max_pods
+        },
         is_tainted: node.tainted,
     };
     for (pod, count) in daemons.map(|pod| (pod, 1)).chain(static_pods) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{ScriptCall, ScriptKind, api_delay, host, step};
+use crate::steps::Action;
 use crate::{
     external::ssh::UnitName,
     model::{script::exit, script_output::RecordTag},
@@ -165,10 +166,17 @@ async fn main(shell: &Shell) -> Result<(), ScriptExit> {
             if call.kind == ScriptKind::Fence {
                 host::before_fence(shell).await?;
             }
-            let wait = tokio::time::timeout(Duration::from_secs(20), lock.lock_owned());
-            Some(wait.await.map_err(|_| {
-                ScriptExit::in_progress("another step holds the lock on this server")
-            })?)
+            let overrides = call.kind == ScriptKind::Step(Action::PowerOff)
+                && !call.env("POOLDECK_GRACE").is_empty();
+            let limit = Duration::from_secs(if overrides { 5 } else { 20 });
+            match tokio::time::timeout(limit, lock.lock_owned()).await {
+                Err(_) if !overrides => {
+                    return Err(ScriptExit::in_progress(
+                        "another step holds the lock on this server",
+                    ));
+                }
+                held => held.ok(),
+            }
         }
         None => None,
     };

@@ -81,7 +81,12 @@ async fn pool_keeps_its_members_and_pods_while_the_captain_crashes() {
             (site.alerts(), site.sim.powered_off().len()),
             (Vec::new(), 5)
         );
-        let refusal = site.try_start(&resize("web", "+16")).await.unwrap_err();
+        let refusal = pooldeck::client::preview(
+            &site.snapshot(),
+            &resize("web", "+16"),
+            site.sim.clock.now(),
+        )
+        .unwrap_err();
         assert!(refusal.message.contains("is shut down"), "{refusal}");
 
         site.expect_success(switch(&site, "start", &[]).await).await;

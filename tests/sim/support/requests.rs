@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pooldeck::{
     model::{Bytes, Capacity, Cni, SizeChange, labels::PoolScheduling},
     ops::{Create, Destroy, Reboot, Request, Resize},
-    plan::{IfBlocked, addons::AddonSelection},
+    plan::addons::AddonSelection,
 };
 
 pub fn create(pool: &str, cores: u32, gib: u64) -> Request {

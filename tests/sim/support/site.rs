@@ -276,9 +276,12 @@ impl TestSite {
 
     /// Plans a request once every server and pool has been observed.
     pub async fn plan(&self, request: &Request) -> Result<Plan, PlanError> {
-        // A restore, a renewal, or destroying a pool without a drain, does not need its API server.
+        // A restore, a renewal, a start, or destroying a pool without a drain, does not need its API server.
         let needs_api = !matches!(request, Request::Destroy(end) if end.without_drain)
-            && !matches!(request, Request::Restore(_) | Request::RenewCerts(_));
+            && !matches!(
+                request,
+                Request::Restore(_) | Request::RenewCerts(_) | Request::Start(_)
+            );
         let ready = self.wait_until("all servers and pools observed", |snapshot| {
             let pools = snapshot.fleet.pools.keys();
             let is_observed = |pool: &&PoolName| {
