@@ -48,7 +48,7 @@ struct Arguments {
     skip_days: usize,
     #[arg(long, default_value_t = 7)]
     days: usize,
-    /// Keep the default scale-down settings, instead of those for a shared fleet in docs/capacity.md
+    /// Keep the default scale-down settings, instead of those for a shared fleet in docs/guides/capacity.md
     #[arg(long)]
     defaults: bool,
     /// Passed by Cargo

@@ -25,7 +25,7 @@ apply() {
     else
         require_our_cluster
         systemctl stop kubelet || :
-        # The API server needs etcd to finish its requests. It then waits a minute for watches, which is pointless.
+        # The API server needs etcd to finish its requests. It would then wait a minute for open watches.
         stop_containers 5 "$(running_containers 'labels."io.kubernetes.container.name"==kube-apiserver')"
         stop_containers "$POOLDECK_GRACE" "$(running_containers)"
     fi

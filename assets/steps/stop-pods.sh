@@ -12,7 +12,7 @@ check() {
 
 apply() {
     require_our_cluster
-    # It would restart the containers.
+    # The kubelet would restart the containers.
     systemctl stop kubelet || retry_later 'failed to stop the kubelet' 'check `systemctl status kubelet`'
     containers=$(application_containers) ||
         retry_later 'cannot list the containers' 'check `systemctl status containerd`'

@@ -329,10 +329,18 @@ impl Handler<'_> {
                     .create_run(&mut commit, *plan, &command.by, now)?;
                 self.state.complete(key, CommandResult::Run(run), commit)
             }
-            Ok(Work::Runs(plans, failures)) => {
+            Ok(Work::Runs {
+                plans,
+                open,
+                failures,
+            }) => {
                 let mut commit = Commit::default();
                 let create = |plan| self.state.create_run(&mut commit, plan, &command.by, now);
-                let started = plans.into_iter().map(create).collect::<Result<_, _>>()?;
+                let started = plans
+                    .into_iter()
+                    .map(create)
+                    .chain(open.into_iter().map(Ok))
+                    .collect::<Result<_, _>>()?;
                 self.state
                     .complete(key, CommandResult::Runs { started, failures }, commit)
             }

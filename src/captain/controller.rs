@@ -358,7 +358,7 @@ impl Controller {
         let now = self.now();
         let snapshot = &self.state.snapshot;
         let fleet = &snapshot.fleet;
-        let is_starting = |name: &ServerName| {
+        let is_switching_power = |name: &ServerName| {
             let run = fleet.busy.get(name).and_then(|id| snapshot.runs.get(id));
             run.is_some_and(|run| run.plan().policy.power.is_some())
         };
@@ -367,7 +367,7 @@ impl Controller {
         let listed = listed.filter(|name| {
             fleet.maintenance(name, now).is_none()
                 && !fleet.powered_off.contains_key(*name)
-                && !is_starting(name)
+                && !is_switching_power(name)
         });
         let statuses = listed.filter_map(|name| snapshot.observed.servers.get_key_value(name));
         self.gateway = gateway::refresh(self.gateway, &self.options.gateway, now);

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use jiff::SignedDuration;
 
 use super::state::ControllerState;
+use crate::model::Pool;
 use crate::run::StepState;
 use crate::{
     model::{Actor, Housekeeping, power::require_verified_bmc},
@@ -59,7 +60,10 @@ pub fn next_request(state: &ControllerState, context: &PlanContext<'_>) -> Optio
         // A spare that has just been woken or released is not a candidate until its next probe.
         let is_recent =
             |at: &jiff::Timestamp| now.duration_since(*at).abs() < SignedDuration::from_mins(1);
-        if fleet.released_at.values().any(is_recent) {
+        // Only a running pool needs the reserve, and a shutdown may precede a power cut.
+        let is_needed =
+            |pool: &Pool| !fleet.is_shut_down(pool) && !fleet.power_runs.contains_key(&pool.name);
+        if fleet.released_at.values().any(is_recent) || !fleet.pools.values().any(is_needed) {
             return None;
         }
         let woken = off

@@ -22,6 +22,8 @@ pub struct StepBmc {
     /// The hardware IDs of the fleet's servers.
     hardware: Vec<(ServerName, HardwareId)>,
     created_at: Timestamp,
+    /// Set if the BMC rejected the latest login.
+    pub login_failure: Option<Diagnostic>,
 }
 
 impl StepBmc {
@@ -41,6 +43,9 @@ impl StepBmc {
                 .map(|(name, record)| (name.clone(), record.hardware.clone()))
                 .collect(),
             created_at: now,
+            login_failure: BmcStatus::of(&snapshot.fleet, &snapshot.observed, server)
+                .and_then(|status| status.reading.clone().err())
+                .filter(|error| error.kind == ErrorKind::PermissionDenied),
         }
     }
 

@@ -1,4 +1,4 @@
-//! `pooldeck fleet`: shows the fleet-wide settings, and shuts the fleet down or starts it.
+//! `pooldeck fleet`: shows the fleet-wide settings and capacity, and shuts the fleet down or starts it.
 
 use super::table::Align::{Left, Right};
 use super::table::{or_dash, table};

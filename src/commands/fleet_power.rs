@@ -3,11 +3,13 @@
 //! A pool that cannot be planned does not hold up the others, because the power may be about to fail.
 
 use super::prepare::{Context, Preview, Work};
+use crate::model::{RunId, power::PowerGoal};
 use crate::{
     model::{Diagnostic, ErrorKind, ServerName, ServerState, server_state},
     ops::{self, Plan, Request, shutdown::ShutdownOptions, start::StartOptions},
     plan::{Confirmation, PlanContext, format, lint, power::LISTED_SERVERS},
 };
+use std::collections::BTreeMap;
 
 /// The word that confirms a shutdown. It does not depend on the inventory's path, so a UPS hook keeps working.
 const CONFIRMATION: &str = "fleet";
@@ -24,12 +26,22 @@ pub(super) fn shut_down(
         .filter(|name| fleet.pool_of(name).is_none())
     {
         match server_state(fleet, observed.servers.get(name), name, context.now) {
-            ServerState::Spare => spares.push(name.clone()),
+            ServerState::Spare if !context.site.is_on(fleet, name) => spares.push(name.clone()),
             ServerState::Disabled => (),
             _ => running.extend(observed.current_facts(name).map(|_| name)),
         }
     }
-    let pools = fleet.pools.keys().cloned();
+    // The command waits for these too. Otherwise a UPS hook would stop the captain in the middle of one.
+    let open = fleet
+        .power_runs
+        .iter()
+        .filter(|(_, (_, goal))| *goal != PowerGoal::On);
+    let open: BTreeMap<_, _> = open.map(|(pool, (run, _))| (pool, *run)).collect();
+    let pools = fleet
+        .pools
+        .keys()
+        .filter(|pool| !open.contains_key(pool))
+        .cloned();
     let pools = pools.map(|pool| ops::Shutdown { pool, options }.into());
     let spares = (!spares.is_empty()).then(|| {
         ops::ShutdownSpares {
@@ -42,12 +54,13 @@ pub(super) fn shut_down(
     let (mut preview, work) = plan_all(
         context,
         pools.chain(spares),
+        open.values().copied().collect(),
         "every pool and spare is already off",
     )?;
     if !running.is_empty() {
         let names = format::list(running, LISTED_SERVERS);
         preview.warnings.push(format!(
-            "these servers keep running, because they are neither in a pool nor spare: {names}"
+            "these servers keep running, because they are not spare or they run the captain: {names}"
         ));
     }
     if preview.confirm.is_some() {
@@ -67,7 +80,7 @@ pub(super) fn start(
         now: context.now,
         site: context.site,
     };
-    // Nobody expects a run to wait an hour for a server that has long been broken, and has no BMC.
+    // Skip a server without a BMC that was already offline: the run would wait an hour for it.
     let is_wanted = |name: &&ServerName| {
         let has_bmc = fleet.servers[*name].bmc.is_some();
         ops::StartSpares::is_startable(&planning, name)
@@ -81,17 +94,19 @@ pub(super) fn start(
     plan_all(
         context,
         pools.chain(spares),
+        Vec::new(),
         "the fleet has no pool, and no spare is off",
     )
 }
 
-/// Plans each request. `idle` is the message if there is nothing to do.
+/// Plans each request. `open` has the runs that already do a part of the work. `idle` is the message if there is nothing to do.
 ///
 /// # Errors
 /// The first failure, if no run can start.
 fn plan_all(
     context: &Context<'_>,
     requests: impl Iterator<Item = Request>,
+    open: Vec<RunId>,
     idle: &str,
 ) -> Result<(Preview, Work), Diagnostic> {
     let (mut preview, mut plans, mut failures) = (Preview::default(), Vec::new(), Vec::new());
@@ -118,13 +133,17 @@ fn plan_all(
                 plans.push(plan);
             }
             Err(error) => {
-                let error = error.context(format!("skips {subject}"));
+                let error = error.context(format!("cannot plan the run for {subject}"));
                 preview.warnings.push(error.summary());
                 failures.push(error);
             }
         }
     }
-    if plans.is_empty() {
+    preview.details.extend(
+        open.iter()
+            .map(|run| format!("run {run} is already open, and keeps its own options")),
+    );
+    if plans.is_empty() && open.is_empty() {
         if let Some(error) = failures.into_iter().next() {
             return Err(error);
         }
@@ -135,7 +154,14 @@ fn plan_all(
         ));
     }
     preview.confirm = Some(Confirmation::Yes);
-    Ok((preview, Work::Runs(plans, failures)))
+    Ok((
+        preview,
+        Work::Runs {
+            plans,
+            open,
+            failures,
+        },
+    ))
 }
 
 fn plan(context: &Context<'_>, request: &Request) -> Result<Plan, Diagnostic> {

@@ -66,7 +66,12 @@ pub enum Work {
     /// Starts a run.
     Run(Box<Plan>),
     /// Starts several runs at once, and reports why other pools get none.
-    Runs(Vec<Plan>, Vec<Diagnostic>),
+    Runs {
+        plans: Vec<Plan>,
+        /// Runs that have started earlier, and are reported with the new ones.
+        open: Vec<crate::model::RunId>,
+        failures: Vec<Diagnostic>,
+    },
     /// Adds events to an open run.
     Control(RunId, Vec<EventKind>),
     /// Commits records, and reports the message.

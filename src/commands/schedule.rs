@@ -18,7 +18,6 @@ use crate::{
         forecast::{self, Forecast},
         format,
     },
-    status::format::local_time,
     store::command::CommandKind,
 };
 
@@ -42,22 +41,22 @@ pub struct SetSchedule {
     until: Option<String>,
     #[command(flatten)]
     fit: FitArgs,
-    /// Fewest worker cores, or an increase over the current size, such as +100
+    /// Minimum worker cores, or an increase over the current size, such as +100
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     min_cores: Option<SizeChange<u32>>,
-    /// Least worker memory, or an increase such as +256GiB
+    /// Minimum worker memory, or an increase such as +256GiB
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     min_memory: Option<SizeChange<Bytes>>,
-    /// Fewest GPUs, or an increase such as +8
+    /// Minimum GPUs, or an increase such as +8
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     min_gpus: Option<SizeChange<u32>>,
-    /// Most worker cores, or a decrease such as -64; workers above it are drained and become spares
+    /// Maximum worker cores, or a decrease such as -64; workers above it are drained and become spares
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     max_cores: Option<SizeChange<u32>>,
-    /// Most worker memory, or a decrease such as -256GiB
+    /// Maximum worker memory, or a decrease such as -256GiB
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     max_memory: Option<SizeChange<Bytes>>,
-    /// Most GPUs, or a decrease such as -8
+    /// Maximum GPUs, or a decrease such as -8
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     max_gpus: Option<SizeChange<u32>>,
     /// How long before each start the servers are added [default: 30m]
@@ -156,7 +155,7 @@ pub(super) fn preview(
         now,
         site: context.site,
     };
-    let forecast = Forecast::new(&planning);
+    let forecast = Forecast::new(&planning, snapshot.tokens.values());
     for (name, schedule) in &update.schedules {
         let Some(schedule) = schedule else {
             preview.explain(&format!("Removes schedule {name}."));
@@ -192,12 +191,12 @@ fn describe(
     let workers = format::count(own.workers.len(), "node");
     preview.explain(&format!(
         "On {}, {} has {workers} with {}, without confirmation.",
-        local_time(start),
+        start.strftime("%a %F %R UTC"),
         pool.name,
         format::size(own.capacity())
     ));
     if schedule.max != Capacity::default() {
-        preview.explain("Evicted pods may stay Pending. A worker whose drain would lose data or break a budget stays, with an alert.");
+        preview.explain("Evicted pods may stay Pending. A worker whose drain would lose data or violate a PodDisruptionBudget stays, with an alert.");
     }
     let from = start
         .saturating_sub(schedule.lead.max(SignedDuration::ZERO))
@@ -217,10 +216,15 @@ fn describe(
         };
         Some(format!(
             "overbooked from {}: {subject} {short}; see `pooldeck fleet capacity`",
-            local_time(period.start)
+            period.start.strftime("%a %F %R UTC")
         ))
     });
     preview.warnings.extend(short);
+    let cluster = forecast.context.observed.reachable_cluster(&pool.name);
+    if let (Some(fit), Some(cluster), None) = (schedule.fit, cluster, &own.shortfall) {
+        let rooms = crate::plan::pods::Rooms::of(&forecast.context, pool, cluster);
+        preview.warnings.extend(rooms.crowding(fit, &own.workers));
+    }
     let added = own.workers.iter().filter(|(name, _)| {
         !pool.members.contains_key(*name) && !fleet.tenancies.contains_key(*name)
     });

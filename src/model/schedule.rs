@@ -15,6 +15,8 @@ use super::{
 /// Each scan of the autoscaler evaluates every schedule, and operator tokens can add them.
 const MAX_SCHEDULES: usize = 32;
 const MAX_LEAD: SignedDuration = SignedDuration::from_hours(24);
+/// The start of the year 2200. A forecast adds to a schedule's times, which must not overflow.
+const LATEST_TIME: Timestamp = Timestamp::constant(7_258_118_400, 0);
 /// Weekly windows in different time zones can meet in only some weeks of a year, as daylight saving shifts them.
 const OVERLAP_HORIZON: SignedDuration = SignedDuration::from_hours(366 * 24);
 
@@ -54,7 +56,7 @@ impl Schedule {
     pub const KEPT_RESIZE: &str = "kept-resize";
 
     /// Returns the schedule that keeps automation from reversing a resize from `before` to `after`.
-    pub fn keeping(before: Capacity, after: Capacity, until: Timestamp) -> Self {
+    pub fn for_resize(before: Capacity, after: Capacity, until: Timestamp) -> Self {
         // Servers of one model differ by a few MiB, and a worker may be replaced meanwhile.
         let rounded = |gib| Capacity {
             memory: Bytes::gib(gib),
@@ -73,6 +75,20 @@ impl Schedule {
             min,
             max,
             ..Self::default()
+        }
+    }
+
+    /// Returns the schedule with limits that `size` meets, for a resize that has fallen short of its plan.
+    pub fn relaxed_to(&self, size: Capacity) -> Self {
+        let max = if self.max == Capacity::default() {
+            self.max
+        } else {
+            self.max.max(size)
+        };
+        Self {
+            min: self.min.min(size),
+            max,
+            ..self.clone()
         }
     }
 
@@ -103,7 +119,7 @@ impl Schedule {
     }
 
     /// Returns a lower bound of the hardware that the minimum needs.
-    fn least(&self) -> Capacity {
+    fn lower_bound(&self) -> Capacity {
         self.fit
             .map_or(self.min, |fit| self.min.max(fit.total(fit.pods)))
     }
@@ -155,6 +171,8 @@ impl Schedule {
                 "the schedule never ends",
                 "give a weekly window or an end; `pooldeck pool set` has the permanent limits",
             )
+        } else if self.from.max(self.until) > Some(LATEST_TIME) {
+            ("the schedule is too far in the future", "check the year")
         } else if self.next(start).is_none() {
             (
                 "the schedule never applies",
@@ -165,7 +183,7 @@ impl Schedule {
                 "the lead time is out of range",
                 "use a duration from 0s to 24h",
             )
-        } else if !self.max.or_unlimited().covers(self.least()) {
+        } else if !self.max.or_unlimited().covers(self.lower_bound()) {
             (
                 "the schedule's minimum is above its maximum",
                 "lower the minimum, or raise the maximum",
@@ -415,7 +433,9 @@ impl Pool {
             .filter(|(_, schedule)| schedule.next(now).is_some())
         {
             let own = format!("schedule {name}");
-            if settings.is_some_and(|settings| !settings.upper_limit().covers(schedule.least())) {
+            if settings
+                .is_some_and(|settings| !settings.upper_limit().covers(schedule.lower_bound()))
+            {
                 return conflict(&own, "autoscaling");
             }
             if settings.is_some_and(|settings| !schedule.max.or_unlimited().covers(settings.min)) {
@@ -424,11 +444,30 @@ impl Pool {
             let mut lower = self
                 .schedules
                 .iter()
-                .filter(|(_, other)| !other.max.or_unlimited().covers(schedule.least()));
+                .filter(|(_, other)| !other.max.or_unlimited().covers(schedule.lower_bound()));
             if let Some((other, _)) = lower.find(|(_, other)| schedule.overlaps(other, now)) {
                 return conflict(&own, &format!("schedule {other}"));
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resize_that_fell_short_keeps_the_size_reached() {
+        let size = |cores| Capacity::new(cores, Bytes::gib(cores.into()));
+        let kept = |planned, reached| {
+            let schedule = Schedule::for_resize(size(32), size(planned), Timestamp::MAX)
+                .relaxed_to(size(reached));
+            (schedule.min.cores, schedule.max.cores)
+        };
+        assert_eq!(
+            [kept(16, 32), kept(16, 16), kept(64, 48)],
+            [(0, 32), (0, 16), (48, 0)]
+        );
     }
 }

@@ -39,11 +39,14 @@ impl Operation for Move {
         let (names, runs) = (format::list(self.servers.keys(), 3), sources.len() + 1);
         let mut removals = Vec::new();
         for (index, (from, remove)) in sources.into_iter().enumerate() {
-            let mut draft = Resize {
+            let removal = Resize {
                 remove,
                 ..Resize::unchanged(from.clone())
-            }
-            .plan(context)?;
+            };
+            let mut draft = super::resize::resize(context, &removal)?;
+            plan::lending::warn_of_lost_loans(&mut draft, context, |loan| {
+                self.until.is_none() && loan.lender != self.to
+            });
             draft.summary.title = format!("move {names} ({} of {runs}): leave {from}", index + 1);
             draft.policy.has_alternatives = false;
             removals.push(draft);
@@ -80,7 +83,7 @@ impl Operation for Move {
 }
 
 impl Move {
-    /// Returns the request that moves one worker for good.
+    /// Returns the request that moves one worker permanently.
     pub fn one(server: ServerName, from: PoolName, to: PoolName) -> Self {
         Self {
             servers: [(server, from)].into(),
@@ -112,7 +115,7 @@ impl Move {
                     "choose another pool with `--to`",
                 ));
             }
-            if let (Some(_), Some(reason)) = (self.until, self.no_return(context, server)) {
+            if let (Some(_), Some(reason)) = (self.until, self.return_obstacle(context, server)) {
                 return Err(PlanError::cannot(
                     "lend",
                     server,
@@ -134,7 +137,7 @@ impl Move {
     }
 
     /// Explains why the worker could not return, if the destination's tenants would restrict it.
-    fn no_return(&self, context: &PlanContext<'_>, server: &ServerName) -> Option<String> {
+    fn return_obstacle(&self, context: &PlanContext<'_>, server: &ServerName) -> Option<String> {
         let owner = self.owner(context, server);
         let scope = context
             .fleet
@@ -207,8 +210,8 @@ impl Move {
             .cautions
             .extend(self.servers.keys().find_map(|server| {
                 Some(format!(
-                    "{server} is moved for good: {}",
-                    self.no_return(context, server)?
+                    "{server} is moved permanently: {}",
+                    self.return_obstacle(context, server)?
                 ))
             }));
         plan::complete(draft, &after)

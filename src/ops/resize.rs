@@ -12,6 +12,7 @@ use super::{Draft, Operation, Plan, Request, plan};
 use crate::model::AutomationMode;
 use crate::model::fit::Fit;
 use crate::model::schedule::Schedule;
+use crate::plan::lending;
 use crate::plan::pods::Rooms;
 use crate::plan::{NearMatch, PlanSummary, StateChange};
 use crate::{
@@ -87,7 +88,9 @@ impl Resize {
 
 impl Operation for Resize {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
-        resize(context, self)
+        let mut draft = resize(context, self)?;
+        lending::warn_of_lost_loans(&mut draft, context, |_| true);
+        Ok(draft)
     }
 
     fn command(&self) -> CommandLine {
@@ -196,7 +199,8 @@ struct Resolution<'a> {
     outgoing: Vec<ServerName>,
 }
 
-fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
+/// Plans the resize, without a warning for borrowed workers.
+pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
     let pool = context.pool(&request.pool)?;
     let rooms = Rooms::of(context, pool, context.cluster(pool)?);
     let mut survey = context.survey();
@@ -244,11 +248,12 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
         .as_ref()
         .map_or(next.desired, |totals| totals.desired);
     // A schedule leaves the desired size in the record, but does not aim for it.
-    let desired = if request.scheduled {
+    let desired = if request.scheduled || pool.resized_by_schedule && resolution.totals.is_none() {
         desired.min(select::total(&resolution.workers))
     } else {
         desired
     };
+    let stored = next.desired;
     let mut draft = Draft::for_pool(Request::Resize(request.clone()), next, steps);
     draft.policy.if_blocked = request.if_blocked;
     draft.policy.has_alternatives = true;
@@ -291,10 +296,10 @@ fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanErro
     // Adding or removing servers by name also changes the desired capacity.
     if resolution.totals.is_none()
         && !request.scheduled
-        && desired != pool.desired
+        && stored != pool.desired
         && !resolution.keeps_membership()
     {
-        let (now, before) = (desired.format_desired(), pool.desired.format_desired());
+        let (now, before) = (stored.format_desired(), pool.desired.format_desired());
         let note = format!(
             "the desired capacity of {} changes from {before} to {now}",
             pool.name
@@ -403,7 +408,13 @@ impl Resolution<'_> {
             after
         } else {
             // Servers added by name raise the desired capacity; removals cap it at what remains.
-            (self.pool.desired + self.added()).min(after)
+            // What a scheduled maximum has taken still counts as remaining.
+            let withheld = if self.pool.resized_by_schedule {
+                self.pool.desired.saturating_sub(self.pool.capacity())
+            } else {
+                Capacity::default()
+            };
+            (self.pool.desired + self.added()).min(after + withheld)
         };
         next.resized_by_schedule |= self.request.scheduled;
         for name in &self.incoming {
@@ -431,17 +442,20 @@ impl Resolution<'_> {
                 "give a later time",
             ));
         }
-        let schedule = Schedule::keeping(self.pool.capacity(), select::total(&self.workers), until);
+        let schedule =
+            Schedule::for_resize(self.pool.capacity(), select::total(&self.workers), until);
         let effect = format!(
             "adds the schedule {}: {}",
             Schedule::KEPT_RESIZE,
             schedule.describe()
         );
-        let change = StateChange::SetSchedule(Schedule::KEPT_RESIZE.parse()?, Box::new(schedule));
-        let mut pool = self.pool.clone();
-        change.apply_to(&mut pool);
+        let (name, mut pool): (crate::model::name::ScheduleName, _) =
+            (Schedule::KEPT_RESIZE.parse()?, self.pool.clone());
+        pool.schedules.insert(name.clone(), schedule.clone());
         pool.validate_schedules(context.now)?;
-        last.policy.on_success.push(change);
+        last.policy
+            .on_success
+            .push(StateChange::KeepSize(name, Box::new(schedule)));
         Ok(Some(effect))
     }
 
@@ -658,13 +672,14 @@ fn select_workers<'a>(
         });
     let all = members.chain(survey.candidates.iter().map(worker_option));
     let is_named = |it: &WorkerOption<'_>| request.add.contains(it.name);
-    // A worker in maintenance is removed only by name.
+    // A worker that is borrowed or in maintenance is removed only by name.
     let in_maintenance =
         |it: &WorkerOption<'_>| context.fleet.maintenance(it.name, context.now).is_some();
     let only_gpus = totals.as_ref().is_some_and(|it| it.only_gpus);
     let must_stay = |it: &WorkerOption<'_>| {
         !shrinks
             || in_maintenance(it)
+            || pool.loans.contains_key(it.name)
             || pool.is_control_plane(it.name)
             || (only_gpus || request.fit.is_some_and(|fit| fit.gpus > 0)) && it.capacity.gpus == 0
             || request.fit.is_some_and(|fit| fit.gpus == 0) && it.capacity.gpus > 0

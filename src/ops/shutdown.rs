@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
 use crate::model::cluster_health::KubeletCertificate;
+use crate::model::power::{BmcStatus, PowerAction, PowerState};
 use crate::{
     model::{
         Pool, PoolName, Role, ServerName,
@@ -50,6 +51,8 @@ pub struct ShutdownOptions {
 }
 
 impl ShutdownOptions {
+    /// Checks the options.
+    ///
     /// # Errors
     /// If the deadline is out of range.
     pub fn validate(&self) -> Result<(), PlanError> {
@@ -65,7 +68,7 @@ impl ShutdownOptions {
     }
 
     /// Limits `step` to a share of the deadline, if there is one, and makes the run continue without it.
-    pub(super) fn allot(self, builder: &mut StepBuilder, step: StepId, percent: u32) {
+    pub(super) fn apply_deadline(self, builder: &mut StepBuilder, step: StepId, percent: u32) {
         if let Some(deadline) = self.deadline {
             let seconds = u32::try_from(deadline.0.as_secs()).unwrap_or_default();
             let step = &mut builder.steps[step.0 as usize];
@@ -110,7 +113,14 @@ impl Operation for Shutdown {
         draft.policy.works_without_api = true;
         draft.policy.decisive = targets.iter().map(|name| (*name).clone()).collect();
         draft.policy.must_be_enabled = draft.policy.decisive.clone();
-        self.describe(&mut draft, context, pool, &targets, &omitted);
+        let running = omitted
+            .into_iter()
+            .filter(|name| !is_known_off(context, name));
+        let reason = "it is disabled or unreachable, so it was not shut down";
+        draft.policy.omitted = running
+            .map(|name| (name.clone(), reason.to_owned()))
+            .collect();
+        self.describe(&mut draft, context, pool, &targets);
         Ok(draft)
     }
 
@@ -161,7 +171,11 @@ impl Shutdown {
         let Some(source) = source.filter(|_| context.cluster(pool).is_ok()) else {
             let message =
                 "the Kubernetes API is unreachable, so the pool is neither backed up nor cordoned";
-            draft.summary.warn(WarningKind::Disruption, &"api", message);
+            draft.summary.warn(
+                WarningKind::Disruption,
+                &format!("{}/api", pool.name),
+                message,
+            );
             return None;
         };
         let mut backed_up = None;
@@ -172,7 +186,7 @@ impl Shutdown {
                 .push("etcd is external: back it up, and stop it after this run".to_owned());
         } else if !self.options.no_backup {
             let step = backup::step(builder, pool, source, &[]);
-            self.options.allot(builder, step, 20);
+            self.options.apply_deadline(builder, step, 20);
             backed_up = Some(step);
             draft
                 .summary
@@ -183,7 +197,7 @@ impl Shutdown {
         builder.policy(cordon).scope = StepScope::Pool;
         // etcd may reject writes, which is no reason to keep the servers running.
         builder.policy(cordon).on_failure = OnFailure::Proceed;
-        self.options.allot(builder, cordon, 10);
+        self.options.apply_deadline(builder, cordon, 10);
         Some(cordon)
     }
 
@@ -203,7 +217,7 @@ impl Shutdown {
             (Action::PowerOff, Role::Worker, 15),
             (Action::PowerOff, Role::ControlPlane, 20),
         ];
-        let (mut previous, mut spare_percent) = (Vec::from_iter(prepared), 0);
+        let (mut previous, mut unused_percent) = (Vec::from_iter(prepared), 0);
         for (action, role, percent) in stages {
             let servers = targets
                 .iter()
@@ -211,7 +225,8 @@ impl Shutdown {
             let add = |name: &&ServerName| {
                 let id = builder.add(action, name, &previous, Env::new());
                 builder.policy(id).on_failure = OnFailure::Proceed;
-                self.options.allot(builder, id, percent + spare_percent);
+                self.options
+                    .apply_deadline(builder, id, percent + unused_percent);
                 let step = &mut builder.steps[id.0 as usize];
                 // The rest of the time is for flushing the disks, or for the operating system.
                 let grace = match action {
@@ -223,9 +238,9 @@ impl Shutdown {
             };
             let stage: Vec<_> = servers.map(add).collect();
             if stage.is_empty() {
-                spare_percent = percent;
+                unused_percent = percent;
             } else {
-                (previous, spare_percent) = (stage, 0);
+                (previous, unused_percent) = (stage, 0);
             }
         }
     }
@@ -236,7 +251,6 @@ impl Shutdown {
         context: &PlanContext<'_>,
         pool: &Pool,
         targets: &[&ServerName],
-        omitted: &[&ServerName],
     ) {
         let name = &pool.name;
         draft.require_name(name, format!("every workload of {name} stops"));
@@ -264,10 +278,7 @@ impl Shutdown {
             "preStop hooks do not run, and a pod with `restartPolicy: Never` does not start again"
                 .to_owned(),
         );
-        let omitted = omitted
-            .iter()
-            .filter(|name| !context.fleet.powered_off.contains_key(**name));
-        for server in omitted {
+        for server in draft.policy.omitted.keys() {
             let message = format!("{server} is disabled or unreachable, so it may keep running");
             summary.warn(WarningKind::Disruption, server, message);
         }
@@ -278,6 +289,15 @@ impl Shutdown {
             .cautions
             .extend(expiring_certificates(context, pool));
     }
+}
+
+/// Returns whether a run has powered the server off, or its verified BMC last reported that it is off.
+fn is_known_off(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let (fleet, observed) = (context.fleet, context.observed);
+    let reading = BmcStatus::of(fleet, observed, name)
+        .and_then(|bmc| bmc.permit(name, PowerAction::Off).ok());
+    fleet.powered_off.contains_key(name)
+        || reading.is_some_and(|reading| reading.power == PowerState::Off)
 }
 
 /// Describes the certificates that could expire while the pool is off, which would keep it from starting.

@@ -63,6 +63,7 @@ impl Operation for ShutdownSpares {
             };
             match state(context, name)? {
                 ServerState::Spare => (),
+                ServerState::Standby if !self.standby => (),
                 ServerState::Standby | ServerState::ShutDown => continue,
                 state @ ServerState::Member(_) => {
                     return Err(refuse(
@@ -72,9 +73,7 @@ impl Operation for ShutdownSpares {
                 }
                 state => return Err(refuse(&state, context.hint(name, "choose a spare"))),
             }
-            if context.site.machine.is_some()
-                && context.site.machine.as_ref() == context.fleet.machines.get(name)
-            {
+            if context.site.is_on(context.fleet, name) {
                 return Err(refuse(
                     &"the captain runs on it",
                     "choose another server".to_owned(),
@@ -89,8 +88,10 @@ impl Operation for ShutdownSpares {
                 ));
             }
             let step = builder.add(Action::PowerOff, name, &[], Env::new());
-            builder.policy(step).accepted_workloads = Some(BTreeSet::new());
-            options.allot(&mut builder, step, 100);
+            // A spare in standby cannot be probed. Its step only confirms that it is off.
+            builder.policy(step).accepted_workloads =
+                (!context.fleet.is_in_standby(name)).then(BTreeSet::new);
+            options.apply_deadline(&mut builder, step, 100);
         }
         let names = format::list(builder.steps.iter().map(|step| &step.target), 3);
         let (reason, title) = match (self.standby, names.is_empty()) {

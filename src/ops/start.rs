@@ -42,6 +42,8 @@ pub struct StartOptions {
 }
 
 impl StartOptions {
+    /// Checks the options.
+    ///
     /// # Errors
     /// If the timeout is out of range.
     pub fn validate(&self) -> Result<(), PlanError> {
@@ -191,10 +193,10 @@ impl Operation for Start {
 /// unless a shutdown has powered it off.
 pub(crate) fn may_start(context: &PlanContext<'_>, name: &ServerName) -> bool {
     let fleet = context.fleet;
-    let is_withheld =
+    let is_out_of_service =
         fleet.maintenance_windows.contains_key(name) || fleet.quarantined.contains_key(name);
     context.server(name).is_ok_and(|server| server.enabled)
-        && (fleet.powered_off.contains_key(name) || !is_withheld)
+        && (fleet.powered_off.contains_key(name) || !is_out_of_service)
 }
 
 /// Returns whether an open run may be adding the member to its cluster, or removing it.

@@ -11,7 +11,7 @@ pub(crate) fn check_idle_runs<R>(
     draft: &Draft<R>,
     context: &PlanContext<'_>,
 ) -> Result<(), PlanError> {
-    // A power cut spares no server.
+    // A shutdown stops every server.
     let steps = draft.steps.iter().filter(|_| draft.policy.power.is_none());
     let mut targets = steps.map(|step| &step.target);
     match targets.find_map(|name| Some((name, context.fleet.moved_by(name)?))) {

@@ -25,6 +25,8 @@ pub(crate) struct Candidate<'a> {
     pub facts: &'a Facts,
     /// Whether only the pools of a scoped token may use it.
     pub is_restricted: bool,
+    /// Whether it must be woken first.
+    pub is_in_standby: bool,
 }
 
 impl Candidate<'_> {
@@ -183,6 +185,7 @@ fn check_eligible<'a>(
     }
     Ok(Candidate {
         is_restricted: fleet.tenancies.contains_key(&server.name),
+        is_in_standby: fleet.is_in_standby(&server.name),
         server,
         machine,
         capacity: facts.capacity,

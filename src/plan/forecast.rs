@@ -15,7 +15,9 @@ use super::{
     pods::Rooms,
     workers::{self, Worker},
 };
-use crate::model::{AutomationMode, Capacity, Pool, PoolName, ServerName, schedule::Limits};
+use crate::model::{
+    AutomationMode, Capacity, Pool, PoolName, ServerName, schedule::Limits, token::Token,
+};
 
 pub const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
@@ -46,11 +48,13 @@ impl PoolOutlook<'_> {
 pub(crate) struct Forecast<'a> {
     pub context: PlanContext<'a>,
     spares: Vec<Worker<'a>>,
+    /// The tokens with a quota.
+    quotas: Vec<&'a Token>,
     rooms: BTreeMap<&'a PoolName, Rooms<'a>>,
 }
 
 impl<'a> Forecast<'a> {
-    pub fn new(context: &PlanContext<'a>) -> Self {
+    pub fn new(context: &PlanContext<'a>, tokens: impl Iterator<Item = &'a Token>) -> Self {
         let candidates = context.survey().candidates;
         let sized_by_pods = context.fleet.pools.values().filter(|pool| {
             pool.schedules
@@ -74,6 +78,7 @@ impl<'a> Forecast<'a> {
                 .iter()
                 .map(|spare| (&spare.server.name, spare.capacity))
                 .collect(),
+            quotas: tokens.filter(|token| token.has_quota()).collect(),
             rooms: rooms.collect(),
         }
     }
@@ -128,7 +133,10 @@ impl<'a> Forecast<'a> {
         let mut spares = self.spares.clone();
         for (pool, _) in &pools {
             for worker in pool.workload_nodes() {
-                let ended = pool.loans.get(worker.0).filter(|loan| loan.until <= time);
+                let ended = pool
+                    .loans
+                    .get(worker.0)
+                    .filter(|loan| loan.until <= time && !self.context.fleet.is_shut_down(pool));
                 match ended.map_or(Some(*pool), |loan| {
                     self.context.fleet.pools.get(&loan.lender)
                 }) {
@@ -168,6 +176,9 @@ impl<'a> Forecast<'a> {
         workers: &mut Vec<Worker<'a>>,
     ) -> Vec<Worker<'a>> {
         let (base, mut removed) = (self.base(pool), Vec::new());
+        if self.context.fleet.is_shut_down(pool) {
+            return removed;
+        }
         for worker in workers
             .clone()
             .into_iter()
@@ -210,17 +221,27 @@ impl<'a> Forecast<'a> {
             fits: Vec::new(),
             ..limits.clone()
         };
+        if self.context.fleet.is_shut_down(pool) {
+            return limits.raised_by.first().map(|_| "is shut down".to_owned());
+        }
+        let quotas = self
+            .quotas
+            .iter()
+            .filter(|token| token.covers(pool.name.as_str()));
+        let max = quotas.fold(limits.max.min(pool.autoscaling_limit()), |max, token| {
+            let room = token.room(self.context.fleet);
+            // An unlimited component of the room is close to its type's maximum.
+            pool.capacity() + room.min(max.saturating_sub(pool.capacity()))
+        });
+        let max = max.min(limits.max);
         for wanted in [limits, &returning] {
             while shortfall(rooms, wanted, workers).is_some() {
                 let suitable: Vec<_> = spares
                     .iter()
                     .copied()
-                    .filter(|(name, _)| lending::suits(&self.context, name, pool))
+                    .filter(|(name, _)| lending::can_join(&self.context, name, pool))
                     .collect();
-                let room = limits
-                    .max
-                    .min(pool.autoscaling_limit())
-                    .saturating_sub(total(workers));
+                let room = max.saturating_sub(total(workers));
                 let added = select(
                     rooms,
                     wanted,

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use super::Draft;
 use super::{
     PlanContext, format,
     pods::{self, Eviction, PodImpact},
 };
+use crate::model::schedule::Loan;
 use crate::model::{AutomationMode, Capacity, Pool, PoolName, Role, ServerName};
 
 /// Bounds the time that an error takes in a large fleet.
@@ -43,7 +45,7 @@ impl Offer {
 
 /// Returns whether `server`, which is in no pool or another, could be a worker of `pool`. This checks less than a
 /// plan does, because a member's probe says little about it as a spare.
-pub(crate) fn suits(context: &PlanContext<'_>, server: &ServerName, pool: &Pool) -> bool {
+pub(crate) fn can_join(context: &PlanContext<'_>, server: &ServerName, pool: &Pool) -> bool {
     let facts = context.facts(server);
     let arch = pool
         .members
@@ -92,7 +94,7 @@ pub(crate) fn offers(
                         .get(server)
                         .is_none_or(|tenancy| tenancy.allows(to))
                 },
-                |destination| suits(context, server, destination),
+                |destination| can_join(context, server, destination),
             );
             let is_working = cluster
                 .nodes
@@ -165,4 +167,25 @@ fn keeps_minimum(context: &PlanContext<'_>, pool: &Pool, capacity: Capacity) -> 
     limits.fits.is_empty()
         && capacity.covers(limits.min)
         && (!autoscales || capacity.covers(pool.automation.min))
+}
+
+/// Adds a caution for each borrowed worker that leaves its pool, if `is_lost` accepts its loan.
+pub(crate) fn warn_of_lost_loans<R>(
+    draft: &mut Draft<R>,
+    context: &PlanContext<'_>,
+    is_lost: impl Fn(&Loan) -> bool,
+) {
+    for name in &draft.policy.leaving {
+        let loan = context
+            .fleet
+            .pool_of(name)
+            .and_then(|pool| pool.loans.get(name));
+        if let Some(Loan { lender, .. }) =
+            loan.filter(|loan| is_lost(loan) && context.fleet.pools.contains_key(&loan.lender))
+        {
+            draft.summary.cautions.push(format!(
+                "{name} is borrowed, and does not return to {lender}; to return it, run `pooldeck server move {name} --to {lender}`"
+            ));
+        }
+    }
 }

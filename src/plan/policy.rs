@@ -273,8 +273,8 @@ pub enum StateChange {
     ScheduleOnControlPlanes(bool),
     /// Replaces the record of an add-on, or removes it.
     SetAddon(AddonName, Option<Box<InstalledAddon>>),
-    /// Adds or replaces a schedule.
-    SetSchedule(ScheduleName, Box<Schedule>),
+    /// Adds or replaces a schedule, relaxed so that the pool's actual size meets it.
+    KeepSize(ScheduleName, Box<Schedule>),
     /// Records that a worker is borrowed.
     SetLoan(ServerName, Loan),
 }
@@ -301,8 +301,9 @@ impl StateChange {
                 pool.addons.insert(name.clone(), (**addon).clone());
             }
             Self::SetAddon(name, None) => drop(pool.addons.remove(name)),
-            Self::SetSchedule(name, schedule) => {
-                drop(pool.schedules.insert(name.clone(), (**schedule).clone()))
+            Self::KeepSize(name, schedule) => {
+                let schedule = schedule.relaxed_to(pool.capacity());
+                pool.schedules.insert(name.clone(), schedule);
             }
             Self::SetLoan(server, loan) => drop(pool.loans.insert(server.clone(), loan.clone())),
             _ => (),

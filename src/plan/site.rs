@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::{Fleet, ServerName};
 use crate::model::{MachineId, release::DEFAULT_VERSION};
 
 /// The captain's host and its defaults. The `Default` value protects no host or network, so
@@ -17,6 +18,13 @@ pub struct Site {
     pub forwarded_agent: bool,
     /// Kubernetes version used when neither the request nor the inventory gives one.
     pub version: String,
+}
+
+impl Site {
+    /// Returns whether the captain runs on `server`.
+    pub fn is_on(&self, fleet: &Fleet, server: &ServerName) -> bool {
+        self.machine.is_some() && self.machine.as_ref() == fleet.machines.get(server)
+    }
 }
 
 impl Default for Site {

@@ -85,8 +85,8 @@ pub(crate) fn pools(fleet: &Fleet, server: &ServerName, facts: &Facts) -> Option
     (!pools.is_empty() || inventory.is_ok_and(|it| it.is_installed(facts))).then_some(pools)
 }
 
-/// Replaces each selected cold spare, unless it is `named`, with a comparable warm one. The total
-/// never falls further short of `desired`.
+/// Replaces each selected spare, unless it is `named`, with a comparable one that joins sooner: a running one for
+/// one in standby, and a warm one for a cold one. The total never falls further short of `desired`.
 pub(crate) fn prefer<'a>(
     selection: &mut WorkerSelection<'a>,
     pool: &Pool,
@@ -94,9 +94,19 @@ pub(crate) fn prefer<'a>(
     named: &BTreeSet<ServerName>,
     desired: Capacity,
 ) {
-    let workers = &mut selection.workers;
-    let warm = candidates.iter().filter(|it| it.is_warm_for(pool));
-    let (selected, mut unused): (Vec<_>, Vec<_>) = warm
+    let running = candidates.iter().filter(|spare| !spare.is_in_standby);
+    substitute(&mut selection.workers, running, named, desired);
+    let warm = candidates.iter().filter(|spare| spare.is_warm_for(pool));
+    substitute(&mut selection.workers, warm, named, desired);
+}
+
+fn substitute<'a: 'c, 'c>(
+    workers: &mut [select::WorkerOption<'a>],
+    preferred: impl Iterator<Item = &'c Candidate<'a>>,
+    named: &BTreeSet<ServerName>,
+    desired: Capacity,
+) {
+    let (selected, mut unused): (Vec<_>, Vec<_>) = preferred
         .map(worker_option)
         .partition(|warm| workers.iter().any(|it| it.name == warm.name));
     let mut total = select::total(&*workers);

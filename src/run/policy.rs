@@ -157,24 +157,47 @@ impl Run {
         }
     }
 
-    /// Returns the steps that have failed without holding up the run. See [`OnFailure::Proceed`].
-    pub(super) fn tolerated_failures(&self) -> impl Iterator<Item = (&Step, &Diagnostic)> {
-        self.progress()
+    /// Returns the failures of the steps with [`OnFailure::Proceed`], and then one for each member that a shutdown
+    /// had to omit.
+    pub(super) fn shutdown_failures(&self) -> impl Iterator<Item = Diagnostic> {
+        let policy = &self.plan().policy;
+        let failed = self
+            .progress()
             .filter_map(|(step, progress)| match &progress.state {
                 StepState::Failed { reason } if step.policy.on_failure == OnFailure::Proceed => {
-                    Some((step, reason))
+                    Some(step_failure(step, reason))
                 }
                 _ => None,
-            })
+            });
+        let omitted = policy
+            .omitted
+            .iter()
+            .filter(|_| matches!(policy.power, Some(PowerGoal::Off(_))));
+        failed.chain(omitted.map(|(name, reason)| {
+            Diagnostic::new(
+                ErrorKind::FailedPrecondition,
+                format!("{name} may still be running"),
+            )
+            .with_cause(reason)
+            .with_hint("shut it down manually")
+        }))
     }
 
     /// Returns the record that each server should have, if a step has changed whether it is off on purpose.
     pub fn power_changes(&self) -> impl Iterator<Item = (&ServerName, Option<PoweredOff>)> {
         let goal = self.plan().policy.power;
         // After a start that has failed, a server that is still off is a fault.
-        let is_given_up = goal == Some(PowerGoal::On)
+        let has_failed_to_start = goal == Some(PowerGoal::On)
             && matches!(self.outcome, Some(Outcome::Failed(_) | Outcome::Stuck(_)));
-        self.progress().filter_map(move |(step, progress)| {
+        // Otherwise a member that the start had to omit would keep its pool in the state "shut down".
+        let has_started = goal == Some(PowerGoal::On) && !self.is_open() && self.rollback.is_none();
+        let omitted = self
+            .plan()
+            .policy
+            .omitted
+            .keys()
+            .filter(move |_| has_started || has_failed_to_start);
+        let switched = self.progress().filter_map(move |(step, progress)| {
             let record = match (step.effect(), goal) {
                 (NodeEffect::PowersOff, Some(PowerGoal::Off(reason))) => {
                     let since = progress.ended_at.or(progress.started_at)?;
@@ -182,11 +205,14 @@ impl Run {
                     (!progress.has_failed || self.plan().pool.is_some())
                         .then_some(PoweredOff { reason, since })
                 }
-                (NodeEffect::PowersOn, _) if progress.ended_at.is_some() || is_given_up => None,
+                (NodeEffect::PowersOn, _) if progress.ended_at.is_some() || has_failed_to_start => {
+                    None
+                }
                 _ => return None,
             };
             Some((&step.target, record))
-        })
+        });
+        switched.chain(omitted.map(|name| (name, None)))
     }
 
     /// Returns whether both `server` and another one have failed unexpectedly. See [`OnFailure::Continue`].

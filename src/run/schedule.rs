@@ -119,12 +119,9 @@ impl Run {
             {
                 Outcome::Failed(self.first_failure())
             }
-            None if self.tolerated_failures().next().is_some() => {
-                // The last steps are the ones that the run is for.
-                let mut failures: Vec<_> = self
-                    .tolerated_failures()
-                    .map(|(step, reason)| super::step_failure(step, reason))
-                    .collect();
+            None if self.shutdown_failures().next().is_some() => {
+                // The last failure is the most relevant: a server that is still running.
+                let mut failures: Vec<_> = self.shutdown_failures().collect();
                 let last = failures.pop().unwrap_or_else(|| self.first_failure());
                 let others = failures.iter().rev().map(Diagnostic::summary);
                 let causes: Vec<_> = last

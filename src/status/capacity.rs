@@ -74,7 +74,7 @@ impl CapacityWeek {
             site: &Site::default(),
         };
         let week = now..now + forecast::WEEK;
-        let periods = Forecast::new(&context)
+        let periods = Forecast::new(&context, snapshot.tokens.values())
             .periods(week.clone())
             .into_iter()
             .map(|(time, outlook)| {

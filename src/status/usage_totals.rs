@@ -124,7 +124,7 @@ impl UsageTotals {
             .collect();
         (!pools.is_empty()).then(|| {
             format!(
-                "only a part of the {} is on record for {}",
+                "the history of these {} is incomplete for {}",
                 format::age(length),
                 crate::plan::format::list(pools, 8)
             )

@@ -225,3 +225,25 @@ impl Upgrade {
         Ok(backup)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::ops::{Move, Request};
+
+    #[test]
+    fn move_of_one_server_becomes_a_list() {
+        let request = json!({"move": {"server": "s03", "from": "web", "to": "batch"}});
+        let run = json!({"plan": {"request": request}}).to_string();
+        let mut records = BTreeMap::from([("run".to_owned(), run)]);
+        list_moved_servers(&mut records).unwrap();
+        let run: Value = serde_json::from_str(&records["run"]).unwrap();
+        let [from, to] = ["web", "batch"].map(|pool| pool.parse().unwrap());
+        assert_eq!(
+            serde_json::from_value::<Request>(run["plan"]["request"].clone()).unwrap(),
+            Move::one("s03".parse().unwrap(), from, to).into()
+        );
+    }
+}

@@ -54,7 +54,7 @@ impl StepTask {
     async fn power_off(&self, bmc: &StepBmc) -> Result<EventKind, Aborted> {
         let (name, step) = (&self.target.name, self.step.id);
         let (mut is_requested, mut last_response) = (self.resumed, Instant::now());
-        // BMCs lock an account after repeated login failures.
+        // BMCs lock an account after repeated login failures. One that is only unreachable is tried again.
         let mut uses_bmc = bmc.is_configured();
         loop {
             match self.transport.check(&self.target, &self.check).await {
@@ -74,7 +74,15 @@ impl StepTask {
                     } else {
                         None
                     };
-                    uses_bmc &= !matches!(&session, Some(Err(error)) if error.kind == ErrorKind::PermissionDenied);
+                    uses_bmc &= !matches!(
+                        &session,
+                        Some(Err(Diagnostic {
+                            kind: ErrorKind::PermissionDenied
+                                | ErrorKind::FailedPrecondition
+                                | ErrorKind::Conflict,
+                            ..
+                        }))
+                    );
                     match session.and_then(Result::ok).map(|session| session.power) {
                         Some(PowerState::Off) => {
                             self.reporter
@@ -87,8 +95,8 @@ impl StepTask {
                                 Diagnostic::from(error).context("the server may still be running");
                             return Ok(EventKind::Failed { step, reason });
                         }
-                        Some(_) => (),
-                        None => {
+                        _ if uses_bmc => (),
+                        _ => {
                             self.reporter.line(&format!(
                                 "{name} no longer responds; no BMC can confirm that it is off"
                             ));
@@ -148,7 +156,7 @@ impl StepTask {
                     }
                 }
             };
-            // The operator learns at once that a server needs them.
+            // Report a server that needs a manual start without waiting for the attempt to end.
             let needs_operator = self.job.attempt == 1 && matches!(switched, Some(Err(_)));
             if needs_operator || end <= Instant::now() {
                 let reason = Diagnostic::new(ErrorKind::InProgress, waiting);
@@ -159,6 +167,10 @@ impl StepTask {
     }
 
     async fn switch_on(&self, bmc: &StepBmc) -> Result<(), Diagnostic> {
+        // BMCs lock an account after repeated login failures.
+        if let Some(error) = bmc.login_failure.as_ref().filter(|_| self.job.attempt > 1) {
+            return Err(error.clone());
+        }
         let mut session = bmc.open(PowerAction::On).await?;
         if session.power != PowerState::On {
             self.reporter

@@ -426,7 +426,15 @@ impl Comparison<'_> {
             let note = "autoscaling manages the size, so `cores` and `memory` are not compared";
             return self.diff.notes.push(note.to_owned());
         }
-        if pool.resized_by_schedule || !pool.loans.is_empty() {
+        let mut loans = self
+            .fleet
+            .pools
+            .values()
+            .flat_map(|other| other.loans.values());
+        if pool.resized_by_schedule
+            || !pool.loans.is_empty()
+            || loans.any(|loan| loan.lender == pool.name)
+        {
             let note = "a schedule or a loan has changed the size, so `cores` and `memory` are not compared";
             return self.diff.notes.push(note.to_owned());
         }

@@ -184,7 +184,7 @@ impl<'a> Rooms<'a> {
             values.sort_unstable();
             values.into_iter().rev()
         };
-        // Two upper bounds on what the system pods displace: all of them on each of as many nodes, or each its own size.
+        // N system pods occupy at most N nodes, and each displaces at most its own size. Both bound the loss.
         let by_node: u32 = descending(|(empty, crowded)| empty - crowded)
             .take(self.movable.len())
             .sum();

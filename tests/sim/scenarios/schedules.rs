@@ -300,7 +300,7 @@ async fn schedule_respects_the_reserve_and_the_quota_and_ends_with_its_token() {
         .unwrap()
         .concat();
     assert!(
-        warnings.contains("16 cores short") && warnings.contains("restricts 3 more servers"),
+        warnings.contains("48 cores short") && warnings.contains("restricts 1 more server"),
         "{warnings}"
     );
     site.expect_decision(Autoscale, Blocked, "quota of token")
@@ -377,7 +377,7 @@ async fn promised_pods_run_after_the_failure_that_they_must_survive() {
     assert!(
         error
             .message
-            .contains("requested 500 pods of 1 core, 4 GiB, room for 56"),
+            .contains("requested 500 pods of 1 core, 4 GiB, room for 58"),
         "{error}"
     );
 }
@@ -450,6 +450,71 @@ async fn worker_is_not_lent_to_a_tenant_that_could_not_return_it() {
             .summary
             .cautions
             .concat()
-            .contains("moved for good")
+            .contains("moved permanently")
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn manual_change_under_a_maximum_keeps_the_size_to_return_to() {
+    let site = two_pools(1, 4);
+    site.captain();
+    let day = [("until", "2h"), ("max_cores", "32")];
+    schedule(&site, "batch", "day", &day).unwrap();
+    await_sizes(&site, [1, 2]).await;
+    let worker = site.workers("batch")[0].to_string();
+    let removal = site.request("pool resize", &[("pool", "batch"), ("remove", &worker)]);
+    site.expect_success(site.start(removal).await).await;
+    assert_eq!(site.pool("batch").unwrap().desired.cores, 48);
+}
+
+#[tokio::test(start_paused = true)]
+async fn maximum_does_not_count_a_dead_worker() {
+    let site = two_pools(3, 4);
+    site.sim.power_off(&site.workers("batch")[0]);
+    site.captain();
+    sleep_minutes(2).await;
+    let day = [("until", "2h"), ("max_cores", "32")];
+    schedule(&site, "batch", "day", &day).unwrap();
+    await_sizes(&site, [3, 3]).await;
+    sleep_minutes(3).await;
+    assert_eq!(site.automatic_runs(), ["scale down"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loan_that_cannot_return_does_not_hold_up_a_schedule() {
+    let site = TestSite::uniform(&[("web", 1), ("batch", 2)], 2);
+    site.captain();
+    let lent = site.workers("batch")[0].to_string();
+    let loan = [("servers", &*lent), ("to", "web"), ("until", "09:12")];
+    site.start(site.request("server move", &loan)).await;
+    await_sizes(&site, [2, 1]).await;
+
+    let shrink = site.plan(&resize("web", "-16")).await.unwrap();
+    assert!(!shrink.policy.leaving.contains(&*lent));
+    let removal = site.request("pool resize", &[("pool", "web"), ("remove", &lent)]);
+    let cautions = site.plan(&removal).await.unwrap().summary.cautions.concat();
+    assert!(cautions.contains("does not return to batch"), "{cautions}");
+
+    let shutdown = site.request("pool shutdown", &[("pool", "batch")]);
+    site.expect_success(site.start(shutdown).await).await;
+    sleep_until(&site, "2026-01-05T09:12:00Z".parse().unwrap()).await;
+    site.expect_decision(Autoscale, Blocked, "is shut down")
+        .await;
+    let class = [("until", "2h"), ("min_cores", "48")];
+    schedule(&site, "web", "class", &class).unwrap();
+    await_sizes(&site, [3, 1]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn preview_warns_of_other_workloads_and_refuses_a_distant_date() {
+    let site = two_pools(2, 1);
+    site.sim
+        .deploy("web", "ml/train", 2, None, (10_000, Bytes::gib(1)));
+    site.captain();
+    sleep_minutes(1).await;
+    let class = [("until", "2h"), ("fit", "25x1,1GiB")];
+    let warnings = schedule(&site, "web", "class", &class).unwrap().concat();
+    assert!(warnings.contains("other workloads"), "{warnings}");
+    let distant = [("from", "9999-12-25"), ("until", "9999-12-26"), class[1]];
+    assert!(schedule(&site, "web", "class", &distant).is_err());
 }

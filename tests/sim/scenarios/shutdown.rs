@@ -30,6 +30,7 @@ fn pods(site: &TestSite) -> Vec<(String, Option<String>)> {
             cluster
                 .pods
                 .iter()
+                .filter(|pod| pod.workload == "shop/front")
                 .map(|pod| (pod.name.clone(), pod.node.clone()))
                 .collect()
         })
@@ -44,7 +45,7 @@ async fn switch(site: &TestSite, verb: &str, options: &[(&str, &str)]) -> RunId 
     .await
 }
 
-async fn switch_fleet(site: &TestSite, verb: &str, options: &[(&str, &str)]) -> Vec<Outcome> {
+pub async fn switch_fleet(site: &TestSite, verb: &str, options: &[(&str, &str)]) -> Vec<Outcome> {
     let Ok(Intent::Command(kind)) = site.resolve(&format!("fleet {verb}"), options) else {
         panic!("not a command")
     };
@@ -241,4 +242,47 @@ async fn failed_backup_stops_nothing_and_servers_that_boot_by_themselves_are_rep
         [Outcome::Succeeded]
     );
     site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_is_left_running_degrades_the_shutdown() {
+    let mut site = site(&[("web", 2)], 0);
+    let disabled = site.workers("web")[0].clone();
+    site.fleet.inventory.get_mut(&disabled).unwrap().enabled = false;
+    site.captain();
+    sleep_minutes(1).await;
+    let run = switch(&site, "shutdown", &[]).await;
+    let Outcome::Degraded(reason) = site.wait_for_outcome(run).await else {
+        panic!("{}", describe_run(&site.run(run)))
+    };
+    assert!(reason.message.contains(disabled.as_str()), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_ends_the_shutdown_although_a_member_was_disabled_meanwhile() {
+    let mut site = site(&[("web", 2)], 0);
+    let captain = site.captain();
+    site.expect_success(switch(&site, "shutdown", &[]).await)
+        .await;
+    captain.abort();
+    let disabled = site.workers("web")[0].clone();
+    site.fleet.inventory.get_mut(&disabled).unwrap().enabled = false;
+    site.captain();
+    sleep_minutes(1).await;
+    site.wait_for_outcome(switch(&site, "start", &[]).await)
+        .await;
+    let fleet = site.snapshot().fleet;
+    assert!(!fleet.is_shut_down(&fleet.pools["web"]));
+    assert_eq!(site.sim.powered_off(), [disabled]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn fleet_shutdown_waits_for_a_shutdown_that_is_already_open() {
+    let site = site(&[("web", 2)], 0);
+    site.captain();
+    switch(&site, "shutdown", &[]).await;
+    assert_eq!(
+        switch_fleet(&site, "shutdown", &[("deadline", "5m")]).await,
+        [Outcome::Succeeded]
+    );
 }

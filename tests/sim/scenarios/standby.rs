@@ -78,3 +78,31 @@ async fn heal_wakes_a_spare() {
     site.wait_until("the worker is replaced", |_| is_replaced().then_some(()))
         .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn fleet_shutdown_wakes_no_spare_for_the_reserve() {
+    let site = start(TestSite::uniform(&[("web", 1)], 3), 1, 2).await;
+    super::shutdown::switch_fleet(&site, "shutdown", &[]).await;
+    sleep_minutes(4).await;
+    assert_eq!(site.sim.powered_off().len(), site.fleet.inventory.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn resize_prefers_a_running_spare_and_skips_one_that_is_shut_down() {
+    let site = TestSite::uniform(&[("web", 1)], 2);
+    site.captain();
+    let preferred = async || {
+        let plan = site.plan(&resize("web", "+16")).await.unwrap();
+        plan.policy.joining.first().unwrap().clone()
+    };
+    let first = preferred().await;
+    let servers = ("servers", first.as_str());
+    let standby = site.request("server shutdown", &[servers, ("standby", "")]);
+    sleep_minutes(2).await;
+    site.expect_success(site.start(standby).await).await;
+    assert_ne!(preferred().await, first);
+
+    let shutdown = site.request("server shutdown", &[servers]);
+    site.expect_success(site.start(shutdown).await).await;
+    assert!(site.plan(&resize("web", "+32")).await.is_err());
+}

@@ -236,7 +236,7 @@ fn tokens_are_refused_outside_their_role_and_scope() {
             404,
         ),
         (
-            json!({"operation": "server-move", "server": "s03", "to": "shop"}),
+            json!({"operation": "server-move", "servers": ["s03"], "to": "shop"}),
             404,
         ),
         (json!({"operation": "vm-create", "node": "x"}), 403),

@@ -9,7 +9,7 @@ use super::{
 
 /// Run against pool `web` (s02 and s03, created by run 1). `RUN` is a run whose drain of s02 is
 /// blocked.
-const COMMANDS: [(&str, Requires); 86] = [
+const COMMANDS: [(&str, Requires); 94] = [
     ("server list", Requires::Nothing),
     ("server show s02", Requires::Nothing),
     ("server check s02", Requires::Nothing),
@@ -27,6 +27,8 @@ const COMMANDS: [(&str, Requires); 86] = [
     ("server forget s04", Requires::Yes),
     ("server release s04", Requires::TestedElsewhere),
     ("server prewarm s04", Requires::Yes),
+    ("server shutdown s04", Requires::TestedElsewhere),
+    ("server start s04", Requires::TestedElsewhere),
     ("server move s02 --to batch", Requires::TestedElsewhere),
     ("server power s02 off", Requires::TestedElsewhere),
     ("server repair s02", Requires::TestedElsewhere),
@@ -42,6 +44,9 @@ const COMMANDS: [(&str, Requires); 86] = [
     ("store upgrade", Requires::TestedElsewhere),
     ("store forget", Requires::TestedElsewhere),
     ("fleet show", Requires::Nothing),
+    ("fleet capacity", Requires::Nothing),
+    ("fleet shutdown", Requires::Name),
+    ("fleet start", Requires::TestedElsewhere),
     ("fleet set --reserve-spares 2", Requires::Nothing),
     ("addon list", Requires::Nothing),
     ("addon show traefik", Requires::Nothing),
@@ -81,6 +86,12 @@ const COMMANDS: [(&str, Requires); 86] = [
         Requires::Yes,
     ),
     ("pool reboot web", Requires::Name),
+    ("pool shutdown web", Requires::Name),
+    ("pool start web", Requires::TestedElsewhere),
+    (
+        "pool schedule web day --until 2h --min-cores +8",
+        Requires::Yes,
+    ),
     ("pool restart web", Requires::Yes),
     ("pool test web", Requires::Yes),
     (

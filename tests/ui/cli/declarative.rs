@@ -11,14 +11,14 @@ use super::{
 };
 
 /// Runs `line` on a file with the given pools.
-fn with_file(fleet: &CliFleet, line: &str, pools: &str) -> CliOutput {
+pub fn with_file(fleet: &CliFleet, line: &str, pools: &str) -> CliOutput {
     let file = fleet.dir.path().join("pools.yaml");
     fs::write(file, format!("pools:\n  {pools}\n")).unwrap();
     fleet.run(&format!("{line} -f pools.yaml"))
 }
 
 #[track_caller]
-fn assert_output(output: &CliOutput, code: i32, text: &str) {
+pub fn assert_output(output: &CliOutput, code: i32, text: &str) {
     let has_text = output.stdout.contains(text) || output.stderr.contains(text);
     assert!(output.code == code && has_text, "{output:?}");
 }

@@ -5,6 +5,7 @@ mod api;
 mod automation;
 mod backups;
 mod blocked_drain;
+mod capacity;
 mod confirmation;
 mod credentials;
 mod declarative;

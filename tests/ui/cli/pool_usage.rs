@@ -75,6 +75,15 @@ fn usage_follows_the_label_setting_and_metrics_server() {
     fleet.json("addon enable web metrics-server --yes --wait");
     ann(|it| it["cpu_used_millicores"]["current"].as_u64() > Some(0));
     assert_eq!(fleet.run("pool usage web").stderr, "");
+
+    let totals = eventually("some usage is on record", || {
+        let totals = fleet.json("pool usage");
+        totals["total"].is_object().then_some(totals)
+    });
+    assert_matches_schema(&totals, "UsageTotalsJson");
+    let csv = fleet.run("pool usage -o csv");
+    assert!(csv.stdout.contains("ann,web,"), "{csv:?}");
+    assert!(csv.stderr.contains("is incomplete"), "{csv:?}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests of the dashboard. Only `process` uses a terminal.
 
 mod actions;
+mod capacity;
 mod copied_command;
 pub mod driver;
 pub mod fixture;

@@ -5,9 +5,10 @@ use jiff::SignedDuration;
 
 use super::{Blockers, Demand, Scaler};
 use crate::{
-    model::{Capacity, ServerName, schedule::Limits},
-    ops::{Move, Resize},
+    model::{Capacity, Diagnostic, ServerName, schedule::Limits},
+    ops::{self, Move, Resize},
     plan::{
+        PlanContext,
         forecast::{self, Forecast},
         format,
         pods::{self, Eviction},
@@ -35,7 +36,7 @@ impl<'a> Scaler<'_, 'a> {
         spares: &[Worker<'_>],
         budget: (usize, Capacity),
     ) -> Vec<Demand> {
-        let (members, mut demands) = (self.members(), Vec::new());
+        let (members, mut demands) = (self.schedulable(), Vec::new());
         if let Some(shortfall) = forecast::shortfall(Some(&self.rooms), &self.limits, &members) {
             let reason = format!(
                 "for schedule {}, the pool {shortfall}",
@@ -88,9 +89,9 @@ impl<'a> Scaler<'_, 'a> {
         }
         let schedule = self.limits.raised_by.first()?;
         let others = self
-            .members()
+            .schedulable()
             .into_iter()
-            .filter(|(other, _)| *other != name && self.workers.contains_key(other));
+            .filter(|(other, _)| *other != name);
         forecast::shortfall(Some(&self.rooms), &self.limits, &others.collect::<Vec<_>>())
             .map(|_| format!("schedule {schedule} needs it"))
     }
@@ -127,12 +128,31 @@ impl<'a> Scaler<'_, 'a> {
             ));
         }
         let request = Move::one(name.clone(), pool.name.clone(), lender.name.clone());
-        Some(self.change(format!("{reason}: move it back"), request, true))
+        let PlanContext {
+            fleet,
+            observed,
+            now,
+            site,
+        } = scan.context;
+        // A move that cannot start must not hold up the pool's other changes.
+        Some(
+            match ops::plan(fleet, observed, &request.clone().into(), now, site)
+                .map_err(Diagnostic::from)
+            {
+                Ok(_) => self.change(format!("{reason}: move it back"), request, true),
+                Err(error) => Verdict::blocked(
+                    format!("{reason}, but {}", error.summary()),
+                    error
+                        .hint
+                        .unwrap_or_else(|| format!("see `pooldeck pool show {}`", lender.name)),
+                ),
+            },
+        )
     }
 
-    /// Removes a worker while the pool is above a scheduled maximum.
+    /// Removes a worker while the schedulable ones are above a scheduled maximum.
     pub(super) fn shrink_to_maximum(&self, blockers: &mut Blockers) -> Option<Verdict> {
-        let excess = self.capacity().saturating_sub(self.limits.max);
+        let excess = forecast::total(&self.schedulable()).saturating_sub(self.limits.max);
         let reason = format!(
             "the pool is {} above the maximum of schedule {}",
             excess.format_nonzero()?,
@@ -156,13 +176,7 @@ impl<'a> Scaler<'_, 'a> {
         if !self.pool.resized_by_schedule {
             return None;
         }
-        let working = forecast::total(
-            &self
-                .members()
-                .into_iter()
-                .filter(|(name, _)| self.workers.contains_key(name))
-                .collect::<Vec<_>>(),
-        );
+        let working = forecast::total(&self.schedulable());
         let mut workers = self.emptiest_workers();
         workers.retain(|name| {
             working
@@ -235,20 +249,17 @@ impl<'a> Scaler<'_, 'a> {
                 continue;
             };
             let outlook = forecast
-                .get_or_insert_with(|| Forecast::new(&self.scan.context))
+                .get_or_insert_with(|| {
+                    Forecast::new(&self.scan.context, self.scan.snapshot.tokens.values())
+                })
                 .at(start);
-            let own = &outlook.pools[&pool.name];
-            let growth = own.capacity().saturating_sub(self.capacity());
-            let quota = self.quotas().find(|(_, room)| !room.covers(growth));
-            let problem = own.shortfall.clone().or(quota
-                .map(|(token, _)| format!("would exceed the quota of token \"{}\"", token.name)));
-            if let Some(problem) = problem {
+            if let Some(problem) = &outlook.pools[&pool.name].shortfall {
                 return Some(Verdict::blocked(
                     format!(
                         "when schedule {name} starts on {}, the pool {problem}",
                         start.strftime("%a %R UTC")
                     ),
-                    "see `pooldeck fleet capacity`; enable more servers, or schedule a lower maximum for another pool",
+                    "see `pooldeck fleet capacity`; enable more servers, raise a token's quota, or schedule a lower maximum for another pool",
                 ));
             }
         }

@@ -140,10 +140,12 @@ impl<'a> Scaler<'_, 'a> {
             ));
         }
 
-        let overdue = self
-            .end_loans(blockers)
-            .or_else(|| self.shrink_to_maximum(blockers));
-        if let Some(verdict) = overdue.as_ref().filter(|verdict| verdict.action.is_some()) {
+        let overdue = [self.end_loans(blockers), self.shrink_to_maximum(blockers)];
+        let overdue: Vec<_> = overdue.into_iter().flatten().collect();
+        if let Some(verdict) = overdue
+            .iter()
+            .find(|verdict| verdict.state == DecisionState::Acting)
+        {
             return Ok(verdict.clone());
         }
         let growth = self.grow(timers)?;
@@ -176,7 +178,7 @@ impl<'a> Scaler<'_, 'a> {
             .chain(self.warn_of_shortage())
             .chain([shrink])
             .collect();
-        // An alert is not hidden by a decision that needs nobody.
+        // A verdict with a hint raises an alert, so it takes precedence.
         let urgent = verdicts.iter().position(|verdict| verdict.hint.is_some());
         Ok(verdicts.swap_remove(urgent.unwrap_or(0)))
     }
@@ -220,6 +222,14 @@ impl<'a> Scaler<'_, 'a> {
         let members = self.pool.workload_nodes();
         members
             .filter(|(name, _)| self.workers.contains_key(name) || !quarantined.contains_key(*name))
+            .collect()
+    }
+
+    /// Returns the members that run workloads and are schedulable.
+    fn schedulable(&self) -> Vec<Worker<'a>> {
+        let members = self.pool.workload_nodes();
+        members
+            .filter(|(name, _)| self.workers.contains_key(name))
             .collect()
     }
 

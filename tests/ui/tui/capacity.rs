@@ -1,0 +1,59 @@
+//! The capacity page, and the totals that it shows.
+
+use jiff::SignedDuration;
+use pooldeck::{
+    model::{
+        Bytes, Capacity,
+        pool_usage::{Grouping, Metric, step},
+        schedule::Schedule,
+        usage::HistoryRange,
+    },
+    status::usage_totals::UsageTotals,
+    tui::Msg,
+};
+
+use super::{driver::Driver, fixture};
+
+/// Sums `web` and `lab` over the last `points` points of the history of a day.
+fn totals(points: i32) -> UsageTotals {
+    let range = HistoryRange::Day;
+    let histories =
+        ["web", "lab"].map(|pool| fixture::pool_usage::pool_usage(&pool.parse().unwrap(), range));
+    UsageTotals::new(
+        histories.iter().map(|usage| (usage, "team")),
+        Grouping::Label,
+        fixture::now() - step(range) * points..fixture::now(),
+    )
+}
+
+#[test]
+fn totals_add_up_pools_and_name_gaps() {
+    let complete = totals(10);
+    let store = complete.rows.iter().find(|row| row.name == "store");
+    let hours = step(HistoryRange::Day).as_secs_f64() * 10.0 / 3600.0;
+    // Each of the two pools requests 16 cores for this team.
+    let requested = store.unwrap().hours(Metric::CpuRequested).unwrap();
+    assert!((requested - 32.0 * hours).abs() < 0.01, "{requested}");
+    assert_eq!(complete.gaps(), None);
+    assert!(totals(40).gaps().unwrap().contains("lab ("));
+}
+
+#[test]
+fn page_shows_schedules_shortages_and_usage() {
+    let status = fixture::changed(|snapshot| {
+        let class = Schedule {
+            during: Some("Mon-Fri 08:00-18:00 UTC".parse().unwrap()),
+            from: Some(fixture::now() + SignedDuration::from_hours(48)),
+            min: Capacity::new(9000, Bytes(0)),
+            ..Schedule::default()
+        };
+        let web = snapshot.fleet.pools.get_mut("web").unwrap();
+        web.schedules.insert("class".parse().unwrap(), class);
+    });
+    let mut ui = Driver::on(status, "");
+    ui.choose("Show capacity and schedules");
+    ui.shows("(free)").shows("web class: at least");
+    ui.shows("overbooked").press("G").shows("Reading");
+    ui.send(Msg::UsageTotals(totals(10))).press("G");
+    ui.shows("store").shows("lab web").wrote_nothing();
+}
