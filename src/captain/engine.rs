@@ -238,6 +238,25 @@ impl Engine {
             .filter_map(|(_, step)| run.plan().step(*step))
     }
 
+    /// Returns how long an attempt may try to reconnect to `host`.
+    fn reconnect_budget(
+        &self,
+        state: &ControllerState,
+        (step, verb): (&crate::plan::Step, ScriptVerb),
+        host: &Server,
+        now: Timestamp,
+    ) -> Duration {
+        if verb != ScriptVerb::Undo {
+            return self.unreachable_timeout;
+        }
+        // Deduct the time the host has already been unreachable. A failed undo becomes a
+        // pending cleanup, so there is no need to wait twice.
+        let left = self
+            .unreachable_timeout
+            .saturating_sub(unreachable_for(state, host, now));
+        left.min(Duration::from_secs(step.timeout_s.into()))
+    }
+
     /// Counts the control planes that serve the API and have not exceeded the unreachable timeout.
     fn failover_candidates(&self, state: &ControllerState, run: &Run, now: Timestamp) -> usize {
         let serving = run
@@ -323,17 +342,7 @@ impl Engine {
             (RunsOn::ControlPlane, Some(control_plane)) => control_plane,
             _ => &target,
         };
-        let reconnect_budget = match job.verb {
-            // Deduct the time the host has already been unreachable. A failed undo becomes a
-            // pending cleanup, so there is no need to wait twice.
-            ScriptVerb::Undo => {
-                let left = self
-                    .unreachable_timeout
-                    .saturating_sub(unreachable_for(state, host, now));
-                left.min(Duration::from_secs(step.timeout_s.into()))
-            }
-            _ => self.unreachable_timeout,
-        };
+        let reconnect_budget = self.reconnect_budget(state, (&step, job.verb), host, now);
         let bind = |script: Script, host: &Server| state.bind_to_machine(script, &host.name);
         let script_for = |verb| bind(script::script(&step, verb, &env, run.plan()), host);
         let (mut check, action_script) = (script_for(ScriptVerb::Check), script_for(job.verb));

@@ -66,6 +66,7 @@ impl fmt::Display for Role {
 
 /// A pool's desired state. Kept in the store; each member's part is also in its claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct Pool {
     pub name: PoolName,
     /// Desired [`Pool::capacity`]. Zero means unconstrained.

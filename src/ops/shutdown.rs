@@ -112,7 +112,10 @@ impl Operation for Shutdown {
         draft.policy.power = Some(PowerGoal::Off(OffReason::Shutdown));
         draft.policy.works_without_api = true;
         draft.policy.decisive = targets.iter().map(|name| (*name).clone()).collect();
-        draft.policy.must_be_enabled = draft.policy.decisive.clone();
+        draft
+            .policy
+            .must_be_enabled
+            .clone_from(&draft.policy.decisive);
         let running = omitted
             .into_iter()
             .filter(|name| !is_known_off(context, name));

@@ -7,6 +7,7 @@ use super::{
     PlanContext, format,
     pods::{self, Eviction, PodImpact},
 };
+use crate::model::NodeStatus;
 use crate::model::schedule::Loan;
 use crate::model::{AutomationMode, Capacity, Pool, PoolName, Role, ServerName};
 
@@ -99,7 +100,7 @@ pub(crate) fn offers(
             let is_working = cluster
                 .nodes
                 .get(server.as_str())
-                .is_some_and(|node| node.is_schedulable());
+                .is_some_and(NodeStatus::is_schedulable);
             if is_allowed
                 && is_working
                 && (member.capacity.gpus > 0) == (missing.gpus > 0)

@@ -195,6 +195,7 @@ impl ServerRow {
         let member = pool.and_then(|pool| pool.members.get(name));
         let state = server_state(fleet, observed, name, now);
         let in_maintenance = fleet.maintenance(name, now).is_some();
+        let is_off = fleet.powered_off.contains_key(name);
         let partition = snapshot
             .captain
             .as_ref()
@@ -202,7 +203,7 @@ impl ServerRow {
         // A partition does not explain a server that was never reachable.
         let partitioned = last_seen.is_some()
             && !in_maintenance
-            && !fleet.powered_off.contains_key(name)
+            && !is_off
             && partition
                 .zip(error)
                 .is_some_and(|(partition, error)| partition.explains(error));
@@ -225,19 +226,12 @@ impl ServerRow {
             ServerState::Maintenance(_) => ServerCondition::Maintenance,
             ServerState::Standby => ServerCondition::Standby,
             ServerState::ShutDown => ServerCondition::ShutDown,
-            ServerState::Busy(run) if is_switching_power(snapshot, *run, name) => {
-                let is_off = fleet.powered_off.contains_key(name);
-                activity.unwrap_or(if is_off {
-                    ServerCondition::ShutDown
-                } else {
-                    ServerCondition::Changing
-                })
-            }
-            ServerState::Busy(_) | ServerState::Member(_)
-                if fleet.powered_off.contains_key(name) =>
-            {
-                ServerCondition::ShutDown
-            }
+            ServerState::Busy(run) if is_switching_power(snapshot, *run, name) => match activity {
+                Some(activity) => activity,
+                None if is_off => ServerCondition::ShutDown,
+                None => ServerCondition::Changing,
+            },
+            ServerState::Busy(_) | ServerState::Member(_) if is_off => ServerCondition::ShutDown,
             _ if partitioned => ServerCondition::Partitioned,
             ServerState::Busy(run) => match (activity, pool) {
                 (Some(activity), _)

@@ -66,7 +66,7 @@ impl StepTask {
                 }
                 // While a server shuts down, it can accept a connection and then reject the login.
                 Err(error) if !error.kind.is_offline() && is_requested => {
-                    last_response = Instant::now()
+                    last_response = Instant::now();
                 }
                 Err(error) => {
                     let session = if uses_bmc {

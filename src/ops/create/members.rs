@@ -142,6 +142,20 @@ pub(super) struct Placement<'a> {
     pub sources: Repos,
 }
 
+/// Returns the Kubernetes version that the request names, or else the inventory, or else the default.
+fn version_for(
+    context: &PlanContext<'_>,
+    request: &Create,
+    sources: &crate::model::Repos,
+) -> Result<semver::Version, PlanError> {
+    let named = request.version.as_ref().or(sources.version.as_ref());
+    let version = sources
+        .releases
+        .parse(named.unwrap_or(&context.site.version))?;
+    sources.releases.require(&version)?;
+    Ok(version)
+}
+
 /// Completes the named control planes with the smallest servers of a group that leave enough
 /// capacity for the workers. Control planes that run workloads are larger if that saves a server.
 pub(super) fn place<'a>(
@@ -151,11 +165,7 @@ pub(super) fn place<'a>(
     candidates: Vec<Candidate<'a>>,
     excluded: &mut Vec<Exclusion>,
 ) -> Result<Placement<'a>, PlanError> {
-    let named = request.version.as_ref().or(sources.version.as_ref());
-    let version = sources
-        .releases
-        .parse(named.unwrap_or(&context.site.version))?;
-    sources.releases.require(&version)?;
+    let version = version_for(context, request, sources)?;
     let repos = ResolvedRepos::of(sources, &version)?;
     let compatible = filter_by_version(request, &version, sources, candidates, excluded)?;
     let picked = |candidate: &Candidate<'_>| request.names(candidate.name());
@@ -210,13 +220,14 @@ pub(super) fn place<'a>(
         // Without workloads, control planes at least as large as those of a failed attempt leave too
         // little as well.
         let reserved: Capacity = chosen.iter().map(|it| it.capacity).sum();
-        if tried.iter().any(|it| {
+        let is_no_better = |earlier: &Capacity| {
             if runs_workloads {
-                it.covers(reserved)
+                earlier.covers(reserved)
             } else {
-                reserved.covers(*it)
+                reserved.covers(*earlier)
             }
-        }) {
+        };
+        if tried.iter().any(is_no_better) {
             continue;
         }
         tried.push(reserved);
@@ -247,7 +258,7 @@ pub(super) fn place<'a>(
             }
             Ok(_) => (),
             Err((near_match, pods)) => {
-                (short, most_pods) = (short.or(near_match), most_pods.max(pods))
+                (short, most_pods) = (short.or(near_match), most_pods.max(pods));
             }
         }
         if best

@@ -351,16 +351,8 @@ fn finish(
         Role::Worker if request.fit.is_some() => "needed for the pods".to_owned(),
         Role::Worker => workers::reason_to_add(&workers, name, desired),
     };
-    let with_role = |role| pool.with_role(role).map(|(name, _)| name);
-    let groups = vec![
-        ServerGroup::all(with_role(Role::ControlPlane)),
-        ServerGroup::at_least(
-            (!pool.runs_workloads(Role::ControlPlane)).into(),
-            with_role(Role::Worker),
-        ),
-    ];
     let mut draft = Draft::for_pool(Request::Create(request.clone()), pool.clone(), steps);
-    draft.policy.groups = groups;
+    draft.policy.groups = required_groups(&pool);
     draft.policy.awaits_cni = awaits_cni;
     draft.incoming(&incoming, reason);
     let summary = &mut draft.summary;
@@ -400,6 +392,18 @@ fn finish(
     }
     draft.note_survey(survey);
     Ok(draft)
+}
+
+/// Returns the servers without which the pool is not created: every control plane, and one node for workloads.
+fn required_groups(pool: &Pool) -> Vec<ServerGroup> {
+    let with_role = |role| pool.with_role(role).map(|(name, _)| name);
+    vec![
+        ServerGroup::all(with_role(Role::ControlPlane)),
+        ServerGroup::at_least(
+            (!pool.runs_workloads(Role::ControlPlane)).into(),
+            with_role(Role::Worker),
+        ),
+    ]
 }
 
 /// Returns the requested add-ons, with NVIDIA's device plugin and the enforcement of NetworkPolicy if the

@@ -1125,7 +1125,15 @@ impl Picker {
             .into_iter()
             .flat_map(|it| &it.summary.notes)
             .map(|it| (theme.muted("· "), it, theme.dim));
-        for (symbol, line, style) in checks.chain(notes.filter(|_| area.width >= 50)) {
+        let allocatable = self.planned().and_then(|plan| plan.summary.allocatable);
+        let allocatable: Vec<_> = allocatable.iter().flat_map(Allocatable::describe).collect();
+        let allocatable = allocatable
+            .iter()
+            .map(|line| (theme.muted("· "), line, theme.dim));
+        for (symbol, line, style) in checks
+            .chain(allocatable)
+            .chain(notes.filter(|_| area.width >= 50))
+        {
             let length = text.lines.len();
             text.hanging(symbol, line, style);
             if text.lines.len() > area.height.into() {
@@ -1177,14 +1185,6 @@ impl Picker {
                 Style::new(),
             );
             text.gap();
-        }
-        for line in plan
-            .summary
-            .allocatable
-            .iter()
-            .flat_map(Allocatable::describe)
-        {
-            text.styled(&format::sentence(&line), ctx.theme().dim);
         }
         if let Some(server) = &plan.summary.pods.safer_removal {
             text.hanging(

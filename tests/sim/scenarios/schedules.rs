@@ -139,7 +139,7 @@ async fn two_workers_change_pool_once_per_boundary_across_daylight_saving_and_cr
         assert_eq!(sizes(&site), before, "{time}");
         if before == [3, 1] {
             site.sim.cluster("web", |cluster| {
-                cluster.pods.retain(|pod| pod.workload != "hub/user")
+                cluster.pods.retain(|pod| pod.workload != "hub/user");
             });
         }
         // This waits for no longer than the lead time.
@@ -206,7 +206,7 @@ async fn blocked_shrink_raises_an_alert_and_is_never_forced() {
     assert_eq!(site.automatic_runs(), [""; 0]);
 
     site.sim.cluster("batch", |cluster| {
-        cluster.pods.retain(|pod| pod.workload != "db/main")
+        cluster.pods.retain(|pod| pod.workload != "db/main");
     });
     await_sizes(&site, [1, 1]).await;
     site.expect_decision(Autoscale, Idle, "the size of schedule day")

@@ -11,7 +11,7 @@ use crate::support::{
 async fn start(mut site: TestSite, reserve: u32, off: usize) -> TestSite {
     site.configure_fleet(|settings| {
         (settings.reserve_spares, settings.standby_after) =
-            (reserve, Some(Interval(SignedDuration::from_mins(2))))
+            (reserve, Some(Interval(SignedDuration::from_mins(2))));
     });
     site.rates.sample = std::time::Duration::from_secs(5);
     site.captain();
@@ -70,7 +70,7 @@ async fn heal_wakes_a_spare() {
     let site = start(TestSite::uniform(&[("web", 3)], 2), 0, 2).await;
     site.configure("web", |settings| {
         (settings.auto_heal, settings.heal_after) =
-            (AutomationMode::Auto, SignedDuration::from_mins(1))
+            (AutomationMode::Auto, SignedDuration::from_mins(1));
     });
     let dead = site.workers("web")[0].clone();
     site.sim.break_down(&dead);

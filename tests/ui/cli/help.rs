@@ -7,7 +7,7 @@ use pooldeck::cli::{Cli, reference};
 use super::support::leaf_commands;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(line.split_whitespace())
+    Cli::try_parse_from(shlex::split(line).unwrap())
 }
 
 #[test]
