@@ -9,6 +9,8 @@ CORDONED=pooldeck/shutdown
 EXCLUDED=node.kubernetes.io/exclude-disruption
 # The ConfigMap with a line of `WORKLOAD PODS` for each workload that lacked pods before the shutdown.
 SHUTDOWN_RECORD=pooldeck-shutdown
+# Otherwise each call of ctr repeats them in the step's log.
+export CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=1
 
 # Prints the names of the shutdown's objects and labelled nodes.
 shutdown_marks() {

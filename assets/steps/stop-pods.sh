@@ -6,8 +6,8 @@
 
 check() {
     ! systemctl -q is-active kubelet || { unsatisfied 'the kubelet is running'; return; }
-    containers=$(application_containers 2>&1) || inconclusive "$containers"
-    [ -z "$containers" ] || unsatisfied 'containers are running'
+    containers=$(application_containers) || inconclusive 'cannot list the containers'
+    [ -z "$containers" ] || unsatisfied "containers are running: $(say "$containers" | cut -c 1-12 | head -n 5 | xargs)"
 }
 
 apply() {

@@ -257,7 +257,11 @@ impl PoolRow {
     ) -> Self {
         let cluster = snapshot.observed.pools.get(&pool.name);
         let fresh = |at: Timestamp| is_recent(at, now);
-        let recent = cluster.filter(|cluster| cluster.last_seen.is_some_and(fresh));
+        // A watch takes a while to notice that its API server has been powered off.
+        let shut_down_since = snapshot.fleet.shut_down_since(pool);
+        let recent = cluster.filter(|cluster| {
+            cluster.last_seen.is_some_and(fresh) && shut_down_since < cluster.last_seen
+        });
         // Readiness from an unreachable API server is stale.
         let reachable = recent.filter(|cluster| cluster.error.is_none());
         let ready = |role| {

@@ -68,6 +68,18 @@ fn container_is_killed_after_its_grace_period_or_the_deadline() {
 }
 
 #[test]
+fn warning_of_ctr_is_not_taken_for_a_container() {
+    let mut host = host();
+    let warning = Reply::Exit {
+        code: 0,
+        stdout: String::new(),
+        stderr: "level=warning\n".to_owned(),
+    };
+    host.reply("ctr tasks ls", warning);
+    host.execute(&stop_pods("3")).assert_done();
+}
+
+#[test]
 fn stopping_pods_recovers_from_a_fault_at_any_call() {
     FaultSearch::new(host(), [stop_pods("3")]).run();
 }

@@ -47,7 +47,9 @@ fn fleet_shuts_down_and_starts_without_questions() {
     let runs = fleet.json("fleet shutdown --deadline 5m --no-backup --confirm fleet --wait");
     assert_matches_schema(&runs, "FleetRunsJson");
     assert!(fleet.rack.powered_off().len() > 2, "{runs}");
-    assert_output(&fleet.run("pool list"), 0, "shut down");
+    let pools = fleet.run("pool list");
+    assert_output(&pools, 0, "shut down");
+    assert_output(&pools, 0, "-/1");
 
     for server in fleet.rack.powered_off() {
         fleet.rack.power_on(&server);
