@@ -53,8 +53,8 @@ class Schedule(Scenario):
         eventually(f"hub has {hub} workers and batch {batch}", has_settled, 420, interval=5)
 
     def api(self, method: str, path: str):
-        address = self.k("get", "pod", "hub", "-o", "jsonpath={.status.podIP}")
-        text = self.lab.sh("s01", f"curl -fsS -m 60 -X {method} -H 'Authorization: token {TOKEN}' http://{address}:8081/hub/api/{path}")
+        request = f"Request('http://127.0.0.1:8081/hub/api/{path}', method='{method}', headers={{'Authorization': 'token {TOKEN}'}})"
+        text = self.k("exec", "hub", "--", "python3", "-c", f"from urllib.request import *; print(urlopen({request}).read().decode(), end='')")
         return json.loads(text or "null")
 
     def log_in(self, *users: str):
