@@ -63,11 +63,11 @@ pub(super) fn explain(
     let Some(first) = offers.first() else {
         return error;
     };
-    let causes: Vec<_> = error
-        .cause
-        .take()
-        .into_iter()
-        .chain(offers.iter().map(Offer::describe))
+    // The picker has room for only the first lines.
+    let causes: Vec<_> = offers
+        .iter()
+        .map(Offer::describe)
+        .chain(error.cause.take())
         .collect();
     let release = || {
         Request::from(Resize {

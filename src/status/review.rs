@@ -284,7 +284,7 @@ fn checks(plan: &Plan) -> Vec<Finding> {
 }
 
 fn changes(plan: &Plan, temporary: bool) -> Vec<Change> {
-    let Some(pool) = &plan.pool else {
+    let (Some(pool), None) = (&plan.pool, plan.policy.power) else {
         return Vec::new();
     };
     let summary = &plan.summary;

@@ -134,9 +134,7 @@ fn chart(ctx: &Context, week: &CapacityWeek, text: &mut Paragraphs) {
     }
     row("(free)", None, &|period| period.free);
     text.styled(
-        &format!(
-            "Each column is {hours}h. m: maintenance, !: overbooked. Autoscaling is not predicted."
-        ),
+        &format!("{hours}h per column; m maintenance; ! overbooked; autoscaling is not predicted"),
         theme.dim,
     );
 }
