@@ -137,7 +137,6 @@ impl Operation for StartSpares {
         for name in BTreeSet::from_iter(&self.servers) {
             match state(context, name)? {
                 _ if Self::is_startable(context, name) => off.push(name),
-                ServerState::Spare => (),
                 state @ ServerState::Member(_) => {
                     return Err(PlanError::cannot(
                         "start",
@@ -156,10 +155,8 @@ impl Operation for StartSpares {
         let mut builder = StepBuilder::new(OnFailure::SkipServer);
         self.options
             .power_on(&mut builder, context, &off, &[], |_| Env::new());
-        let title = match format::list(&off, 3) {
-            names if names.is_empty() => "the servers are already running".to_owned(),
-            names => format!("start {names}"),
-        };
+        let title = format!("start {}", format::list(&off, 3));
+        off.retain(|name| context.observed.current_facts(name).is_none());
         let mut draft = draft(self.clone().into(), builder.steps, PowerGoal::On, title);
         draft
             .summary
@@ -185,16 +182,17 @@ impl Operation for StartSpares {
 }
 
 impl StartSpares {
-    /// Returns whether the server is in no pool, and is off on purpose or offline without a known reason.
+    /// Returns whether the server is a spare, is off on purpose, or is offline without a known reason.
+    ///
+    /// A spare that seems to be running is included, because its last probe may be from before an outage.
     pub(crate) fn is_startable(context: &PlanContext<'_>, name: &ServerName) -> bool {
         let status = context.observed.servers.get(name);
-        let is_offline = status
-            .and_then(|status| status.error.as_ref())
-            .is_some_and(|error| error.kind.is_offline());
+        let error = status.and_then(|status| status.error.as_ref());
+        let may_be_off = error.is_none_or(|error| error.kind.is_offline());
         match state(context, name) {
-            Ok(ServerState::Standby | ServerState::ShutDown) => true,
+            Ok(ServerState::Spare | ServerState::Standby | ServerState::ShutDown) => true,
             Ok(ServerState::Unknown(_)) => {
-                is_offline
+                may_be_off
                     && may_start(context, name)
                     && !context.fleet.duplicates.contains_key(name)
             }

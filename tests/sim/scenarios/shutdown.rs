@@ -239,7 +239,7 @@ async fn failed_backup_stops_nothing_and_servers_that_boot_by_themselves_are_rep
     assert!(site.has_alert("web/not-started"), "{:?}", site.alerts());
     assert_eq!(
         switch_fleet(&site, "start", &[]).await,
-        [Outcome::Succeeded]
+        vec![Outcome::Succeeded; 2]
     );
     site.assert_consistent();
 }
@@ -285,4 +285,16 @@ async fn fleet_shutdown_waits_for_a_shutdown_that_is_already_open() {
         switch_fleet(&site, "shutdown", &[("deadline", "5m")]).await,
         [Outcome::Succeeded]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn fleet_start_does_not_trust_a_probe_from_before_the_outage() {
+    let site = site(&[("web", 1)], 1);
+    site.captain();
+    sleep_minutes(2).await;
+    for name in site.fleet.inventory.keys() {
+        site.sim.power_off(name);
+    }
+    switch_fleet(&site, "start", &[]).await;
+    assert_eq!(site.sim.powered_off(), []);
 }
