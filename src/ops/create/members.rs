@@ -192,16 +192,12 @@ pub(super) fn place<'a>(
         return Err(endpoint::outside_subnet(vip, first.name(), subnet));
     }
     let Some(smallest) = spread_over_zones(&named, &eligible, count, &[], size) else {
-        return Err(too_few_control_planes(
-            request,
-            named.len() + eligible.len(),
-            compatible.len(),
-        ));
+        let available = named.len() + eligible.len();
+        return Err(too_few_control_planes(request, available, compatible.len()));
     };
     let runs_workloads = request.scheduling.schedule_on_control_planes;
-    let (mut short, mut best) = (None, None::<Placement<'a>>);
+    let (mut short, mut most_pods, mut best) = (None, 0, None::<Placement<'a>>);
     let rooms = request.rooms(context, sources);
-    let mut most_pods = 0;
     let mut tried: Vec<Capacity> = Vec::new();
     let choices = if named.len() == count {
         1
