@@ -9,6 +9,12 @@
 //! one pod, which may be evicted. The trace has no individual jobs, so a job that is served earlier does not end
 //! earlier here.
 
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "reports its results and progress"
+)]
+
 use std::{
     error::Error,
     fs,
@@ -30,7 +36,7 @@ use pooldeck::{
         populate::{self, PoolTemplate},
     },
     store::{
-        Commit, Store, json, lease::BootTime, memory::MemoryStore, record::key, snapshot::Snapshot,
+        Commit, Store, host::BootTime, json, memory::MemoryStore, record::key, snapshot::Snapshot,
     },
 };
 
@@ -181,7 +187,7 @@ fn build(teams: &[Team], clock: Clock, store: &dyn Store) -> Result<SimFleet> {
     site.sim.with(|world| {
         world
             .machines
-            .retain(|name, _| site.inventory.contains_key(name))
+            .retain(|name, _| site.inventory.contains_key(name));
     });
     for name in &site.large {
         site.sim
