@@ -385,7 +385,7 @@ impl Pool {
                 .any(|schedule| schedule.until.is_none_or(|until| now < until))
     }
 
-    /// Returns the capacity to which the pool returns after a schedule has resized it.
+    /// Returns the capacity that autoscale restores when a schedule ends: the desired size, less 1% of its memory.
     pub fn return_size(&self) -> Capacity {
         // The servers that it gets back may report a little less memory.
         Capacity {

@@ -51,7 +51,7 @@ pub enum ServerCondition {
     Maintenance,
     /// A spare that is powered off until a run needs it.
     Standby,
-    /// Off on purpose, until an operator starts it.
+    /// Powered off by a shutdown. It stays off, and raises no alerts, until an operator starts it.
     ShutDown,
     InUse,
     Foreign,

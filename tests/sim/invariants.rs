@@ -90,7 +90,7 @@ pub enum Invariant {
     Authorized,
     /// Every VM that pooldeck cloned has a record.
     NoOrphanedVm,
-    /// No server joins a pool that its tenancy excludes.
+    /// A server on which a scoped API token has had root joins only pools within that token's scope.
     Tenancy,
     /// Auto-heal starts no run in a pool that is shut down.
     OffOnPurpose,

@@ -94,7 +94,7 @@ struct Demand {
     servers: Vec<ServerName>,
     /// Why some pods fit no spare.
     misfit: Option<String>,
-    /// Whether a schedule, or the end of one, calls for it.
+    /// Whether the pool grows to meet a scheduled minimum, or to regain its size after a scheduled maximum.
     is_scheduled: bool,
 }
 
