@@ -56,12 +56,12 @@ impl LiveProgress {
             .map_or(0, |(_, rows)| rows.saturating_sub(3))
             .clamp(2, MAX_SERVER_LINES);
         let servers = ctx.paint(style, &server_lines(&progress, limit));
-        let outlook = match self.timings.clone().with_run(run).remaining(run, now) {
+        let prediction = match self.timings.clone().with_run(run).remaining(run, now) {
             Some(left) => format!(", about {} left", left.describe()),
             None if run.activity() == RunActivity::Running => String::new(),
             None => format!(", {}", events::state(run)),
         };
-        let time = format!("{} elapsed{outlook}", elapsed(progress.elapsed));
+        let time = format!("{} elapsed{prediction}", elapsed(progress.elapsed));
         if servers != self.bar.message() || time != self.bar.prefix() {
             self.bar.set_message(servers);
             self.bar.set_prefix(time);

@@ -186,8 +186,8 @@ fn describe(
     preview: &mut Preview,
 ) {
     let fleet = forecast.context.fleet;
-    let outlook = forecast.at(start);
-    let own = &outlook.pools[&pool.name];
+    let prediction = forecast.at(start);
+    let own = &prediction.pools[&pool.name];
     let workers = format::count(own.workers.len(), "node");
     preview.explain(&format!(
         "On {}, {} has {workers} with {}, without confirmation.",
@@ -204,8 +204,8 @@ fn describe(
         .max(forecast.context.now);
     let week = forecast.periods(from..from + forecast::WEEK);
     // Other pools are not named, because a scoped token may not see them.
-    let short = week.iter().find_map(|(period, outlook)| {
-        let (name, short) = outlook
+    let short = week.iter().find_map(|(period, prediction)| {
+        let (name, short) = prediction
             .pools
             .iter()
             .find_map(|(name, pool)| Some((name, pool.shortfall.as_ref()?)))?;
@@ -222,8 +222,10 @@ fn describe(
     preview.warnings.extend(short);
     let cluster = forecast.context.observed.reachable_cluster(&pool.name);
     if let (Some(fit), Some(cluster), None) = (schedule.fit, cluster, &own.shortfall) {
-        let rooms = crate::plan::pods::Rooms::of(&forecast.context, pool, cluster);
-        preview.warnings.extend(rooms.crowding(fit, &own.workers));
+        let pod_capacity = crate::plan::pods::PodCapacity::of(&forecast.context, pool, cluster);
+        preview
+            .warnings
+            .extend(pod_capacity.crowding(fit, &own.workers));
     }
     let added = own.workers.iter().filter(|(name, _)| {
         !pool.members.contains_key(*name) && !fleet.tenancies.contains_key(*name)

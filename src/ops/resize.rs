@@ -13,7 +13,7 @@ use crate::model::AutomationMode;
 use crate::model::fit::Fit;
 use crate::model::schedule::Schedule;
 use crate::plan::lending;
-use crate::plan::pods::Rooms;
+use crate::plan::pods::PodCapacity;
 use crate::plan::{NearMatch, PlanSummary, StateChange};
 use crate::{
     model::{
@@ -202,7 +202,7 @@ struct Resolution<'a> {
 /// Plans the resize, without a warning for borrowed workers.
 pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
     let pool = context.pool(&request.pool)?;
-    let rooms = Rooms::of(context, pool, context.cluster(pool)?);
+    let pod_capacity = PodCapacity::of(context, pool, context.cluster(pool)?);
     let mut survey = context.survey();
     placement::retain_compatible(context, pool, &mut survey);
     let staying = pool
@@ -223,7 +223,7 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
         workers,
         near_match,
         ..
-    } = select_workers(context, pool, request, &survey, &rooms)?;
+    } = select_workers(context, pool, request, &survey, &pod_capacity)?;
     let resolution = resolve(pool, request, workers)?;
     let next = resolution.pool_during_run(context, &survey)?;
     let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
@@ -286,10 +286,12 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
         .iter()
         .map(|worker| (worker.name, worker.capacity))
         .collect();
-    summary.allocatable = Some(rooms.allocatable(&after, request.fit));
-    summary
-        .cautions
-        .extend(request.fit.and_then(|fit| rooms.crowding(fit, &after)));
+    summary.allocatable = Some(pod_capacity.allocatable(&after, request.fit));
+    summary.cautions.extend(
+        request
+            .fit
+            .and_then(|fit| pod_capacity.crowding(fit, &after)),
+    );
     summary.effects.extend(kept);
     resolution.note_automation(context, summary);
     draft.note_survey(&survey);
@@ -641,7 +643,7 @@ fn select_workers<'a>(
     pool: &'a Pool,
     request: &Resize,
     survey: &Survey<'a>,
-    rooms: &Rooms<'_>,
+    pod_capacity: &PodCapacity<'_>,
 ) -> Result<WorkerSelection<'a>, PlanError> {
     let zone = |name: &ServerName| context.fleet.servers.get(name)?.zone.as_deref();
     let nodes = context.observed.pools.get(&pool.name);
@@ -711,7 +713,7 @@ fn select_workers<'a>(
         }))
     };
     if let Some(fit) = request.fit {
-        return workers::choose_to_fit(rooms, fit, &fixed, &movable)
+        return workers::choose_to_fit(pod_capacity, fit, &fixed, &movable)
             .map_err(|pods| shortage(None, Some((fit, pods))));
     }
     let selection = workers::choose(&query).map(|first| match &shrinking {

@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     PlanContext, lending,
-    pods::Rooms,
+    pods::PodCapacity,
     workers::{self, Worker},
 };
 use crate::model::{
@@ -23,22 +23,22 @@ pub const WEEK: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The fleet at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outlook<'a> {
-    pub pools: BTreeMap<&'a PoolName, PoolOutlook<'a>>,
+pub struct Prediction<'a> {
+    pub pools: BTreeMap<&'a PoolName, PoolPrediction<'a>>,
     /// The servers that are in no pool, including the reserve for auto-heal.
     pub spares: Vec<(&'a ServerName, Capacity)>,
 }
 
 /// One pool at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PoolOutlook<'a> {
+pub struct PoolPrediction<'a> {
     /// The nodes that run workloads.
     pub workers: Vec<(&'a ServerName, Capacity)>,
     /// What a scheduled minimum lacks, such as `is 32 cores short`.
     pub shortfall: Option<String>,
 }
 
-impl PoolOutlook<'_> {
+impl PoolPrediction<'_> {
     pub fn capacity(&self) -> Capacity {
         total(&self.workers)
     }
@@ -50,7 +50,7 @@ pub(crate) struct Forecast<'a> {
     spares: Vec<Worker<'a>>,
     /// The tokens with a quota.
     quotas: Vec<&'a Token>,
-    rooms: BTreeMap<&'a PoolName, Rooms<'a>>,
+    pod_capacity: BTreeMap<&'a PoolName, PodCapacity<'a>>,
 }
 
 impl<'a> Forecast<'a> {
@@ -61,16 +61,16 @@ impl<'a> Forecast<'a> {
                 .values()
                 .any(|schedule| schedule.fit.is_some())
         });
-        let rooms = sized_by_pods.map(|pool| {
-            let rooms = match context.observed.reachable_cluster(&pool.name) {
-                Some(cluster) => Rooms::of(context, pool, cluster),
-                None => Rooms::of_new_pool(
+        let pod_capacity = sized_by_pods.map(|pool| {
+            let pod_capacity = match context.observed.reachable_cluster(&pool.name) {
+                Some(cluster) => PodCapacity::of(context, pool, cluster),
+                None => PodCapacity::of_new_pool(
                     context,
                     &pool.repos,
                     u32::try_from(pool.addons.len()).unwrap_or_default(),
                 ),
             };
-            (&pool.name, rooms)
+            (&pool.name, pod_capacity)
         });
         Self {
             context: *context,
@@ -79,12 +79,12 @@ impl<'a> Forecast<'a> {
                 .map(|spare| (&spare.server.name, spare.capacity))
                 .collect(),
             quotas: tokens.filter(|token| token.has_quota()).collect(),
-            rooms: rooms.collect(),
+            pod_capacity: pod_capacity.collect(),
         }
     }
 
     /// Divides `range` at each time at which a limit changes or a loan ends.
-    pub fn periods(&self, range: Range<Timestamp>) -> Vec<(Range<Timestamp>, Outlook<'a>)> {
+    pub fn periods(&self, range: Range<Timestamp>) -> Vec<(Range<Timestamp>, Prediction<'a>)> {
         let mut starts = BTreeSet::from([range.start]);
         for pool in self.context.fleet.pools.values() {
             starts.extend(pool.loans.values().map(|loan| loan.until));
@@ -101,21 +101,21 @@ impl<'a> Forecast<'a> {
                 }
             }
         }
-        let mut periods: Vec<(Range<Timestamp>, Outlook<'a>)> = Vec::new();
+        let mut periods: Vec<(Range<Timestamp>, Prediction<'a>)> = Vec::new();
         for &start in starts.range(range.clone()) {
-            let outlook = self.at(start);
-            if periods.last().is_none_or(|(_, last)| *last != outlook) {
+            let prediction = self.at(start);
+            if periods.last().is_none_or(|(_, last)| *last != prediction) {
                 if let Some((last, _)) = periods.last_mut() {
                     last.end = start;
                 }
-                periods.push((start..range.end, outlook));
+                periods.push((start..range.end, prediction));
             }
         }
         periods
     }
 
     /// Returns the loans that have ended, shrinks the pools, and then grows them in the autoscaler's order.
-    pub fn at(&self, time: Timestamp) -> Outlook<'a> {
+    pub fn at(&self, time: Timestamp) -> Prediction<'a> {
         let mut pools: Vec<_> = self
             .context
             .fleet
@@ -152,9 +152,9 @@ impl<'a> Forecast<'a> {
         for (pool, limits) in &pools {
             let mut workers = members.remove(&pool.name).unwrap_or_default();
             let shortfall = self.grow(pool, limits, &mut workers, &mut spares);
-            outlooks.insert(&pool.name, PoolOutlook { workers, shortfall });
+            outlooks.insert(&pool.name, PoolPrediction { workers, shortfall });
         }
-        Outlook {
+        Prediction {
             pools: outlooks,
             spares,
         }
@@ -195,7 +195,7 @@ impl<'a> Forecast<'a> {
                 || base.is_some_and(|base| total(&others).covers(base));
             if is_unwanted
                 && !others.is_empty()
-                && shortfall(self.rooms.get(&pool.name), limits, &others).is_none()
+                && shortfall(self.pod_capacity.get(&pool.name), limits, &others).is_none()
             {
                 *workers = others;
                 removed.push(worker);
@@ -212,8 +212,8 @@ impl<'a> Forecast<'a> {
         workers: &mut Vec<Worker<'a>>,
         spares: &mut Vec<Worker<'a>>,
     ) -> Option<String> {
-        let (rooms, reserve) = (
-            self.rooms.get(&pool.name),
+        let (pod_capacity, reserve) = (
+            self.pod_capacity.get(&pool.name),
             self.context.fleet.settings.reserve_spares as usize,
         );
         let returning = Limits {
@@ -235,7 +235,7 @@ impl<'a> Forecast<'a> {
         });
         let max = max.min(limits.max);
         for wanted in [limits, &returning] {
-            while shortfall(rooms, wanted, workers).is_some() {
+            while shortfall(pod_capacity, wanted, workers).is_some() {
                 let suitable: Vec<_> = spares
                     .iter()
                     .copied()
@@ -243,7 +243,7 @@ impl<'a> Forecast<'a> {
                     .collect();
                 let room = max.saturating_sub(total(workers));
                 let added = select(
-                    rooms,
+                    pod_capacity,
                     wanted,
                     workers,
                     &suitable,
@@ -256,7 +256,7 @@ impl<'a> Forecast<'a> {
                 workers.extend(added);
             }
         }
-        shortfall(rooms, limits, workers)
+        shortfall(pod_capacity, limits, workers)
     }
 }
 
@@ -264,10 +264,10 @@ pub(crate) fn total(workers: &[Worker<'_>]) -> Capacity {
     workers.iter().map(|(_, capacity)| *capacity).sum()
 }
 
-/// Describes what `workers` lack for the minimums of `limits`: `is 32 cores short`. `rooms` is needed only if
+/// Describes what `workers` lack for the minimums of `limits`: `is 32 cores short`. `pod_capacity` is needed only if
 /// pods must fit.
 pub(crate) fn shortfall(
-    rooms: Option<&Rooms<'_>>,
+    pod_capacity: Option<&PodCapacity<'_>>,
     limits: &Limits<'_>,
     workers: &[Worker<'_>],
 ) -> Option<String> {
@@ -276,7 +276,7 @@ pub(crate) fn shortfall(
         .map(|missing| format!("is {missing} short"))
         .or_else(|| {
             limits.fits.iter().find_map(|fit| {
-                let count = rooms?.count(*fit, workers.iter().copied());
+                let count = pod_capacity?.count(*fit, workers.iter().copied());
                 (count < fit.pods).then(|| format!("has room for {count} of {}", fit.describe()))
             })
         })
@@ -285,7 +285,7 @@ pub(crate) fn shortfall(
 /// Selects spares for the first minimum of `limits` that `workers` do not meet and that a spare helps with.
 /// `budget` is the most servers, and their most capacity.
 pub(crate) fn select<'a>(
-    rooms: Option<&Rooms<'_>>,
+    pod_capacity: Option<&PodCapacity<'_>>,
     limits: &Limits<'_>,
     workers: &[Worker<'a>],
     spares: &[Worker<'a>],
@@ -293,7 +293,11 @@ pub(crate) fn select<'a>(
 ) -> Vec<Worker<'a>> {
     let for_pods = limits.fits.iter().filter_map(|fit| {
         Some(workers::select_to_fit(
-            rooms?, *fit, workers, spares, budget,
+            pod_capacity?,
+            *fit,
+            workers,
+            spares,
+            budget,
         ))
     });
     let for_minimum =

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::pods::Rooms;
+use super::pods::PodCapacity;
 use super::{
     NearMatch, format,
     pods::risk,
@@ -139,25 +139,26 @@ pub(crate) const fn hardware_size((_, capacity): Worker<'_>) -> (u32, u32, u64) 
 
 /// Selects the spares that `workers` need for `fit`, within a number of servers and their total capacity.
 pub(crate) fn select_to_fit<'a>(
-    rooms: &Rooms<'_>,
+    pod_capacity: &PodCapacity<'_>,
     fit: Fit,
     workers: &[Worker<'a>],
     spares: &[Worker<'a>],
     limits: (usize, Capacity),
 ) -> Vec<Worker<'a>> {
-    let helps =
-        |spare: &Worker<'_>| rooms.on(fit, *spare) > 0 && (spare.1.gpus > 0) == (fit.gpus > 0);
+    let helps = |spare: &Worker<'_>| {
+        pod_capacity.on(fit, *spare) > 0 && (spare.1.gpus > 0) == (fit.gpus > 0)
+    };
     let spares: Vec<_> = spares.iter().copied().filter(helps).collect();
-    let size = |spare| (rooms.on(fit, spare), hardware_size(spare));
+    let size = |spare| (pod_capacity.on(fit, spare), hardware_size(spare));
     select_until(&spares, limits, size, &|added| {
-        rooms.fits(fit, workers.iter().chain(added).copied())
+        pod_capacity.fits(fit, workers.iter().chain(added).copied())
     })
 }
 
 /// Selects the workers on which `fit` fits: the fixed ones, and as few of the movable ones as it finds.
 /// The error is the most pods that could fit.
 pub(crate) fn choose_to_fit<'a>(
-    rooms: &Rooms<'_>,
+    pod_capacity: &PodCapacity<'_>,
     fit: Fit,
     fixed: &[WorkerOption<'a>],
     movable: &[WorkerOption<'a>],
@@ -171,21 +172,21 @@ pub(crate) fn choose_to_fit<'a>(
         .collect();
     let spares: Vec<_> = spares.into_iter().map(worker).collect();
     let added = select_to_fit(
-        rooms,
+        pod_capacity,
         fit,
         &workers,
         &spares,
         (usize::MAX, Capacity::UNLIMITED),
     );
     workers.extend(&added);
-    let count = rooms.count(fit, workers.iter().copied());
-    members.sort_by_key(|member| (member.disrupted_pods, rooms.on(fit, worker(member))));
+    let count = pod_capacity.count(fit, workers.iter().copied());
+    members.sort_by_key(|member| (member.disrupted_pods, pod_capacity.on(fit, worker(member))));
     for member in members {
         let others = workers
             .iter()
             .copied()
             .filter(|(name, _)| *name != member.name);
-        if rooms.fits(fit, others) {
+        if pod_capacity.fits(fit, others) {
             workers.retain(|(name, _)| *name != member.name);
         }
     }

@@ -77,8 +77,8 @@ impl CapacityWeek {
         let periods = Forecast::new(&context, snapshot.tokens.values())
             .periods(week.clone())
             .into_iter()
-            .map(|(time, outlook)| {
-                let pools = outlook.pools.into_iter();
+            .map(|(time, prediction)| {
+                let pools = prediction.pools.into_iter();
                 Period {
                     time,
                     pools: pools
@@ -92,8 +92,8 @@ impl CapacityWeek {
                             )
                         })
                         .collect(),
-                    free: forecast::total(&outlook.spares),
-                    spares: outlook.spares.len(),
+                    free: forecast::total(&prediction.spares),
+                    spares: prediction.spares.len(),
                 }
             });
         let periods: Vec<_> = periods.collect();

@@ -313,3 +313,34 @@ fn schema_reference_is_up_to_date() {
         "run `UPDATE_DOCS=1 cargo test --test core reference`"
     );
 }
+
+#[test]
+fn lender_does_not_replace_a_worker_that_it_has_lent() {
+    let mut state = web(7, "cores: 16");
+    apply(&mut state, "batch", "cores: 8");
+    let lent = state.fleet.pools["web"]
+        .with_role(Role::Worker)
+        .next()
+        .unwrap()
+        .0
+        .clone();
+    let removal = Resize {
+        remove: [lent.clone()].into(),
+        ..Resize::unchanged(pool("web"))
+    };
+    state.plan(&removal.into(), now()).unwrap();
+    assert!(!compare(&state, "web", "cores: 16").is_in_sync());
+
+    let loan = pooldeck::model::schedule::Loan {
+        lender: pool("web"),
+        until: now(),
+    };
+    state
+        .fleet
+        .pools
+        .get_mut("batch")
+        .unwrap()
+        .loans
+        .insert(lent, loan);
+    assert_eq!(kinds(&state, "cores: 16"), []);
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use semver::Version;
 
 use super::Create;
-use crate::plan::pods::Rooms;
+use crate::plan::pods::PodCapacity;
 use crate::{
     model::{Capacity, Repos, Role},
     plan::{
@@ -197,7 +197,7 @@ pub(super) fn place<'a>(
     };
     let runs_workloads = request.scheduling.schedule_on_control_planes;
     let (mut short, mut most_pods, mut best) = (None, 0, None::<Placement<'a>>);
-    let rooms = request.rooms(context, sources);
+    let pod_capacity = request.pod_capacity(context, sources);
     let mut tried: Vec<Capacity> = Vec::new();
     let choices = if named.len() == count {
         1
@@ -229,7 +229,7 @@ pub(super) fn place<'a>(
         tried.push(reserved);
         let rest = workers_besides(&chosen);
         let control_planes = chosen.iter().filter(|_| runs_workloads);
-        match select_workers(request, &rooms, control_planes.copied(), &rest) {
+        match select_workers(request, &pod_capacity, control_planes.copied(), &rest) {
             Ok(selection)
                 if best
                     .as_ref()
@@ -292,7 +292,7 @@ pub(super) fn place<'a>(
 /// The error has the near match, or the most pods that could fit.
 fn select_workers<'s, 'a: 's>(
     request: &Create,
-    rooms: &Rooms<'_>,
+    pod_capacity: &PodCapacity<'_>,
     control_planes: impl Iterator<Item = &'s Candidate<'a>>,
     rest: &[&Candidate<'a>],
 ) -> Result<workers::WorkerSelection<'a>, (Option<NearMatch>, u32)> {
@@ -308,7 +308,8 @@ fn select_workers<'s, 'a: 's>(
         ..worker_option(it)
     }));
     if let Some(fit) = request.fit {
-        return workers::choose_to_fit(rooms, fit, &fixed, &free).map_err(|pods| (None, pods));
+        return workers::choose_to_fit(pod_capacity, fit, &fixed, &free)
+            .map_err(|pods| (None, pods));
     }
     workers::choose(&WorkerQuery {
         desired: request.desired,

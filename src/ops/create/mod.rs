@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use self::members::Placement;
 use super::{Draft, Operation, Request};
 use crate::model::fit::Fit;
-use crate::plan::pods::Rooms;
+use crate::plan::pods::PodCapacity;
 use crate::{
     model::{
         AutomationSettings, Bytes, CONTROL_PLANE_RESERVE, Capacity, Cni, Endpoint, FlannelRelease,
@@ -87,7 +87,7 @@ impl Create {
     }
 
     /// Returns the model of the new pool's nodes.
-    fn rooms<'a>(&self, context: &PlanContext<'a>, repos: &'a Repos) -> Rooms<'a> {
+    fn pod_capacity<'a>(&self, context: &PlanContext<'a>, repos: &'a Repos) -> PodCapacity<'a> {
         let defaults = if self.addons.no_default_addons {
             0
         } else {
@@ -104,7 +104,7 @@ impl Create {
                 .into_iter()
                 .filter(|is_required| *is_required)
                 .count();
-        Rooms::of_new_pool(context, repos, u32::try_from(addons).unwrap_or_default())
+        PodCapacity::of_new_pool(context, repos, u32::try_from(addons).unwrap_or_default())
     }
 
     fn needs_gpus(&self) -> bool {
@@ -361,9 +361,9 @@ fn finish(
     summary.title = format!("create {}: {planes} and {count}", request.pool);
     summary.desired = desired;
     summary.after = pool.capacity();
-    let rooms = request.rooms(context, &pool.repos);
+    let pod_capacity = request.pod_capacity(context, &pool.repos);
     summary.allocatable =
-        Some(rooms.allocatable(&pool.workload_nodes().collect::<Vec<_>>(), request.fit));
+        Some(pod_capacity.allocatable(&pool.workload_nodes().collect::<Vec<_>>(), request.fit));
     if pool.runs_workloads(Role::ControlPlane) {
         let reserve = format::size(CONTROL_PLANE_RESERVE);
         summary.notes.push(format!(

@@ -2,12 +2,12 @@
 //!
 //! Anything that could not be inspected is reported as unknown, never as safe.
 
+mod capacity;
 mod load;
 mod new_node;
 mod pending;
 mod rescheduling;
 pub(crate) mod risk;
-mod room;
 mod scaling;
 mod workload;
 
@@ -15,19 +15,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{
-    load::PoolLoad,
-    pending::PendingCauses,
-    rescheduling::Rescheduling,
-    room::{Allocatable, FitCount},
-    workload::{ActualPods, WorkloadImpact, WorkloadResult},
-};
 pub(crate) use self::{
+    capacity::PodCapacity,
     new_node::allocatable,
-    room::Rooms,
     scaling::{
         Eviction, awaits_gpus, has_local_volumes, node_utilization, scale_down_blocker, scale_up,
     },
+};
+pub use self::{
+    capacity::{Allocatable, FitCount},
+    load::PoolLoad,
+    pending::PendingCauses,
+    rescheduling::Rescheduling,
+    workload::{ActualPods, WorkloadImpact, WorkloadResult},
 };
 use super::{
     PlanContext,

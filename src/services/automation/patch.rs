@@ -5,7 +5,7 @@ use jiff::SignedDuration;
 use super::scan::Scan;
 use crate::{
     model::{Automation, AutomationMode, ClusterStatus, Pool, Role, ServerName, gate::GateState},
-    ops::{self, Plan, Reboot, Request},
+    ops::{Plan, Reboot, Request},
     plan::{format, skip},
     run::{Outcome, Run},
     store::decision::{DecisionState, Verdict},
@@ -145,13 +145,7 @@ fn verdict<'a>(scan: &Scan<'a>, pool: &'a Pool) -> Result<Verdict, Verdict> {
         ));
     }
     // Nobody reads the preview of an automatic run.
-    let plan = ops::plan(
-        context.fleet,
-        context.observed,
-        &request(true).into(),
-        scan.now,
-        context.site,
-    );
+    let plan = scan.plan(&request(true).into());
     // A pool that is too small for its drains even when it is complete was sized that way on purpose.
     let lacks_room = |plan: &Plan| {
         !skipped.is_empty() && plan.rescheduling().is_some_and(|pods| pods.pending > 0)

@@ -14,8 +14,8 @@ use crate::{
         automation::is_mass_failure,
         health::{Fault, FaultKind, NodeRemedy, Remedy},
     },
-    ops::{Repair, RepairPool, Request, plan},
-    plan::{Confirmation, PlanContext},
+    ops::{Repair, RepairPool, Request},
+    plan::Confirmation,
     store::decision::Verdict,
 };
 
@@ -145,17 +145,7 @@ pub(super) fn control_planes<'a>(
 
 /// Returns why the plan needs the operator to type a name, as for downtime.
 fn confirmation_reason(scan: &Scan<'_>, request: &Request) -> Option<String> {
-    let PlanContext {
-        fleet,
-        observed,
-        now,
-        site,
-    } = scan.context;
-    match plan(fleet, observed, request, now, site)
-        .ok()?
-        .summary
-        .confirm
-    {
+    match scan.plan(request).ok()?.summary.confirm {
         Confirmation::Yes => None,
         Confirmation::TypeName { reason, .. } => Some(reason),
     }

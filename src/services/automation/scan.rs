@@ -10,7 +10,7 @@ use crate::{
         Automation, ClusterStatus, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName,
         automation::is_mass_failure,
     },
-    ops::{Request, plan},
+    ops::{self, Plan, Request},
     plan::{PlanContext, Site, candidates::Candidate, placement},
     run::Run,
     store::{
@@ -332,6 +332,18 @@ impl<'a> Scan<'a> {
         );
     }
 
+    /// Plans `request` on the state of this scan.
+    pub fn plan(&self, request: &Request) -> Result<Plan, Diagnostic> {
+        let context = &self.context;
+        Ok(ops::plan(
+            context.fleet,
+            context.observed,
+            request,
+            self.now,
+            context.site,
+        )?)
+    }
+
     /// Withdraws the verdict's action if it cannot start now.
     pub fn check(&self, verdict: Verdict) -> Verdict {
         let Some(action) = &verdict.action else {
@@ -360,17 +372,7 @@ impl<'a> Scan<'a> {
                 }
                 _ => None,
             });
-        let PlanContext {
-            fleet,
-            observed,
-            now,
-            site,
-        } = self.context;
-        let plan_error = || {
-            plan(fleet, observed, verdict.request()?, now, site)
-                .err()
-                .map(Diagnostic::from)
-        };
+        let plan_error = || self.plan(verdict.request()?).err();
         match rejection.or_else(plan_error) {
             None => verdict,
             Some(error) => Verdict::blocked(

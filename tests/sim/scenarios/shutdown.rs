@@ -1,6 +1,9 @@
 //! Shutting pools down and starting them, also after an outage and while the captain crashes.
 
+use std::sync::Arc;
+
 use pooldeck::{
+    captain::{ControllerOptions, captain},
     commands::Intent,
     model::{AutomationMode, Bytes, RunId, ScriptVerb},
     run::Outcome,
@@ -297,4 +300,80 @@ async fn fleet_start_does_not_trust_a_probe_from_before_the_outage() {
     }
     switch_fleet(&site, "start", &[]).await;
     assert_eq!(site.sim.powered_off(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_does_not_count_a_server_as_off_while_its_bmc_is_unreachable() {
+    let site = site(&[("web", 1)], 0);
+    let worker = site.workers("web")[0].clone();
+    site.captain();
+    sleep_minutes(2).await;
+    let run = switch(&site, "shutdown", &[]).await;
+    site.sim
+        .machine(&worker, |host| host.faults.bmc_unreachable = true);
+    site.wait_until("the worker is off", |_| {
+        site.sim.powered_off().contains(&worker).then_some(())
+    })
+    .await;
+    sleep_minutes(1).await;
+    assert_eq!(
+        site.sim.powered_off(),
+        [worker.clone()],
+        "the control plane waits for the worker"
+    );
+    site.sim
+        .machine(&worker, |host| host.faults.bmc_unreachable = false);
+    site.expect_success(run).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn fleet_shutdown_leaves_the_captains_host_running() {
+    let site = site(&[("web", 1)], 2);
+    let fleet = site.snapshot().fleet;
+    let host = site
+        .fleet
+        .inventory
+        .keys()
+        .find(|name| fleet.pool_of(name).is_none())
+        .unwrap();
+    let options = ControllerOptions {
+        machine: site.sim.machine(host, |host| host.hardware.machine.clone()),
+        ..site.options()
+    };
+    let sim = Arc::new(site.sim.clone());
+    tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
+    sleep_minutes(2).await;
+    assert_eq!(
+        switch_fleet(&site, "shutdown", &[]).await,
+        vec![Outcome::Succeeded; 2]
+    );
+    let powered_off = site.sim.powered_off();
+    assert!(
+        site.fleet
+            .inventory
+            .keys()
+            .filter(|name| *name != host)
+            .eq(&powered_off),
+        "{powered_off:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn fleet_shutdown_shows_the_same_risks_for_a_pool_named_api() {
+    let site = site(&[("api", 1), ("web", 1)], 0);
+    site.captain();
+    sleep_minutes(2).await;
+    let Ok(Intent::Command(kind)) = site.resolve("fleet shutdown", &[]) else {
+        panic!("not a command")
+    };
+    let preview =
+        pooldeck::commands::preview(&site.snapshot(), &kind, site.sim.clock.now()).unwrap();
+    let count = |pool| {
+        preview
+            .warnings
+            .iter()
+            .filter(|warning| warning.starts_with(pool))
+            .count()
+    };
+    assert_eq!(count("api:"), count("web:"), "{:?}", preview.warnings);
 }

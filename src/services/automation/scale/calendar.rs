@@ -5,10 +5,9 @@ use jiff::SignedDuration;
 
 use super::{Blockers, Demand, Scaler};
 use crate::{
-    model::{Capacity, Diagnostic, ServerName, schedule::Limits},
-    ops::{self, Move, Resize},
+    model::{Capacity, ServerName, schedule::Limits},
+    ops::{Move, Resize},
     plan::{
-        PlanContext,
         forecast::{self, Forecast},
         format,
         pods::{self, Eviction},
@@ -37,14 +36,22 @@ impl<'a> Scaler<'_, 'a> {
         budget: (usize, Capacity),
     ) -> Vec<Demand> {
         let (members, mut demands) = (self.schedulable(), Vec::new());
-        if let Some(shortfall) = forecast::shortfall(Some(&self.rooms), &self.limits, &members) {
+        if let Some(shortfall) =
+            forecast::shortfall(Some(&self.pod_capacity), &self.limits, &members)
+        {
             let reason = format!(
                 "for schedule {}, the pool {shortfall}",
                 format::list(&self.limits.raised_by, 3)
             );
             demands.push(Demand::new(
                 reason,
-                &forecast::select(Some(&self.rooms), &self.limits, &members, spares, budget),
+                &forecast::select(
+                    Some(&self.pod_capacity),
+                    &self.limits,
+                    &members,
+                    spares,
+                    budget,
+                ),
                 true,
             ));
         }
@@ -75,7 +82,7 @@ impl<'a> Scaler<'_, 'a> {
             .filter(|_| !sizes.any(|(_, size)| room.covers(size)))?;
         let reason = format!("{reason}, but schedule {name} limits the pool");
         Some(
-            match forecast::shortfall(Some(&self.rooms), &self.limits, &self.members()) {
+            match forecast::shortfall(Some(&self.pod_capacity), &self.limits, &self.members()) {
                 Some(_) => Verdict::blocked(reason, "raise that schedule's maximum"),
                 None => Verdict::idle(reason),
             },
@@ -92,8 +99,12 @@ impl<'a> Scaler<'_, 'a> {
             .schedulable()
             .into_iter()
             .filter(|(other, _)| *other != name);
-        forecast::shortfall(Some(&self.rooms), &self.limits, &others.collect::<Vec<_>>())
-            .map(|_| format!("schedule {schedule} needs it"))
+        forecast::shortfall(
+            Some(&self.pod_capacity),
+            &self.limits,
+            &others.collect::<Vec<_>>(),
+        )
+        .map(|_| format!("schedule {schedule} needs it"))
     }
 
     /// Moves a borrowed worker back once its loan has ended.
@@ -128,26 +139,17 @@ impl<'a> Scaler<'_, 'a> {
             ));
         }
         let request = Move::one(name.clone(), pool.name.clone(), lender.name.clone());
-        let PlanContext {
-            fleet,
-            observed,
-            now,
-            site,
-        } = scan.context;
+
         // A move that cannot start must not hold up the pool's other changes.
-        Some(
-            match ops::plan(fleet, observed, &request.clone().into(), now, site)
-                .map_err(Diagnostic::from)
-            {
-                Ok(_) => self.change(format!("{reason}: move it back"), request, true),
-                Err(error) => Verdict::blocked(
-                    format!("{reason}, but {}", error.summary()),
-                    error
-                        .hint
-                        .unwrap_or_else(|| format!("see `pooldeck pool show {}`", lender.name)),
-                ),
-            },
-        )
+        Some(match scan.plan(&request.clone().into()) {
+            Ok(_) => self.change(format!("{reason}: move it back"), request, true),
+            Err(error) => Verdict::blocked(
+                format!("{reason}, but {}", error.summary()),
+                error
+                    .hint
+                    .unwrap_or_else(|| format!("see `pooldeck pool show {}`", lender.name)),
+            ),
+        })
     }
 
     /// Removes a worker while the schedulable ones are above a scheduled maximum.
@@ -248,12 +250,12 @@ impl<'a> Scaler<'_, 'a> {
             else {
                 continue;
             };
-            let outlook = forecast
+            let prediction = forecast
                 .get_or_insert_with(|| {
                     Forecast::new(&self.scan.context, self.scan.snapshot.tokens.values())
                 })
                 .at(start);
-            if let Some(problem) = &outlook.pools[&pool.name].shortfall {
+            if let Some(problem) = &prediction.pools[&pool.name].shortfall {
                 return Some(Verdict::blocked(
                     format!(
                         "when schedule {name} starts on {}, the pool {problem}",

@@ -16,7 +16,7 @@ use super::{
 use crate::model::schedule::Limits;
 use crate::ops::Request;
 use crate::plan::forecast;
-use crate::plan::pods::{Eviction, Rooms};
+use crate::plan::pods::{Eviction, PodCapacity};
 use crate::plan::workers::{self, Worker};
 use crate::{
     model::{
@@ -63,7 +63,7 @@ pub(super) fn decide<'a>(
     blockers.retain(|_, (_, until)| scan.now < *until);
     Scaler {
         limits: pool.limits_at(scan.now),
-        rooms: Rooms::of(&scan.context, pool, cluster),
+        pod_capacity: PodCapacity::of(&scan.context, pool, cluster),
         simulations: Cell::new(0),
         scan,
         pool,
@@ -82,7 +82,7 @@ struct Scaler<'s, 'a> {
     workers: BTreeMap<&'a ServerName, &'a NodeStatus>,
     /// The limits of the schedules that apply now.
     limits: Limits<'a>,
-    rooms: Rooms<'a>,
+    pod_capacity: PodCapacity<'a>,
     /// The number of removals that this decision has simulated.
     simulations: Cell<usize>,
 }

@@ -82,7 +82,7 @@ impl Allocatable {
 
 /// What one node has left for workloads.
 #[derive(Debug, Clone, Copy, Default)]
-struct Room {
+struct FreeResources {
     allocatable: Resources,
     free: Resources,
     gpus: u64,
@@ -90,7 +90,7 @@ struct Room {
     is_tainted: bool,
 }
 
-impl Room {
+impl FreeResources {
     /// Returns how many pods of `fit` the node holds beside `pods` others with these total `requests`.
     fn holds(self, fit: Fit, (requests, pods): (Resources, u32)) -> u32 {
         // The ExtendedResourceToleration convention: a pod with GPUs tolerates the taint of a GPU server.
@@ -117,15 +117,15 @@ enum Subject<'a> {
 }
 
 /// Measures the nodes of one pool, and predicts those of the servers that could join it.
-pub(crate) struct Rooms<'a> {
+pub(crate) struct PodCapacity<'a> {
     context: PlanContext<'a>,
     subject: Subject<'a>,
     /// The requests of each system pod that can run on any node, such as CoreDNS.
     movable: Vec<Resources>,
-    cache: RefCell<BTreeMap<ServerName, Room>>,
+    cache: RefCell<BTreeMap<ServerName, FreeResources>>,
 }
 
-impl<'a> Rooms<'a> {
+impl<'a> PodCapacity<'a> {
     pub fn of(context: &PlanContext<'a>, pool: &'a Pool, cluster: &'a ClusterStatus) -> Self {
         let pods = cluster
             .nodes
@@ -170,8 +170,8 @@ impl<'a> Rooms<'a> {
             requests,
             u32::try_from(self.movable.len()).unwrap_or(u32::MAX),
         );
-        let rooms = workers.into_iter().map(|worker| self.room(worker));
-        let counts: Vec<_> = rooms
+        let pod_capacity = workers.into_iter().map(|worker| self.room(worker));
+        let counts: Vec<_> = pod_capacity
             .map(|room| {
                 (
                     room.holds(fit, Default::default()),
@@ -214,7 +214,7 @@ impl<'a> Rooms<'a> {
     /// Sums up `workers` for a preview.
     pub fn allocatable(&self, workers: &[Worker<'_>], fit: Option<Fit>) -> Allocatable {
         let (mut total, mut largest) = (Resources::default(), Resources::default());
-        for Room { allocatable, .. } in workers.iter().map(|worker| self.room(*worker)) {
+        for FreeResources { allocatable, .. } in workers.iter().map(|worker| self.room(*worker)) {
             total = total.saturating_add(allocatable);
             largest = Resources {
                 millicores: largest.millicores.max(allocatable.millicores),
@@ -260,7 +260,7 @@ impl<'a> Rooms<'a> {
         })
     }
 
-    fn room(&self, (name, capacity): Worker<'_>) -> Room {
+    fn room(&self, (name, capacity): Worker<'_>) -> FreeResources {
         if let Some(room) = self.cache.borrow().get(name) {
             return *room;
         }
@@ -284,7 +284,12 @@ impl<'a> Rooms<'a> {
         room
     }
 
-    fn estimated_room(&self, repos: &Repos, addons: u32, (name, capacity): Worker<'_>) -> Room {
+    fn estimated_room(
+        &self,
+        repos: &Repos,
+        addons: u32,
+        (name, capacity): Worker<'_>,
+    ) -> FreeResources {
         // A control plane offers less than its hardware, which leaves room for its static pods.
         let is_control_plane = self
             .context
@@ -298,7 +303,7 @@ impl<'a> Rooms<'a> {
             .get(name)
             .into_iter()
             .flat_map(|server| &server.taints);
-        Room {
+        FreeResources {
             allocatable,
             free: allocatable
                 .saturating_sub(NETWORK_REQUESTS.saturating_add(ADDON_REQUESTS.times(addons))),
@@ -320,7 +325,7 @@ fn observed_room(
     cluster: &ClusterStatus,
     (name, capacity): (&ServerName, Capacity),
     node: &NodeStatus,
-) -> Room {
+) -> FreeResources {
     let daemons = cluster.daemon_sets.iter().map(|id| &cluster.templates[*id]);
     let daemons = daemons.filter(|pod| {
         pod.selects_node(name.as_str(), &node.labels)
@@ -329,7 +334,7 @@ fn observed_room(
     let static_pods = cluster
         .pods_on(node)
         .filter(|(pod, _)| pod.workload.kind == "Node");
-    let mut room = Room {
+    let mut room = FreeResources {
         allocatable: node.allocatable(),
         free: node.allocatable(),
         // A GPU that is split into several counts as that many. One that is not advertised yet counts once.
