@@ -4,6 +4,10 @@
 //! [`run`] over [`external::ssh`] and journals every event in the [`store`]. The [`cli`], [`tui`] and
 //! [`wall`] show the [`status`] derived from the store. See `docs/architecture.md`.
 
+// First, so that its macros are in scope everywhere.
+#[macro_use]
+pub mod model;
+
 pub mod api;
 pub mod captain;
 pub mod cli;
@@ -12,7 +16,7 @@ pub mod commands;
 pub mod external;
 pub mod inventory;
 pub mod json;
-pub mod model;
+
 pub mod ops;
 pub mod plan;
 pub mod rules;

@@ -528,7 +528,7 @@ impl Handler<'_> {
                     ErrorKind::Unavailable,
                     format!("cannot verify that {name} is still spare: probe timed out"),
                 )
-                .with_hint(format!("run `pooldeck server check {name}`, then retry")),
+                .with_hint(hint!("run {}, then retry", suggest!("server check", "{name}"))),
             );
         }
         let needs_api = !plan.policy.works_without_api;

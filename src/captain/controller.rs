@@ -765,7 +765,7 @@ impl Controller {
             let is_control_plane = run.plan().control_planes.contains(server);
             let involved = is_control_plane || run.plan().targets().contains(&server);
             let id = run.id();
-            let reason = Diagnostic::new(ErrorKind::Conflict, "the server's epoch is higher than the store's").with_cause(reason).with_hint(format!("check for an edited claim or a second copy of the store, then run `pooldeck run resume {id}`"));
+            let reason = Diagnostic::new(ErrorKind::Conflict, "the server's epoch is higher than the store's").with_cause(reason).with_hint(hint!("check for an edited claim or a second copy of the store, then run {}", suggest!("run resume", "{id}")));
             // A rollback leaves the server pending cleanup, unless other servers' steps run on it.
             let reverting = run.rollback.is_some() || run.direction(server) != Direction::Forward;
             let server = server.clone();

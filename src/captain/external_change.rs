@@ -87,9 +87,7 @@ fn hold(run: &Run, server: &ServerName, change: &str, remedy: &str) -> Option<Ev
         ErrorKind::Conflict,
         format!("server {change} during run {id}"),
     )
-    .with_hint(format!(
-        "{remedy}, then run `pooldeck run resume {id}`; `pooldeck run cancel {id}` {cancel_effect}"
-    ));
+    .with_hint(hint!("{remedy}, then run {}; {} {cancel_effect}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}")));
     let server = server.clone();
     Some(EventKind::AwaitingOperator { server, reason })
 }

@@ -375,5 +375,5 @@ fn describe(server: &ServerName, reading: &BmcReading) -> String {
 }
 
 fn status_hint(server: &ServerName) -> String {
-    format!("run `pooldeck server power {server} status`")
+    hint!("run {}", suggest!("server power", "{server} status"))
 }

@@ -639,7 +639,7 @@ impl ControllerState {
                             let text = error.context("the next run did not start");
                             EventKind::Proposed {
                                 text: text
-                                    .with_hint(format!("to continue, run `{}`", next.request)),
+                                    .with_hint(hint!("to continue, run {}", &next.request)),
                             }
                         }
                     };

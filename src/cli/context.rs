@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     json::{ErrorsJson, MessageJson},
-    model::{Diagnostic, ErrorKind},
+    model::{Hint, Diagnostic, ErrorKind},
     plan::command::replace_program,
     store::StoreError,
 };
@@ -71,12 +71,12 @@ impl CliError {
     pub(super) fn failed(
         kind: ErrorKind,
         message: impl Into<String>,
-        hint: impl Into<String>,
+        hint: impl Into<Hint>,
     ) -> Self {
         Self::Failed(Diagnostic::new(kind, message).with_hint(hint))
     }
 
-    pub(super) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(super) fn usage(message: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Self::Usage(Diagnostic::new(ErrorKind::InvalidInput, message).with_hint(hint))
     }
 

@@ -385,9 +385,7 @@ impl Arguments for Move {
         for server in &self.servers {
             let from = state.pool_of(server)?.ok_or_else(|| {
                 let message = format!("cannot move {server}: it is in no pool");
-                Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(format!(
-                    "add it with `pooldeck pool resize {to} --add {server}`"
-                ))
+                Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint!("add it with {}", suggest!("pool resize", "{to} --add {server}")))
             })?;
             servers.insert(server.clone(), from);
         }

@@ -134,7 +134,7 @@ impl Writer<'_> {
         let name = &token.name;
         if self.snapshot.tokens.contains_key(name) {
             let message = format!("token \"{name}\" already exists");
-            let hint = format!("choose another name, or run `pooldeck token revoke {name}` first");
+            let hint = hint!("choose another name, or run {} first", suggest!("token revoke", "{name}"));
             return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
         }
         self.put(key::token(name), token)?;
@@ -349,9 +349,7 @@ impl Writer<'_> {
         if let Some(Pool { name, .. }) =
             pool.filter(|it| !is_erased_control_plane(snapshot, it, server))
         {
-            let hint = format!(
-                "run `pooldeck server repair {server}` to keep it there, or first `pooldeck pool resize {name} --remove {server}`"
-            );
+            let hint = hint!("run {} to keep it there, or first {}", suggest!("server repair", "{server}"), suggest!("pool resize", "{name} --remove {server}"));
             return refuse(
                 ErrorKind::FailedPrecondition,
                 &format!("is in pool `{name}`"),
@@ -509,11 +507,11 @@ pub(super) fn remove_addon(catalog: &mut AddonCatalog, fleet: &Fleet, name: &Add
         return refuse("it is built in".to_owned(), hint);
     }
     if let Some(pool) = fleet.pools.values().find(|it| it.addons.contains_key(name)) {
-        let hint = format!("run `pooldeck addon disable {} {name}` first", pool.name);
+        let hint = hint!("run {} first", suggest!("addon disable", "{} {name}", pool.name));
         return refuse(format!("it is enabled in pool \"{}\"", pool.name), hint);
     }
     if catalog.defaults.contains(name) {
-        let hint = "change the defaults with `pooldeck addon set-defaults` first".to_owned();
+        let hint = hint!("change the defaults with {} first", suggest!("addon set-defaults"));
         return refuse("new pools get it".to_owned(), hint);
     }
     Ok(format!("removed the definition of add-on {name}"))
@@ -548,7 +546,7 @@ fn check_start_maintenance(
                 pool.name
             ),
         )
-        .with_hint(format!("run `pooldeck server maintain {server}`"))),
+        .with_hint(hint!("run {}", suggest!("server maintain", "{server}")))),
         None if !listed.enabled => Err(Diagnostic::new(
             ErrorKind::FailedPrecondition,
             format!("`{server}` is not enabled"),
@@ -570,7 +568,7 @@ fn check_end_maintenance(snapshot: &Snapshot, server: &ServerName) -> Result<(),
             ErrorKind::FailedPrecondition,
             format!("`{server}` is still cordoned"),
         )
-        .with_hint(format!("run `pooldeck server return {server}`"))),
+        .with_hint(hint!("run {}", suggest!("server return", "{server}")))),
         Some(_) => Ok(()),
     }
 }

@@ -162,7 +162,7 @@ pub(super) fn resume(context: &Context<'_>, id: RunId) -> Prepared {
     if run.paused.is_none() && run.waiting.is_empty() {
         return Err(match snapshot.stopped() {
             Some(_) => refusal(id, "is not paused; an emergency stop is set")
-                .with_hint("run `pooldeck resume`"),
+                .with_hint(hint!("run {}", suggest!("resume"))),
             None => refusal(id, "is already in that state"),
         });
     }
@@ -200,7 +200,7 @@ fn continuation(
     // A rollback may always resume; otherwise it could never finish.
     if run.rollback.is_none() && !rest.blockers.is_empty() {
         let message = format!("cannot resume run {id}: {}", rest.blockers.join("; "));
-        let hint = format!("fix this, or run `pooldeck run cancel {id}`");
+        let hint = hint!("fix this, or run {}", suggest!("run cancel", "{id}"));
         preview.blocker = Some(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
     }
     let changes = rest.blockers.iter().chain(&regressions);

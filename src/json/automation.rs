@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::model::schedule::ScheduleSpec;
 use crate::{
-    model::{Automation, AutomationMode, Pool},
+    model::{SuggestedCommand, Hint, Automation, AutomationMode, Pool},
     status::automation::decisions,
     store::{decision::DecisionState, snapshot::Snapshot},
 };
@@ -53,6 +53,8 @@ struct DecisionJson {
     /// When a grace period or cooldown ends.
     due: Option<Timestamp>,
     hint: Option<String>,
+ /// The commands that `hint` suggests.
+ remedies: Vec<SuggestedCommand>,
     /// The equivalent of the proposed or starting run.
     command: Option<String>,
 }
@@ -104,7 +106,7 @@ impl AutomationJson {
                     state: it.verdict.state,
                     reason: crate::status::automation::explain(&it.verdict, now),
                     due: it.verdict.due,
-                    hint: it.verdict.hint.clone(),
+                    hint: it.verdict.hint.as_deref().map(str::to_owned), remedies: it.verdict.hint.iter().flat_map(Hint::remedies).cloned().collect(),
                     command: it.verdict.request().map(ToString::to_string),
                 })
                 .collect(),

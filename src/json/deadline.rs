@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::model::Hint;
 use crate::status::{
     Health,
     deadlines::{Deadline, DeadlineKind},
@@ -29,7 +30,8 @@ struct DeadlineJson {
     notice_seconds: Option<i64>,
     /// Whether the notice period has begun.
     due: bool,
-    hint: String,
+    #[serde(flatten)]
+ hint: Hint,
 }
 
 impl DeadlineListJson {

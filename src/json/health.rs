@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    model::{Diagnostic, Note},
+    model::{Hint, Diagnostic, Note},
     status::{Alert, FleetStatus, doctor::LocalChecks},
     store::{heartbeat::StateBackupStatus, metadata::Severity},
 };
@@ -25,7 +25,8 @@ pub struct AlertJson {
     severity: Severity,
     subject: String,
     message: String,
-    hint: String,
+    #[serde(flatten)]
+ hint: Hint,
     since: Option<Timestamp>,
     acknowledged: Option<Note>,
 }

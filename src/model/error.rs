@@ -1,5 +1,6 @@
 //! The structured error that is shown to operators, stored in the journal and printed as JSON.
 
+use crate::model::{SuggestedCommand, Hint};
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -61,8 +62,8 @@ pub struct Diagnostic {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// The operator's next action.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hint: Option<String>,
+    #[serde(flatten)]
+ pub hint: Option<Hint>,
 }
 
 impl Diagnostic {
@@ -76,7 +77,7 @@ impl Diagnostic {
     }
 
     /// Creates an [`ErrorKind::InvalidInput`] error with a hint.
-    pub fn invalid_input(message: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub fn invalid_input(message: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Self::new(ErrorKind::InvalidInput, message).with_hint(hint)
     }
 
@@ -93,7 +94,7 @@ impl Diagnostic {
     }
 
     #[must_use]
-    pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
+    pub fn with_hint(mut self, hint: impl Into<Hint>) -> Self {
         self.hint = Some(hint.into());
         self
     }
@@ -112,8 +113,13 @@ impl Diagnostic {
             truncate(cause, MAX_CAUSE_BYTES);
         }
         if let Some(hint) = &mut self.hint {
-            truncate(hint, MAX_MESSAGE_BYTES);
+            hint.truncate(MAX_MESSAGE_BYTES);
         }
+    }
+
+    /// Returns the commands that the hint suggests.
+    pub fn remedies(&self) -> &[SuggestedCommand] {
+        self.hint.as_ref().map_or(&[], Hint::remedies)
     }
 
     /// Returns `message: cause` on one line, for tables and logs.
@@ -132,7 +138,7 @@ impl fmt::Display for Diagnostic {
             write!(f, "\ncause: {cause}")?;
         }
         if let Some(hint) = &self.hint {
-            write!(f, "\nhint: {hint}")?;
+            write!(f, "\nhint: {}", hint.as_str())?;
         }
         Ok(())
     }

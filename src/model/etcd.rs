@@ -187,11 +187,9 @@ impl EtcdStatus {
     pub fn quorum_hint(&self, pool: &Pool) -> String {
         let name = &pool.name;
         if !self.voters().has_quorum() {
-            format!(
-                "start the members that are down, or run `pooldeck pool restore {name} --from BACKUP`"
-            )
+            hint!("start the members that are down, or run {}", suggest!("pool restore", "{name} --from BACKUP"))
         } else if self.extra_members(pool).any(|it| it.status.is_err()) {
-            format!("remove the stale member with `pooldeck pool repair {name}`")
+            hint!("remove the stale member with {}", suggest!("pool repair", "{name}"))
         } else {
             format!("repair or replace that control plane; see `pooldeck pool show {name}`")
         }

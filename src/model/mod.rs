@@ -2,6 +2,10 @@
 //!
 //! This module performs no I/O and never reads the clock.
 
+// First, so that its macros are in scope everywhere.
+#[macro_use]
+pub mod hint;
+
 pub mod access;
 mod actor;
 pub mod addon;
@@ -94,7 +98,7 @@ pub use self::{
     cni::{Cni, FlannelRelease, STARTUP_TAINT},
     connect::{ConnectError, ConnectErrorKind, SudoBlock},
     endpoint::{Endpoint, HostPort},
-    error::{Diagnostic, ErrorKind},
+    error::{Diagnostic, ErrorKind},hint::{Hint, SuggestedCommand},
     id::{BootId, Epoch, FleetId, FleetLabel, MachineId, PlanId, RunId},
     name::{PoolName, ServerName},
     note::{Maintenance, Note},

@@ -3,7 +3,7 @@
 //! A record is a line of the form `::TAG:: TEXT`, printed by `report` in `assets/steps/lib.sh`.
 //! Every other line is free-form log output. The exit code says whether a failure is temporary.
 
-use super::{Diagnostic, ErrorKind, PreflightFinding, ServerName, blocked_pod::BlockedPod};
+use super::{Hint, Diagnostic, ErrorKind, PreflightFinding, ServerName, blocked_pod::BlockedPod};
 
 /// How many log lines are quoted as the cause of a failure.
 const CAUSE_LINES: usize = 3;

@@ -104,7 +104,7 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
         ServerState::Member(pool) => {
             return Err(reject(
                 format!("it is a member of pool \"{pool}\""),
-                &format!("remove it with `pooldeck pool resize {pool} --remove {name}`"),
+                hint!("remove it with {}", suggest!("pool resize", "{pool} --remove {name}")),
             ));
         }
         other @ ServerState::Foreign(_) => {
@@ -132,7 +132,7 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
     {
         return Err(reject(
             "its machine ID has changed since it left the pool".to_owned(),
-            &format!("if the old machine is gone, run `pooldeck server forget {name}`"),
+            hint!("if the old machine is gone, run {}", suggest!("server forget", "{name}")),
         ));
     }
     if let Some(claim) = facts

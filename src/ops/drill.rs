@@ -253,7 +253,7 @@ impl Drill {
             let message = format!("pool \"{}\" has no workers", pool.name);
             Err(PlanError::precondition(
                 message,
-                "add some with `pooldeck pool resize`",
+                hint!("add some with {}", suggest!("pool resize")),
             ))
         })
     }
@@ -274,10 +274,7 @@ impl Drill {
         {
             return Err(reject(
                 "the control plane is not redundant",
-                &format!(
-                    "select a worker, or run `pooldeck pool resize {} --control-planes 3`",
-                    pool.name
-                ),
+                hint!("select a worker, or run {}", suggest!("pool resize", "{} --control-planes 3", pool.name)),
             ));
         }
         let nodes = &context.cluster(pool)?.nodes;
@@ -379,13 +376,13 @@ fn require_bmc<'a>(context: &PlanContext<'a>, name: &ServerName) -> Result<&'a B
         ));
     }
     let status = BmcStatus::of(context.fleet, context.observed, name).ok_or_else(|| {
-        let hint = format!("run `pooldeck server power {name} status`");
+        let hint = hint!("run {}", suggest!("server power", "{name} status"));
         reject("its BMC has not been read yet", &hint)
     })?;
     status.permit(name, PowerAction::Off)?;
     let boot = context.facts(name).and_then(|it| it.boot.as_ref());
     boot.ok_or_else(|| {
-        let hint = format!("run `pooldeck server check {name}`");
+        let hint = hint!("run {}", suggest!("server check", "{name}"));
         reject("its boot ID is unknown", &hint)
     })
 }

@@ -140,10 +140,7 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
     {
         return Err(reject(
             "the node is NotReady".to_owned(),
-            format!(
-                "power it on and wait for kubelet, or run `pooldeck pool resize {} --remove {name}`",
-                pool.name
-            ),
+            hint!("power it on and wait for kubelet, or run {}", suggest!("pool resize", "{} --remove {name}", pool.name)),
         ));
     }
     let mut draft = Draft::for_pool(
@@ -179,9 +176,7 @@ fn check_drainable(
     {
         return Err(reject(
             "it is already in maintenance",
-            format!(
-                "end it with `pooldeck server return {name}`, or extend it with `pooldeck server maintain {name}`"
-            ),
+            hint!("end it with {}, or extend it with {}", suggest!("server return", "{name}"), suggest!("server maintain", "{name}")),
         ));
     }
     if pool.is_control_plane(name) {
@@ -196,16 +191,13 @@ fn check_drainable(
     if let Some(other) = others.iter().find(in_maintenance) {
         return Err(reject(
             &format!("{other} is in maintenance, and a pool allows one at a time"),
-            format!("run `pooldeck server return {other}` first"),
+            hint!("run {} first", suggest!("server return", "{other}")),
         ));
     }
     if others.is_empty() {
         return Err(reject(
             "it is the only worker, so its pods cannot be rescheduled",
-            format!(
-                "add a worker with `pooldeck pool resize {} --add SERVER`",
-                pool.name
-            ),
+            hint!("add a worker with {}", suggest!("pool resize", "{} --add SERVER", pool.name)),
         ));
     }
     let nodes = context
@@ -228,10 +220,7 @@ fn check_drainable(
     if context.observed.is_lost(&pool.name, name) {
         return Err(reject(
             "it is unreachable and NotReady, so its pods cannot terminate",
-            format!(
-                "restore it, or force-remove it with `pooldeck pool resize {} --remove {name}`",
-                pool.name
-            ),
+            hint!("restore it, or force-remove it with {}", suggest!("pool resize", "{} --remove {name}", pool.name)),
         ));
     }
     Ok(capacity)
@@ -264,9 +253,7 @@ fn require_quorum_without(
     if pool.with_role(Role::ControlPlane).count() < 3 {
         return reject(
             format!("pool \"{pool_name}\" has no API server without this control plane"),
-            format!(
-                "use three control planes, or reboot it with `pooldeck pool reboot {pool_name} --server {name}`"
-            ),
+            hint!("use three control planes, or reboot it with {}", suggest!("pool reboot", "{pool_name} --server {name}")),
         );
     }
     let etcd = context

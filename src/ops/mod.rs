@@ -41,7 +41,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    model::{Diagnostic, Fleet, Observed, PoolName, ServerName, token::TokenRole},
+    model::{Hint, Diagnostic, Fleet, Observed, PoolName, ServerName, token::TokenRole},
     plan::{self, PlanContext, PlanError, PlanRequest, Site, command::CommandLine},
 };
 
@@ -235,6 +235,13 @@ impl Request {
 impl PlanRequest for Request {
     fn server(&self) -> Option<&ServerName> {
         self.operation().server()
+    }
+}
+
+/// Suggests the equivalent command.
+impl From<&Request> for Hint {
+    fn from(request: &Request) -> Self {
+        request.operation().command().into()
     }
 }
 

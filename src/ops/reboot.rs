@@ -181,7 +181,7 @@ impl Reboot {
         let Some(window) = &pool.patching.window else {
             return Err(PlanError::precondition(
                 format!("pool \"{name}\" has no maintenance window"),
-                format!("set one with `pooldeck pool set {name} --window`"),
+                hint!("set one with {}", suggest!("pool set", "{name} --window")),
             ));
         };
         let next = window.next(context.now)?;

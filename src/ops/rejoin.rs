@@ -54,7 +54,7 @@ impl<'a> Rejoin<'a> {
                 && claim.server == name.as_str()
         });
         let member = current_member(context, stored, name, is_claimed).map_err(|reason| {
-            let hint = format!("fix that, or run `pooldeck server replace {name}`");
+            let hint = hint!("fix that, or run {}", suggest!("server replace", "{name}"));
             repair.reject(&reason, &hint)
         })?;
         let is_intact = is_claimed
@@ -62,7 +62,7 @@ impl<'a> Rejoin<'a> {
             && member.address == recorded.address
             && facts.kubelet_certificate != Some(KubeletCertificate::NoKubeconfig);
         if stored.adopted && is_claimed && !is_intact {
-            let hint = format!("run `pooldeck server replace {name}`");
+            let hint = hint!("run {}", suggest!("server replace", "{name}"));
             return Err(repair.reject("pooldeck did not install it", &hint));
         }
         let mut pool = Pool {
@@ -154,7 +154,7 @@ impl<'a> Rejoin<'a> {
         let mut others = builder::control_planes(pool);
         others.retain(|other| other != name);
         if others.is_empty() {
-            let hint = format!("run `pooldeck pool restore {} --from BACKUP`", pool.name);
+            let hint = hint!("run {}", suggest!("pool restore", "{} --from BACKUP", pool.name));
             return Err(self.repair.reject("it is the only control plane", &hint));
         }
         context.require_managed_control_plane(pool)?;

@@ -214,9 +214,7 @@ impl Repair {
         } else if let Some(error) = error.filter(|_| !has_new_machine(context, name)) {
             Err(self.reject(
                 &format!("no SSH connection ({})", error.kind.label()),
-                &format!(
-                    "run `pooldeck server power {name} cycle` or `pooldeck server replace {name}`"
-                ),
+                hint!("run {} or {}", suggest!("server power", "{name} cycle"), suggest!("server replace", "{name}")),
             ))
         } else {
             Ok(())
@@ -230,10 +228,7 @@ impl Repair {
         pool: &Pool,
     ) -> Result<(Fault, NodeRemedy), PlanError> {
         let name = &self.server;
-        let drain_first = format!(
-            "to drain and reboot it, run `pooldeck pool reboot {} --server {name}`",
-            pool.name
-        );
+        let drain_first = hint!("to drain and reboot it, run {}", suggest!("pool reboot", "{} --server {name}", pool.name));
         let Some(fault) = context.health(pool).node_fault(name) else {
             context.cluster(pool)?;
             return Err(self.reject("no fault is observed on it", &drain_first));

@@ -191,7 +191,7 @@ impl Replace {
         } else {
             select(context, pool, name, &survey.candidates).ok_or_else(|| {
                 let reason = format!("the spares cannot provide its {}", format::size(missing));
-                let hint = format!("enable another server, choose a smaller one with `--with`, or run `pooldeck pool resize {} --remove {name}`", pool.name);
+                let hint = hint!("enable another server, choose a smaller one with `--with`, or run {}", suggest!("pool resize", "{} --remove {name}", pool.name));
                 PlanError::cannot("replace", name, reason, hint)
             })?
         };

@@ -163,7 +163,7 @@ impl Operation for Resize {
                     let message = format!("{removed} can be removed instead of {kept}");
                     return Some(
                         Diagnostic::new(ErrorKind::FailedPrecondition, message)
-                            .with_hint(format!("run `{request}`")),
+                            .with_hint(hint!("run {}", &request)),
                     );
                 }
                 blocked.or(summary.cannot_shrink.map(|it| it.message))
@@ -174,7 +174,7 @@ impl Operation for Resize {
             kind: ErrorKind::FailedPrecondition,
             message: format!("no other server can be removed instead of {kept}"),
             cause,
-            hint: Some(format!("unblock its pods, then run `{}`", original.request)),
+            hint: Some(hint!("unblock its pods, then run {}", &original.request)),
         })
     }
 }
@@ -547,10 +547,7 @@ impl Resolution<'_> {
             .collect::<Vec<_>>()
             .join(" and ");
         let name = &self.pool.name;
-        let hint = format!(
-            "to remove it anyway, run `pooldeck pool resize {name} --remove {}`",
-            first.name
-        );
+        let hint = hint!("to remove it anyway, run {}", suggest!("pool resize", "{name} --remove {}", first.name));
         let omitted = self.omitted_dimension(left, desired);
         let message = format!(
             "no server can be removed: without {} the pool has {}, below the desired {kept}{omitted}",
@@ -575,11 +572,11 @@ fn last_worker_hint(pool: &Pool) -> String {
     let workers: Vec<_> = pool.with_role(Role::Worker).collect();
     let alternative = match workers[..] {
         [(only, _)] => {
-            format!("replace it with `pooldeck pool resize {name} --add SERVER --remove {only}`")
+            hint!("replace it with {}", suggest!("pool resize", "{name} --add SERVER --remove {only}"))
         }
         _ => "remove fewer workers".to_owned(),
     };
-    format!("{alternative}, or delete the pool with `pooldeck pool destroy {name}`")
+    hint!("{alternative}, or delete the pool with {}", suggest!("pool destroy", "{name}"))
 }
 
 fn title(pool: &Pool, joining: &[ServerName], leaving: &[ServerName]) -> String {

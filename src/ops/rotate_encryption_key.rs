@@ -102,7 +102,7 @@ fn require_own_encryption(pool: &Pool) -> Result<(), PlanError> {
         return refuse("pooldeck does not manage its encryption", hint.to_owned());
     }
     if !pool.security.has_default_flags || pool.security.is_unverified {
-        let hint = format!("run `pooldeck pool reconfigure {}` first", pool.name);
+        let hint = hint!("run {} first", suggest!("pool reconfigure", "{}", pool.name));
         return refuse("its API servers may not reload their keys", hint);
     }
     Ok(())

@@ -48,7 +48,7 @@ impl Operation for SetEndpoint {
                     "change",
                     name,
                     "this control plane is disabled, unreachable or NotReady",
-                    format!("repair it, or run `pooldeck server replace {name}`"),
+                    hint!("repair it, or run {}", suggest!("server replace", "{name}")),
                 ));
             }
             if let Some(vip) = new

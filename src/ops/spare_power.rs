@@ -68,7 +68,7 @@ impl Operation for ShutdownSpares {
                 state @ ServerState::Member(_) => {
                     return Err(refuse(
                         &state,
-                        "shut its pool down with `pooldeck pool shutdown`".to_owned(),
+                        hint!("shut its pool down with {}", suggest!("pool shutdown")),
                     ));
                 }
                 state => return Err(refuse(&state, context.hint(name, "choose a spare"))),
@@ -142,12 +142,12 @@ impl Operation for StartSpares {
                         "start",
                         name,
                         state,
-                        "start its pool with `pooldeck pool start`",
+                        hint!("start its pool with {}", suggest!("pool start")),
                     ));
                 }
                 state => {
                     let hint =
-                        format!("to power it on anyway, run `pooldeck server power {name} on`");
+                        hint!("to power it on anyway, run {}", suggest!("server power", "{name} on"));
                     return Err(PlanError::cannot("start", name, state, hint));
                 }
             }

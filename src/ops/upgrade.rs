@@ -273,7 +273,7 @@ impl Upgrade {
     /// Fails if no component is selected, or the pool lacks one that is.
     fn check_components(&self, context: &PlanContext<'_>, pool: &Pool) -> Result<(), PlanError> {
         let name = &pool.name;
-        let list = format!("see `pooldeck pool upgrade {name} --list`");
+        let list = hint!("see {}", suggest!("pool upgrade", "{name} --list"));
         if !self.has_target() {
             let hint =
                 format!("name a Kubernetes or containerd version, or another component; {list}");
@@ -302,10 +302,7 @@ impl Upgrade {
         let offered: Vec<_> = reports.flat_map(|it| &it.containerd).collect();
         let is_wanted = |it: &&ContainerdVersion| it.release == wanted.release && *it >= wanted;
         (!offered.is_empty() && !offered.iter().any(is_wanted)).then(|| {
-            format!(
-                "the repository had no containerd {wanted} at the last check; see `pooldeck pool upgrade {} --list`",
-                pool.name
-            )
+            hint!("the repository had no containerd {wanted} at the last check; see {}", suggest!("pool upgrade", "{} --list", pool.name))
         })
     }
 
@@ -698,7 +695,7 @@ fn check_host(
         return Ok(());
     };
     repos::incompatibility(&repos.version, &pool.repos, facts).map_or(Ok(()), |reason| {
-        let hint = format!("then run `pooldeck pool set-sources {}`", pool.name);
+        let hint = hint!("then run {}", suggest!("pool set-sources", "{}", pool.name));
         Err(PlanError::cannot("upgrade", name, reason, hint))
     })
 }

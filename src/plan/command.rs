@@ -3,10 +3,9 @@
 use std::fmt;
 
 use super::{Confirmation, Plan, PlanRequest};
-use crate::model::fit::Fit;
+use crate::model::{Hint, fit::Fit};
 
-/// The program name used in generated commands.
-pub const PROGRAM: &str = "pooldeck";
+pub use crate::model::hint::PROGRAM;
 
 /// Replaces the leading program name with `program`, which may include flags such as `--store`.
 pub fn with_program(program: &str, command: &str) -> String {
@@ -67,6 +66,12 @@ impl CommandLine {
     pub fn flag(mut self, name: &str, set: bool) -> Self {
         self.0.extend(set.then(|| format!("--{name}")));
         self
+    }
+}
+
+impl From<CommandLine> for Hint {
+    fn from(line: CommandLine) -> Self {
+        Self::command(&line.0[0], &line.0[1..].join(" "))
     }
 }
 

@@ -46,17 +46,13 @@ pub(crate) fn require_valid_count(count: u8) -> Result<(), PlanError> {
 /// Returns the operator's options once etcd has lost quorum.
 pub fn options_without_quorum(pool: &Pool) -> String {
     let count = pool.with_role(Role::ControlPlane).count();
-    format!(
-        "start {} again, or run `pooldeck pool restore {} --from BACKUP`",
-        match count {
+    hint!("start {} again, or run {}", match count {
             1 => "the control plane".to_owned(),
             _ => format!(
                 "at least {} of the {count} control planes",
                 count - fault_tolerance(count)
             ),
-        },
-        pool.name
-    )
+        }.to_string(), suggest!("pool restore", "{} --from BACKUP", pool.name))
 }
 
 /// Returns the first thing to try when the pool's API is unreachable.
@@ -89,10 +85,7 @@ pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) ->
                 .renewal_deadline(pool, name)
                 .is_some_and(|at| at <= now) =>
         {
-            format!(
-                "its certificates have expired; run `pooldeck pool renew-certs {}`",
-                pool.name
-            )
+            hint!("its certificates have expired; run {}", suggest!("pool renew-certs", "{}", pool.name))
         }
         Some(name) => format!("check `journalctl -u kubelet` and /var/log/pods on {name}"),
     }
@@ -386,9 +379,7 @@ impl ControlPlaneChange<'_> {
             {
                 return Err(PlanError::precondition(
                     format!("cannot change the control planes while {name} is in maintenance"),
-                    format!(
-                        "run `pooldeck server return {name}`, or power it off and run `pooldeck server replace {name}`"
-                    ),
+                    hint!("run {}, or power it off and run {}", suggest!("server return", "{name}"), suggest!("server replace", "{name}")),
                 ));
             } else if is_down {
                 failed.push(name);
@@ -435,10 +426,7 @@ impl ControlPlaneChange<'_> {
                 "remove",
                 name,
                 format!("the pool's endpoint {} is its address", pool.api()),
-                format!(
-                    "first run `pooldeck pool set-endpoint {} --vip ADDRESS`",
-                    pool.name
-                ),
+                hint!("first run {}", suggest!("pool set-endpoint", "{} --vip ADDRESS", pool.name)),
             ));
         }
         Ok(Partition {

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt::Display};
 
 use super::{candidates::Exclusion, format};
 use crate::model::fit::Fit;
-use crate::model::{
+use crate::model::{Hint, 
     Bytes, Capacity, ServerName, ServerState,
     error::{Diagnostic, ErrorKind},
 };
@@ -22,18 +22,18 @@ impl PlanError {
     pub(crate) fn new(
         kind: ErrorKind,
         message: impl Into<String>,
-        hint: impl Into<String>,
+        hint: impl Into<Hint>,
     ) -> Self {
         Diagnostic::new(kind, message).with_hint(hint).into()
     }
 
     /// An argument or setting is invalid.
-    pub(crate) fn invalid(message: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn invalid(message: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Self::new(ErrorKind::InvalidInput, message, hint)
     }
 
     /// The request is valid, but not in the current state of the fleet.
-    pub(crate) fn precondition(message: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn precondition(message: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Self::new(ErrorKind::FailedPrecondition, message, hint)
     }
 
@@ -42,7 +42,7 @@ impl PlanError {
         verb: &str,
         server: &ServerName,
         reason: impl Display,
-        hint: impl Into<String>,
+        hint: impl Into<Hint>,
     ) -> Self {
         Self::precondition(format!("cannot {verb} {server}: {reason}"), hint)
     }
@@ -110,7 +110,7 @@ impl Shortage {
             format!("{near_match}; pass `--accept-less` to accept that")
         } else if unknown > self.servers {
             let servers = format::count(unknown, "server");
-            format!("the state of {servers} is unknown; find out why with `pooldeck server check`")
+            hint!("the state of {servers} is unknown; find out why with {}", suggest!("server check"))
         } else if self.fits_on_control_planes {
             "pass `--schedule-on-control-planes` to run workloads on the control planes too, or enable more servers".to_owned()
         } else if self.fit.is_some() {

@@ -22,7 +22,7 @@ pub fn shut_down_error(pool: &Pool) -> Diagnostic {
         ErrorKind::FailedPrecondition,
         format!("pool \"{name}\" is shut down"),
     )
-    .with_hint(format!("run `pooldeck pool start {name}` first"))
+    .with_hint(hint!("run {} first", suggest!("pool start", "{name}")))
 }
 
 /// Looks up a pool, whatever its state and its open runs.
@@ -39,9 +39,7 @@ pub(crate) fn conflict(pool: &Pool, run: impl std::fmt::Display, activity: &str)
     PlanError::new(
         ErrorKind::Conflict,
         format!("run {run} is {activity} pool \"{}\"", pool.name),
-        format!(
-            "wait for it (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
-        ),
+        hint!("wait for it (`pooldeck run show {run}`) or cancel it ({})", suggest!("run cancel", "{run}")),
     )
 }
 

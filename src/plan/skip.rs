@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use super::{PlanContext, PlanError, WarningKind, draft::Draft};
-use crate::model::{Pool, Role, ServerName};
+use crate::model::{Hint, Pool, Role, ServerName};
 
 /// Why a member cannot be changed now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Obstacle {
     pub reason: String,
     /// The operator's next action.
-    pub hint: String,
+    pub hint: Hint,
 }
 
 /// The members that a rolling operation skips.
 pub(crate) type Skipped = BTreeMap<ServerName, Obstacle>;
 
 impl Obstacle {
-    fn new(reason: impl Into<String>, hint: impl Into<String>) -> Self {
+    fn new(reason: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Self {
             reason: reason.into(),
             hint: hint.into(),
@@ -100,7 +100,7 @@ fn control_plane_obstacle(context: &PlanContext<'_>, pool: &Pool) -> Option<Obst
     let (health, (ready, total)) = (context.health(pool), context.healthy(pool));
     let mut names = pool.with_role(Role::ControlPlane).map(|(name, _)| name);
     if let Some(name) = names.find(|name| context.fleet.maintenance_windows.contains_key(*name)) {
-        let hint = format!("run `pooldeck server return {name}`");
+        let hint = hint!("run {}", suggest!("server return", "{name}"));
         return Some(Obstacle::new(
             format!("the control plane {name} is in maintenance"),
             hint,

@@ -149,7 +149,7 @@ impl<'a> Conditions<'a> {
                 let message = format!("changes were stopped by {}", stop.by);
                 let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
                 Some(
-                    error.with_hint("an administrator can allow them again with `pooldeck resume`"),
+                    error.with_hint(hint!("an administrator can allow them again with {}", suggest!("resume"))),
                 )
             }
             Hold::InvalidInventory => self.snapshot.inventory.blocking_error(),

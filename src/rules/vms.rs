@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use ipnet::Ipv4Net;
 
-use crate::model::{
+use crate::model::{Hint, 
     Bytes, Diagnostic, ErrorKind, ServerName,
     proxmox::{Catalog, ProxmoxNode, ProxmoxSettings, StaticRange, Template},
     vm::{StaticNetwork, Vm, VmPhase, VmRequest, VmSize, VmSpec},
@@ -13,7 +13,7 @@ use crate::store::snapshot::Snapshot;
 
 const LIST_HINT: &str = "see `pooldeck vm list`";
 
-fn refusal(message: String, hint: impl Into<String>) -> Diagnostic {
+fn refusal(message: String, hint: impl Into<Hint>) -> Diagnostic {
     Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint)
 }
 
@@ -237,7 +237,7 @@ impl Snapshot {
         if let Some(pool) = self.fleet.pool_of(name).map(|it| &it.name) {
             return refuse(
                 format!("it is in pool {pool}"),
-                format!("remove it first: `pooldeck pool resize {pool} --remove {name}`"),
+                hint!("remove it first: {}", suggest!("pool resize", "{pool} --remove {name}")),
             );
         }
         if forget {
@@ -264,9 +264,7 @@ impl Snapshot {
         match self.vm_collision(name, vm.address()) {
             Some(collision) if vm.connection.is_some() => refuse(
                 collision,
-                format!(
-                    "remove that from the inventory, or run `pooldeck vm delete {name} --forget`"
-                ),
+                hint!("remove that from the inventory, or run {}", suggest!("vm delete", "{name} --forget")),
             ),
             _ => Ok(vm),
         }

@@ -245,7 +245,7 @@ impl Run {
             .filter_map(|(answer, allowed)| allowed.then_some(answer))
             .collect();
         let (id, server) = (self.id(), drain.server);
-        format!("`pooldeck run resolve {id} {server} wait`, or {others}force, cancel")
+        hint!("{}, or {others}force, cancel", suggest!("run resolve", "{id} {server} wait"))
     }
 
     /// Returns whether the server's removal can still be reverted.
@@ -318,7 +318,7 @@ impl Run {
                 .rejection(format!(
                     "cannot skip {server}: run {id} cannot succeed without it"
                 ))
-                .with_hint(format!("cancel the run with `pooldeck run cancel {id}`")));
+                .with_hint(hint!("cancel the run with {}", suggest!("run cancel", "{id}"))));
         }
         Ok(self.skip(
             server,

@@ -88,9 +88,7 @@ impl Run {
             return None;
         }
         let id = self.id();
-        let reason = reason.clone().with_hint(format!(
-            "unblock these pods and run `pooldeck run resume {id}`, or uncordon {server} with `pooldeck run cancel {id}`"
-        ));
+        let reason = reason.clone().with_hint(hint!("unblock these pods and run {}, or uncordon {server} with {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}")));
         Some(vec![
             EventKind::retrying(step.id, reason.clone(), now),
             EventKind::AwaitingOperator {
@@ -252,30 +250,21 @@ impl Run {
             .filter(|_| self.has_timed_out())
         {
             let server = &gate.step.target;
-            format!(
-                "keep waiting with `pooldeck run resume {id}`; to skip the gate, first run `pooldeck run resolve {id} {server} force`"
-            )
+            hint!("keep waiting with {}; to skip the gate, first run {}", suggest!("run resume", "{id}"), suggest!("run resolve", "{id} {server} force"))
         } else if let Some(test) = self.held_steps().find(|held| held.step.is_node_test()) {
             let server = &test.step.target;
-            format!(
-                "test {server} again with `pooldeck run resume {id}`, or run `pooldeck run cancel {id}`; to skip the test, first run `pooldeck run resolve {id} {server} force`"
-            )
+            hint!("test {server} again with {}, or run {}; to skip the test, first run {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"), suggest!("run resolve", "{id} {server} force"))
         } else if self.has_timed_out() {
-            format!(
-                "keep waiting with `pooldeck run resume {id}`, or roll back with `pooldeck run cancel {id}`"
-            )
+            hint!("keep waiting with {}, or roll back with {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"))
         } else if self.rollback.is_some() {
-            format!("continue the rollback with `pooldeck run resume {id}`")
+            hint!("continue the rollback with {}", suggest!("run resume", "{id}"))
         } else if let Some((step, _)) = self
             .paused_failures()
             .find(|(step, _)| self.can_skip_member(&step.target))
         {
-            format!(
-                "run `pooldeck run resume {id}` or `pooldeck run cancel {id}`, or continue without {0} with `pooldeck run resolve {id} {0} skip`",
-                step.target
-            )
+            hint!("run {} or {}, or continue without {} with {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"), step.target.to_string(), suggest!("run resolve", "{id} {} skip", step.target))
         } else {
-            format!("run `pooldeck run resume {id}` or `pooldeck run cancel {id}`")
+            hint!("run {} or {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"))
         }
     }
 
@@ -519,22 +508,20 @@ impl Run {
         if let Some(next) = &self.plan().next {
             if !next.policy.leaving.is_empty() && next.next.is_none() {
                 return (!self.is_open())
-                    .then(|| format!("to return the borrowed servers, run `{}`", next.request));
+                    .then(|| hint!("to return the borrowed servers, run {}", &next.request));
             }
             let has_left = next.policy.joining.iter().any(|it| self.has_left(it));
             return (has_left && !self.is_open())
-                .then(|| format!("to finish the move, run `{}`", next.request));
+                .then(|| hint!("to finish the move, run {}", &next.request));
         }
 
         if self.plan().policy.adopts && matches!(self.outcome, Some(Outcome::Stuck(_))) {
-            return Some("the cluster is unchanged; adopt it again, or remove the remaining claims with `pooldeck server clean`".to_owned());
+            return Some(hint!("the cluster is unchanged; adopt it again, or remove the remaining claims with {}", suggest!("server clean")));
         }
 
         if self.is_halted() {
             let request = &self.plan().request;
-            return Some(format!(
-                "the servers were left as they were; to start again, run `{request}`"
-            ));
+            return Some(hint!("the servers were left as they were; to start again, run {}", &request));
         }
         let pool = self.plan().pool.as_ref()?;
         let succeeded = matches!(

@@ -52,7 +52,7 @@ pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(Stri
             .or_else(|| low_space(status));
     };
     let state = overdue.as_deref().unwrap_or("scheduled backup failed");
-    let retry = || format!("run `pooldeck pool backup {}` for details", pool.name);
+    let retry = || hint!("run {} for details", suggest!("pool backup", "{}", pool.name));
     Some((
         format!("{state}: {}", error.summary()),
         error.hint.clone().unwrap_or_else(retry),

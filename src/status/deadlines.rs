@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{Health, format};
 use crate::{
-    model::{
+    model::{Hint, 
         Pool, PoolName, Role, ServerName,
         cluster_health::{KubeletCertificate, RENEW_BEFORE},
         release,
@@ -66,7 +66,7 @@ pub struct Deadline {
     /// The subject with the remaining time.
     pub message: String,
     /// The operator's next action.
-    pub hint: String,
+    pub hint: Hint,
 }
 
 impl Deadline {
@@ -158,7 +158,7 @@ impl List<'_> {
         subject: String,
         at: Option<Timestamp>,
         notice: Option<SignedDuration>,
-        hint: String,
+        hint: Hint,
     ) {
         let state = at.map_or_else(
             || "has an unknown expiry".to_owned(),
@@ -237,7 +237,7 @@ impl List<'_> {
                     "replace /etc/kubernetes/pki/{} manually; pooldeck does not renew it",
                     other.file
                 ),
-                None => format!("run `pooldeck pool renew-certs {}`", pool.name),
+                None => hint!("run {}", suggest!("pool renew-certs", "{}", pool.name)),
             };
             let (subject, at) = (
                 format!("certificate on {name}"),
@@ -332,10 +332,7 @@ impl List<'_> {
             .filter(|report| !report.key_expiries.is_empty())
             .max_by_key(|report| report.at);
         for (repository, at) in latest.into_iter().flat_map(|report| &report.key_expiries) {
-            let hint = format!(
-                "set `{repository}_key` to an extended copy, then run `pooldeck pool set-sources {}`",
-                pool.name
-            );
+            let hint = hint!("set `{repository}_key` to an extended copy, then run {}", suggest!("pool set-sources", "{}", pool.name));
             self.add(
                 DeadlineKind::SigningKey,
                 format!("signing key of `{repository}`"),
@@ -375,10 +372,7 @@ impl List<'_> {
             message: message.unwrap_or_else(|| format!("the end of {subject} is unknown")),
             subject,
             notice: Some(END_OF_LIFE_NOTICE),
-            hint: format!(
-                "it gets no security fixes after that date; run `pooldeck pool upgrade {} --version VERSION`",
-                pool.name
-            ),
+            hint: hint!("it gets no security fixes after that date; run {}", suggest!("pool upgrade", "{} --version VERSION", pool.name)),
         });
     }
 }

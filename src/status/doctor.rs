@@ -134,7 +134,7 @@ fn never_probed(snapshot: &Snapshot) -> Option<Alert> {
     let mut observed = snapshot.observed.servers.values();
     (observed.all(|it| it.last_seen.is_none()) && !snapshot.fleet.servers.is_empty()).then(|| {
         let message = "no server has been probed successfully";
-        let hint = "run `pooldeck server check` to see the connection errors";
+        let hint = hint!("run {} to see the connection errors", suggest!("server check"));
         Alert::new(Fleet, AlertKind::ProbeOverdue, message, hint)
     })
 }

@@ -68,7 +68,7 @@ pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
     let read_at = BmcStatus::of(fleet, observed, name)?.at;
     (fencing(fleet, observed, name, read_at) == Fencing::Off)
-        .then(|| format!("it was last seen powered off; run `pooldeck server power {name} on`"))
+        .then(|| hint!("it was last seen powered off; run {}", suggest!("server power", "{name} on")))
 }
 
 /// Returns steps in the order to try them. The first one also serves as the alert's hint.
@@ -108,7 +108,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String>
         ],
         ConnectErrorKind::SudoRefused if server.access.sudo_password => {
             return vec![
-                format!("correct the sudo password, then run `pooldeck server check {name}`"),
+                hint!("correct the sudo password, then run {}", suggest!("server check", "{name}")),
                 "a rejected password is not tried again until then".to_owned(),
                 format!(
                     "on the server, check `sudo -l -U {0}` and `faillock --user {0}`",
@@ -130,10 +130,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String>
             format!("check that `ssh {ssh} true` succeeds"),
             "check the login scripts, the key file and the SSH configuration".to_owned(),
         ],
-        ConnectErrorKind::MachineIdMismatch => vec![format!(
-            "check which machine has this address now; if it was reinstalled, run `pooldeck server repair {name}` \
-             for a member of a pool, or else `pooldeck server forget {name}`"
-        )],
+        ConnectErrorKind::MachineIdMismatch => vec![hint!("check which machine has this address now; if it was reinstalled, run {} for a member of a pool, or else {}", suggest!("server repair", "{name}"), suggest!("server forget", "{name}"))],
     };
     if matches!(
         kind,
@@ -142,9 +139,7 @@ pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String>
         if user.is_none() {
             steps.push(format!("`ssh -G {host}` shows the login USER"));
         }
-        steps.push(format!(
-            "then run `pooldeck server check {name}`, or wait up to 3 minutes for a retry"
-        ));
+        steps.push(hint!("then run {}, or wait up to 3 minutes for a retry", suggest!("server check", "{name}")));
     }
     steps
 }
@@ -167,21 +162,21 @@ fn ssh_arguments(server: &Server) -> String {
 pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
     let step = match state {
         ServerState::Maintenance(_) => {
-            &format!("wait for the window to end, or run `pooldeck server return {name}`")
+            hint!("wait for the window to end, or run {}", suggest!("server return", "{name}"))
         }
         ServerState::Quarantined(_) => {
-            &format!("repair it, then run `pooldeck server return {name}`")
+            hint!("repair it, then run {}", suggest!("server return", "{name}"))
         }
         ServerState::InUse(_) => "stop and remove its workloads manually; pooldeck never does",
         ServerState::Foreign(_) => {
             "ask its owner to release it, or run `pooldeck recover` if its fleet is yours and the store was lost"
         }
-        ServerState::NeedsCleanup(_) => &format!("run `pooldeck server clean {name}`"),
+        ServerState::NeedsCleanup(_) => hint!("run {}", suggest!("server clean", "{name}")),
         ServerState::Ineligible(_) => {
-            &format!("fix the errors, then run `pooldeck server check {name}`")
+            hint!("fix the errors, then run {}", suggest!("server check", "{name}"))
         }
         ServerState::Disabled => "set `pooldeck_use: true` for the server in the inventory",
-        ServerState::ShutDown => &format!("run `pooldeck server start {name}`"),
+        ServerState::ShutDown => hint!("run {}", suggest!("server start", "{name}")),
         ServerState::Standby
         | ServerState::Unknown(_)
         | ServerState::Member(_)

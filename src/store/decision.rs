@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::CommandKind;
 use crate::{
-    model::{
+    model::{Hint, 
         Automation, PoolName, ServerName,
         vm::{VmCommand, VmRequest},
     },
@@ -32,7 +32,8 @@ pub struct Verdict {
     /// When a grace period or cooldown ends.
     pub due: Option<Timestamp>,
     /// The operator's next action.
-    pub hint: Option<String>,
+    #[serde(flatten)]
+ pub hint: Option<Hint>,
     /// Executed if the state is `Acting`, and otherwise offered to the operator.
     pub action: Option<AutomaticChange>,
 }
@@ -93,7 +94,7 @@ impl Verdict {
         }
     }
 
-    pub(crate) fn blocked(reason: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn blocked(reason: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Self {
             state: DecisionState::Blocked,
             hint: Some(hint.into()),
@@ -112,7 +113,7 @@ impl Verdict {
     /// Executes `request` if `is_auto`, and otherwise proposes it.
     pub(crate) fn run(is_auto: bool, reason: String, request: impl Into<Request>) -> Self {
         let request = request.into();
-        let hint = format!("review the plan with `{request}`");
+        let hint = hint!("review the plan with {}", &request);
         let acting = Self::acting(reason, AutomaticChange::Run(Box::new(request)));
         if is_auto {
             acting

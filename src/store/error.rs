@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{FREE_TO_START, MAX_RECORD_BYTES};
-use crate::model::{
+use crate::model::{Hint, 
     Epoch,
     error::{Diagnostic, ErrorKind},
 };
@@ -40,7 +40,7 @@ pub enum StoreError {
 
 impl StoreError {
     /// Builds a [`StoreError::InvalidLocation`].
-    pub fn location(message: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub fn location(message: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Self::InvalidLocation(Diagnostic::new(ErrorKind::Store, message).with_hint(hint))
     }
 

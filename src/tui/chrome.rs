@@ -12,7 +12,7 @@ use ratatui::{
 use super::{
     context::{Context, Pending},
     keymap::Command,
-    screens::{Hint, Screen, ScreenKind},
+    screens::{KeyHint, Screen, ScreenKind},
     widgets::text::{Paragraphs, truncate},
 };
 use crate::status::{Health, format};
@@ -258,7 +258,7 @@ pub fn footer(
 }
 
 /// Formats hints as `R resize  +/- one server`. A hint without a label shares the next one's.
-pub fn key_hints(ctx: &Context, hints: &[Hint]) -> Line<'static> {
+pub fn key_hints(ctx: &Context, hints: &[KeyHint]) -> Line<'static> {
     let mut line = Line::default();
     for (command, label) in hints {
         line.push_span(Span::styled(ctx.key(*command), ctx.theme().accent));

@@ -904,9 +904,7 @@ impl StepTask {
                 unconfirmed.join(", ")
             ),
         )
-        .with_hint(format!(
-            "run `pooldeck server clean {server}` to review and confirm the cleanup"
-        ));
+        .with_hint(hint!("run {} to review and confirm the cleanup", suggest!("server clean", "{server}")));
         Err(EventKind::Failed { step, reason })
     }
 

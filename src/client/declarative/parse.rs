@@ -14,7 +14,7 @@ use crate::{
         nearest,
         yaml::{self, YamlKey, YamlNode, YamlValue},
     },
-    model::{
+    model::{Hint, 
         AutomationSettings, Cni, Diagnostic, FileLocation, addon::AddonCatalog, gate::Gate,
         labels::LabelSelector, patching::PatchingUpdate, pool_update::AutomationUpdate, release,
         window::Window,
@@ -391,7 +391,7 @@ impl Reader {
         result.map_err(|error| self.errors.push((at, error))).ok()
     }
 
-    fn error(&mut self, at: FileLocation, message: impl Into<String>, hint: impl Into<String>) {
+    fn error(&mut self, at: FileLocation, message: impl Into<String>, hint: impl Into<Hint>) {
         self.errors
             .push((at, Diagnostic::invalid_input(message, hint)));
     }

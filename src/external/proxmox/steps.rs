@@ -237,5 +237,5 @@ fn unmarked(vm: &Vm) -> Diagnostic {
 
 fn forget_hint(vm: &Vm) -> String {
     let name = &vm.spec.name;
-    format!("if it is another VM, run `pooldeck vm delete {name} --forget`")
+    hint!("if it is another VM, run {}", suggest!("vm delete", "{name} --forget"))
 }

@@ -246,10 +246,7 @@ impl NodeCheck<'_> {
         if self.health.etcd_majority_without(self.name).is_some() {
             return Remedy::Node(NodeRemedy::RebuildEtcd);
         }
-        Remedy::Manual(format!(
-            "only a majority in which all other members are healthy can rebuild it; fix that error, or run `pooldeck pool restore {} --from BACKUP`",
-            self.health.pool.name
-        ))
+        Remedy::Manual(hint!("only a majority in which all other members are healthy can rebuild it; fix that error, or run {}", suggest!("pool restore", "{} --from BACKUP", self.health.pool.name)))
     }
 
     /// Explains why a running kubelet does not report to the API server.

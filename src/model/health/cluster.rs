@@ -62,10 +62,7 @@ impl PoolHealth<'_> {
             ),
             EtcdAlarm::Corrupt => (
                 "etcd has raised its CORRUPT alarm: its members' data differs",
-                Remedy::Manual(format!(
-                    "run `pooldeck pool restore {} --from BACKUP`, or see \"Data Corruption\" in the etcd documentation",
-                    self.pool.name
-                )),
+                Remedy::Manual(hint!("run {}, or see \"Data Corruption\" in the etcd documentation", suggest!("pool restore", "{} --from BACKUP", self.pool.name))),
             ),
         };
         Some((FaultKind::EtcdAlarm, cause.to_owned(), remedy))
@@ -88,7 +85,7 @@ impl PoolHealth<'_> {
         let remedy = match self.former_control_plane(first) {
             _ if !etcd.voters().has_quorum() => Remedy::Manual(etcd.quorum_hint(self.pool)),
             _ if first.status.is_err() => Remedy::Pool("remove the stale member"),
-            Some(server) => Remedy::Manual(format!("run `pooldeck server clean {server}`")),
+            Some(server) => Remedy::Manual(hint!("run {}", suggest!("server clean", "{server}"))),
             None => Remedy::Manual(format!(
                 "it is running; find out who added it, and remove it with `kubeadm reset` on {}",
                 first.host
@@ -198,7 +195,7 @@ impl PoolHealth<'_> {
     /// An unreachable API server is reported separately, and explains every check that cannot run.
     fn unknown(&self) -> Option<Diagnosis> {
         let cluster = self.cluster()?;
-        let ssh = "check SSH and sudo on the control planes with `pooldeck server check`";
+        let ssh = hint!("check SSH and sudo on the control planes with {}", suggest!("server check"));
         let etcd = "check the etcd pods, and /etc/kubernetes/pki/etcd/healthcheck-client.crt";
         let (cause, hint) = match (self.control_plane(), self.etcd()) {
             (Err(error), _) => (

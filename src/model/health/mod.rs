@@ -7,6 +7,7 @@ mod cause;
 mod cluster;
 mod node;
 
+use crate::model::Hint;
 use std::fmt;
 
 use jiff::{SignedDuration, Timestamp};
@@ -239,7 +240,7 @@ pub enum Remedy {
     /// `pool repair` fixes it, by doing what the text says.
     Pool(&'static str),
     /// The operator must do what the text says.
-    Manual(String),
+    Manual(Hint),
 }
 
 impl Remedy {
@@ -284,7 +285,7 @@ pub struct Fault {
 
 impl Fault {
     /// Returns the operator's next action.
-    pub fn hint(&self) -> String {
+    pub fn hint(&self) -> Hint {
         match (&self.remedy, &self.server) {
             (Remedy::Node(_), Some(server)) if self.explanation == Explanation::Unknown => {
                 format!(
@@ -292,20 +293,15 @@ impl Fault {
                     self.pool
                 )
             }
-            (Remedy::Node(_), Some(server)) if self.kind == FaultKind::NodeAddress => format!(
-                "give it its address back, or run `pooldeck server repair {server}` to join it again with the one that it has now"
-            ),
+            (Remedy::Node(_), Some(server)) if self.kind == FaultKind::NodeAddress => hint!("give it its address back, or run {} to join it again with the one that it has now", suggest!("server repair", "{server}")),
             (Remedy::After(text, _), Some(server)) => {
-                format!("{text}, then run `pooldeck server repair {server}` unless it recovers")
+                hint!("{text}, then run {} unless it recovers", suggest!("server repair", "{server}"))
             }
             (Remedy::Node(remedy), Some(server)) => {
-                format!(
-                    "run `pooldeck server repair {server}` to {}",
-                    remedy.label()
-                )
+                hint!("run {} to {}", suggest!("server repair", "{server}"), remedy.label().to_string())
             }
             (Remedy::Pool(effect), _) => {
-                format!("run `pooldeck pool repair {}` to {effect}", self.pool)
+                hint!("run {} to {effect}", suggest!("pool repair", "{}", self.pool))
             }
             (Remedy::Manual(text) | Remedy::After(text, _), _) => text.clone(),
             (Remedy::Node(remedy), None) => remedy.label().to_owned(),

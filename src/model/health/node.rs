@@ -65,10 +65,7 @@ impl NodeCheck<'_> {
 
     fn hardware(&self) -> Option<Diagnosis> {
         let fault = self.facts?.devices.serious_fault()?;
-        let hint = format!(
-            "{}, or run `pooldeck server replace {}`",
-            fault.remedy, self.name
-        );
+        let hint = hint!("{}, or run {}", fault.remedy.to_string(), suggest!("server replace", "{}", self.name));
         Some((
             FaultKind::Hardware,
             fault.message.clone(),
@@ -95,7 +92,7 @@ impl NodeCheck<'_> {
 
     fn not_joined(&self) -> Option<Diagnosis> {
         (self.facts?.kubelet_certificate == Some(KubeletCertificate::NoKubeconfig)).then(|| {
-            let replace = || Remedy::Manual(format!("run `pooldeck server replace {}`", self.name));
+            let replace = || Remedy::Manual(hint!("run {}", suggest!("server replace", "{}", self.name)));
             let remedy = self.rejoin().unwrap_or_else(replace);
             let cause = "/etc/kubernetes/kubelet.conf is missing, as after `kubeadm reset`";
             (FaultKind::NotJoined, cause.to_owned(), remedy)
@@ -141,10 +138,7 @@ impl NodeCheck<'_> {
             .keys()
             .filter_map(|it| observed.renewal_deadline(pool, it));
         deadlines.any(|at| at <= now).then(|| {
-            Remedy::Manual(format!(
-                "the control plane's certificates have expired; run `pooldeck pool renew-certs {}`",
-                pool.name
-            ))
+            Remedy::Manual(hint!("the control plane's certificates have expired; run {}", suggest!("pool renew-certs", "{}", pool.name)))
         })
     }
 
@@ -165,7 +159,7 @@ impl NodeCheck<'_> {
             ),
             _ => return None,
         };
-        let hint = format!("{fix}, or run `pooldeck server replace {name}`");
+        let hint = hint!("{fix}, or run {}", suggest!("server replace", "{name}"));
         let remedy = (self.rejoin().filter(|_| is_lost)).unwrap_or(Remedy::Manual(hint));
         Some((FaultKind::NodeAddress, cause, remedy))
     }
@@ -192,9 +186,7 @@ impl NodeCheck<'_> {
             ),
             Some(facts) if facts.disk_total.0 > 0 && facts.disk_free < FULL_DISK => (
                 "and its disk is full",
-                Remedy::Manual(format!(
-                    "free space in /var/lib, then run `pooldeck server repair {name}`"
-                )),
+                Remedy::Manual(hint!("free space in /var/lib, then run {}", suggest!("server repair", "{name}"))),
             ),
             Some(facts)
                 if facts.restart_failed.is_some()
@@ -264,7 +256,7 @@ impl NodeCheck<'_> {
     fn etcd_member(&self) -> Option<Diagnosis> {
         let (pool, name) = (self.health.pool, self.name);
         let etcd = self.etcd()?;
-        let replace = format!("stop its kubelet, then run `pooldeck server replace {name}`");
+        let replace = hint!("stop its kubelet, then run {}", suggest!("server replace", "{name}"));
         let (cause, remedy) = match etcd.member_on(pool, name).map(|it| (it, &it.status)) {
             None => ("it is not a member of etcd".to_owned(), self.etcd_remedy()),
             Some((_, Err(error))) => (format!("etcd is down: {error}"), self.component_remedy()),
@@ -305,9 +297,7 @@ impl NodeCheck<'_> {
         let is_old = |at| self.health.now.duration_since(at).as_hours() >= 1;
         self.expired_control_plane().unwrap_or_else(|| match self.facts {
             Some(facts) if facts.restart_failed.is_none_or(is_old) => Remedy::Node(NodeRemedy::Restart),
-            _ => Remedy::Manual(format!(
-                "check /etc/kubernetes/manifests and /var/log/pods on {name}, or stop its kubelet and run `pooldeck server replace {name}`"
-            )),
+            _ => Remedy::Manual(hint!("check /etc/kubernetes/manifests and /var/log/pods on {name}, or stop its kubelet and run {}", suggest!("server replace", "{name}"))),
         })
     }
 
@@ -416,10 +406,7 @@ impl NodeCheck<'_> {
         let (cause, hint) = match rule {
             Some((server, rule)) => (
                 format!("{symptom}; the firewall of {server} has the rule `{rule}`"),
-                format!(
-                    "allow UDP port {port}{direct} between the nodes; `pooldeck pool set-sources {}` restores the rules of ufw and firewalld",
-                    pool.name
-                ),
+                hint!("allow UDP port {port}{direct} between the nodes; {} restores the rules of ufw and firewalld", suggest!("pool set-sources", "{}", pool.name)),
             ),
             None if is_inspected => (
                 format!(

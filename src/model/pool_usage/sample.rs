@@ -192,7 +192,7 @@ pub fn metrics_not_installed(pool: &PoolName) -> Diagnostic {
         ErrorKind::NotFound,
         "used CPU and memory are unknown without metrics-server",
     )
-    .with_hint(format!("run `pooldeck addon enable {pool} metrics-server`"))
+    .with_hint(hint!("run {}", suggest!("addon enable", "{pool} metrics-server")))
 }
 
 fn namespace<'a>(pod: &PodRecord<'a>) -> &'a str {

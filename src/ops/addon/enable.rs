@@ -47,7 +47,7 @@ impl Operation for EnableAddons {
             if self.reinstall || set.iter().any(|it| it.addon.as_ref() == Some(name)) {
                 return Err(PlanError::precondition(
                     format!("the definition of {name} has changed since it was installed"),
-                    format!("use `pooldeck addon upgrade {} {name}`", self.pool),
+                    hint!("use {}", suggest!("addon upgrade", "{} {name}", self.pool)),
                 ));
             }
             outdated.push(name);

@@ -57,7 +57,7 @@ pub struct Restore {
 impl Operation for Restore {
     fn plan(&self, context: &PlanContext<'_>) -> Result<Draft, PlanError> {
         let archive = self.archive.as_deref().ok_or_else(|| {
-            let hint = "run `pooldeck pool restore`";
+            let hint = hint!("run {}", suggest!("pool restore"));
             PlanError::new(ErrorKind::Internal, "the backup was not inspected", hint)
         })?;
         if archive.pool.name != self.pool {

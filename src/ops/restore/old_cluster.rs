@@ -283,10 +283,7 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
                 pool.api(),
                 other.name
             ),
-            format!(
-                "move that pool with `pooldeck pool set-endpoint {}`",
-                other.name
-            ),
+            hint!("move that pool with {}", suggest!("pool set-endpoint", "{}", other.name)),
         ));
     }
     let expected = format!("https://{}", pool.api());

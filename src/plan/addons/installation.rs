@@ -225,7 +225,7 @@ fn check_immutable(
     let name = &definition.name;
     Err(PlanError::precondition(
         format!("`{key}` cannot be changed while {name} is enabled"),
-        format!("run `pooldeck addon disable {} {name}` first", pool.name),
+        hint!("run {} first", suggest!("addon disable", "{} {name}", pool.name)),
     ))
 }
 

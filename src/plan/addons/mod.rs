@@ -43,7 +43,7 @@ impl AddonSelection {
         if pool.cni == Cni::None && !self.addons.is_empty() {
             return Err(PlanError::invalid(
                 "add-ons cannot start in a pool without a CNI",
-                "install your CNI first, then run `pooldeck addon enable`",
+                hint!("install your CNI first, then run {}", suggest!("addon enable")),
             ));
         }
         let catalog = &context.fleet.addons;

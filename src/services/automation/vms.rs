@@ -104,7 +104,7 @@ impl NewVm {
         }
         Verdict {
             state: DecisionState::Proposed,
-            hint: Some("review it with `pooldeck vm create`".to_owned()),
+            hint: Some(hint!("review it with {}", suggest!("vm create"))),
             ..acting
         }
     }

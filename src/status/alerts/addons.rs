@@ -48,14 +48,13 @@ fn alert(pool: &Pool, kind: AlertKind, message: String, hint: String) -> Alert {
 }
 
 fn unhealthy(pool: &Pool, row: &AddonRow<'_>, now: Timestamp) -> Option<Alert> {
-    let enable = format!("pooldeck addon enable {} {}", pool.name, row.name);
+    let (pool_name, name) = (&pool.name, row.name);
+    let reinstall = suggest!("addon enable", "{pool_name} {name} --reinstall");
     let hint = match row.state {
-        AddonState::Incomplete => format!(
-            "run `{enable}` to finish the change, with `--set` to take it back, or disable the add-on"
-        ),
-        AddonState::Missing | AddonState::Drifted => format!("run `{enable} --reinstall`"),
+        AddonState::Incomplete => hint!("run {} to finish the change, with `--set` to take it back, or disable the add-on", suggest!("addon enable", "{pool_name} {name}")),
+        AddonState::Missing | AddonState::Drifted => hint!("run {}", reinstall),
         AddonState::Degraded if row.since.is_none_or(|it| now.duration_since(it) >= GRACE) => {
-            format!("check its pods with kubectl; `{enable} --reinstall` restores its objects")
+            hint!("check its pods with kubectl; {} restores its objects", reinstall)
         }
         _ => return None,
     };
@@ -88,7 +87,7 @@ fn unenforced_policies(
                 format::count(more, "other")
             ),
         };
-        let hint = format!("run `pooldeck addon enable {} network-policy`", pool.name);
+        let hint = hint!("run {}", suggest!("addon enable", "{} network-policy", pool.name));
         alert(pool, AlertKind::NetworkPolicy, message, hint)
     })
 }

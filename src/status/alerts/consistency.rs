@@ -122,10 +122,7 @@ fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
 
 fn duplicate_host((name, original): (&ServerName, &ServerName)) -> Alert {
     let message = format!("has the same machine ID as {original} and is ignored");
-    let hint = format!(
-        "remove one of them from the inventory; for a cloned machine, regenerate \
-         /etc/machine-id and run `pooldeck server forget {name}`"
-    );
+    let hint = hint!("remove one of them from the inventory; for a cloned machine, regenerate /etc/machine-id and run {}", suggest!("server forget", "{name}"));
     on_server(name, AlertKind::DuplicateHost, message, &hint)
 }
 

@@ -21,7 +21,7 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow]) -> Vec<Alert> {
     let mut alerts = Vec::new();
     if let Some(stop) = &snapshot.stop {
         let message = format!("stopped by {}, no new work starts", stop.by);
-        let hint = "clear it with `pooldeck resume`";
+        let hint = hint!("clear it with {}", suggest!("resume"));
         let alert = Alert::new(Fleet, AlertKind::Stopped, message, hint);
         alerts.push(alert.with_health(Health::Maintenance));
     }

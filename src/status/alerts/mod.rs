@@ -22,7 +22,7 @@ use jiff::Timestamp;
 use super::{Health, PoolRow, ServerCondition, ServerRow};
 pub use crate::store::metadata::AlertTarget;
 use crate::{
-    model::{Note, ServerName, addon::AddonName, health::FaultKind},
+    model::{Hint, Note, ServerName, addon::AddonName, health::FaultKind},
     store::{
         metadata::{AlertId, Severity},
         snapshot::Snapshot,
@@ -229,7 +229,7 @@ pub struct Alert {
     pub subject: String,
     pub message: String,
     /// The operator's next action.
-    pub hint: String,
+    pub hint: Hint,
     pub since: Option<Timestamp>,
     /// Set while an operator has silenced the alert.
     pub acknowledged: Option<Note>,
@@ -241,7 +241,7 @@ impl Alert {
         target: AlertTarget,
         kind: AlertKind,
         message: impl Into<String>,
-        hint: impl Into<String>,
+        hint: impl Into<Hint>,
     ) -> Self {
         let subject = target.to_string();
         Self {

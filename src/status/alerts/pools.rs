@@ -88,10 +88,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         alerts
             .extend(problem.map(|(message, hint)| alert(pool, AlertKind::Backup, message, &hint)));
     } else if let Some(message) = backup_overdue(&row.backup, now) {
-        let hint = format!(
-            "run `pooldeck pool set {} --backup-to DIR --backup-recipient KEY`",
-            pool.name
-        );
+        let hint = hint!("run {}", suggest!("pool set", "{} --backup-to DIR --backup-recipient KEY", pool.name));
         alerts.push(alert(pool, AlertKind::Backup, message, &hint));
     }
     alerts
@@ -115,7 +112,7 @@ fn not_started(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     });
     let names = crate::plan::format::list(running, 3);
     let hint =
-        format!("run `pooldeck pool start {name}`, or `pooldeck pool shutdown {name}` again");
+        hint!("run {}, or {} again", suggest!("pool start", "{name}"), suggest!("pool shutdown", "{name}"));
     (!names.is_empty()).then(|| {
         alert(
             pool,
@@ -189,10 +186,7 @@ fn incomplete_control_planes(pool: &Pool, row: &PoolRow) -> Option<Alert> {
             "{} instead of {wanted}",
             format::count(present, "control plane")
         );
-        let hint = format!(
-            "run `pooldeck pool resize {} --control-planes {wanted}`",
-            pool.name
-        );
+        let hint = hint!("run {}", suggest!("pool resize", "{} --control-planes {wanted}", pool.name));
         alert(pool, AlertKind::Quorum, message, &hint)
     })
 }
@@ -202,10 +196,7 @@ fn zone_risk(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     let message = pool
         .is_production()
         .then(|| resilience::fatal_zone(&snapshot.fleet, pool))??;
-    let hint = format!(
-        "spread the workers and at least 3 control planes over 3 zones with `pooldeck pool resize {}`",
-        pool.name
-    );
+    let hint = hint!("spread the workers and at least 3 control planes over 3 zones with {}", suggest!("pool resize", "{}", pool.name));
     Some(alert(pool, AlertKind::ZoneRisk, message, &hint))
 }
 
@@ -272,10 +263,7 @@ fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
         return None;
     };
     let message = format!("nodes run both v{oldest} and v{newest}");
-    let hint = format!(
-        "finish the upgrade with `pooldeck pool upgrade {} --version {newest}`",
-        pool.name
-    );
+    let hint = hint!("finish the upgrade with {}", suggest!("pool upgrade", "{} --version {newest}", pool.name));
     Some(alert(pool, AlertKind::VersionSkew, message, &hint))
 }
 
@@ -288,7 +276,7 @@ fn outdated_sources(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
         "its `{}` repository or signing key differs from the inventory",
         used.setting
     );
-    let hint = format!("run `pooldeck pool set-sources {}`", pool.name);
+    let hint = hint!("run {}", suggest!("pool set-sources", "{}", pool.name));
     Some(alert(pool, AlertKind::Sources, message, &hint))
 }
 
@@ -335,11 +323,11 @@ fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<A
         let also = failure.map(|it| format!("; {it}")).unwrap_or_default();
         let message =
             format!("OS updates or a reboot have been due for over {limit} on {names}{also}");
-        let hint = format!("run `pooldeck pool reboot {name} --update-os --if-needed`");
+        let hint = hint!("run {}", suggest!("pool reboot", "{name} --update-os --if-needed"));
         return Some(alert(pool, AlertKind::PatchOverdue, message, &hint));
     }
     let message = failure?;
-    let hint = format!("fix its package sources, then run `pooldeck pool upgrade {name} --list`");
+    let hint = hint!("fix its package sources, then run {}", suggest!("pool upgrade", "{name} --list"));
     Some(alert(pool, AlertKind::PatchOverdue, message, &hint))
 }
 

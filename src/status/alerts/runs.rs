@@ -20,7 +20,7 @@ const FAILURE_RETENTION: SignedDuration = SignedDuration::from_hours(24 * 7);
 pub(super) fn unreadable(snapshot: &Snapshot) -> impl Iterator<Item = Alert> {
     snapshot.unreadable_runs.iter().map(|(id, cause)| {
         let message = format!("run {id} cannot be read, and keeps its servers reserved: {cause}");
-        let hint = format!("delete it with `pooldeck run cancel {id}`");
+        let hint = hint!("delete it with {}", suggest!("run cancel", "{id}"));
         Alert::new(
             AlertTarget::Fleet,
             AlertKind::Unreadable(*id),
@@ -59,10 +59,7 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     }
     let id = run.id();
     let message = format!("{kind}: {}", error.summary());
-    let hint = format!(
-        "see `pooldeck run show {id}`; once fixed, run \
-         `pooldeck alert ack run-{id}/{kind} --until 7d --reason TEXT`"
-    );
+    let hint = hint!("see `pooldeck run show {id}`; once fixed, run {}", suggest!("alert ack", "run-{id}/{kind} --until 7d --reason TEXT"));
     let alert = Alert::new(AlertTarget::Run(id), kind, message, hint)
         .with_health(outcome_health(outcome))
         .since(Some(run.last_event_at));
@@ -82,7 +79,7 @@ pub(super) fn left_cordoned(snapshot: &Snapshot, run: &Run) -> Vec<Alert> {
         let is_explained = fleet.maintenance_windows.contains_key(name) || fleet.busy.contains_key(name);
         (node.cordoned && !is_explained && run.cordoned().contains(name)).then(|| {
             let message = format!("{name} is still cordoned, because it failed its test in run {id}");
-            let hint = format!("once `pooldeck pool test {pool} --server {name}` passes, run `kubectl uncordon {name}`");
+            let hint = hint!("once {} passes, run `kubectl uncordon {name}`", suggest!("pool test", "{pool} --server {name}"));
             Alert::new(AlertTarget::Run(id), AlertKind::LeftCordoned(name.clone()), message, hint).since(Some(run.last_event_at))
         })
     });
@@ -130,7 +127,7 @@ fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
     let mut later = snapshot.runs.range(id..).skip(1);
     (!later.any(|(_, it)| supersedes(it))).then(|| {
         let message = format!("cancelled partway: {}", run.plan().summary.title);
-        let hint = format!("to finish it, run `{request}`");
+        let hint = hint!("to finish it, run {}", &request);
         Alert::new(AlertTarget::Run(id), AlertKind::Incomplete, message, hint)
             .since(Some(run.last_event_at))
     })
@@ -183,11 +180,11 @@ fn blockers(run: &Run) -> Vec<Alert> {
         }
         let message = format!("waiting for {server}: {}", reason.summary());
         let next = if run.awaiting_operator.contains(server) {
-            format!("fix the cause, then run `pooldeck run resume {id}`")
+            hint!("fix the cause, then run {}", suggest!("run resume", "{id}"))
         } else {
             "the run continues once this clears".to_owned()
         };
-        let hint = format!("{next}; `pooldeck run cancel {id}` cancels it");
+        let hint = hint!("{next}; {} cancels it", suggest!("run cancel", "{id}"));
         alerts.push(alert(AlertKind::Waiting(server.clone()), message, hint));
     }
     if let Some((by, reason)) = run.paused.as_ref().filter(|_| run.yielded_to.is_none()) {

@@ -47,7 +47,7 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
         // An expired window does not uncordon the node, because the work may be unfinished.
         (ServerState::Member(_), Some(window)) if row.condition == ServerCondition::Cordoned => {
             let message = "maintenance expired, still cordoned";
-            let hint = format!("run `pooldeck server return {}`", row.name);
+            let hint = hint!("run {}", suggest!("server return", "{}", row.name));
             alert(row, AlertKind::MaintenanceExpired, message, &hint).since(Some(window.note.until))
         }
         (ServerState::NeedsCleanup(reason), _) => {
@@ -82,10 +82,8 @@ fn quarantined(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
         .get(name)
         .filter(|_| row.state != ServerState::Disabled)?;
     let hint = match row.pool {
-        Some(_) => format!(
-            "remove it with `pooldeck server replace {name}`, or keep it with `pooldeck server return {name}`"
-        ),
-        None => format!("repair it, then run `pooldeck server return {name}`"),
+        Some(_) => hint!("remove it with {}, or keep it with {}", suggest!("server replace", "{name}"), suggest!("server return", "{name}")),
+        None => hint!("repair it, then run {}", suggest!("server return", "{name}")),
     };
     let (kind, message) = (
         AlertKind::Server(ServerCondition::Quarantined),
@@ -145,7 +143,7 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> String {
         && row.active_run().is_none()
         && snapshot.observed.is_lost(pool, name)
     {
-        return format!("restore it, or run `pooldeck pool resize {pool} --remove {name}`");
+        return hint!("restore it, or run {}", suggest!("pool resize", "{pool} --remove {name}"));
     }
     let observed = snapshot.observed.servers.get(name);
     let error = observed.and_then(|it| it.error.as_ref());
@@ -171,11 +169,9 @@ fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> String {
     } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
         format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
     } else if facts.is_some_and(|it| it.devices.local_volumes.is_some()) {
-        format!(
-            "copy what you need from its /var/lib/pooldeck-volumes; `pooldeck server clean {name}` then deletes those volumes"
-        )
+        hint!("copy what you need from its /var/lib/pooldeck-volumes; {} then deletes those volumes", suggest!("server clean", "{name}"))
     } else {
-        format!("run `pooldeck server clean {name}`")
+        hint!("run {}", suggest!("server clean", "{name}"))
     }
 }
 

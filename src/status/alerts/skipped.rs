@@ -60,7 +60,7 @@ pub(super) fn detect(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
         }),
         other => other.clone(),
     };
-    let hint = format!("fix the cause, then run `{request}`");
+    let hint = hint!("fix the cause, then run {}", &request);
     let alert = Alert::new(
         AlertTarget::Pool(pool.name.clone()),
         AlertKind::SkippedMembers,

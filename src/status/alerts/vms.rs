@@ -33,7 +33,7 @@ fn problem(snapshot: &Snapshot, vm: &Vm) -> Option<Alert> {
     let (message, hint) = match (vm.phase, &vm.error) {
         (VmPhase::Failed, Some(error)) => (
             format!("failed to create the VM: {}", error.summary()),
-            format!("remove it with `pooldeck vm delete {name}`"),
+            hint!("remove it with {}", suggest!("vm delete", "{name}")),
         ),
         (VmPhase::Deleting, Some(error)) => (
             format!("failed to delete the VM: {}", error.summary()),
@@ -41,7 +41,7 @@ fn problem(snapshot: &Snapshot, vm: &Vm) -> Option<Alert> {
         ),
         (VmPhase::Ready, _) if snapshot.inventory.servers.contains_key(name) => (
             "the inventory lists a server with this VM's name, which takes precedence".to_owned(),
-            format!("remove it from the inventory, or run `pooldeck vm delete {name} --forget`"),
+            hint!("remove it from the inventory, or run {}", suggest!("vm delete", "{name} --forget")),
         ),
         _ => return None,
     };

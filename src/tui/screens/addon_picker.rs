@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crossterm::event::Event;
 use ratatui::{buffer::Buffer, layout::Rect, text::Span};
 
-use super::Hint;
+use super::KeyHint;
 use crate::{
     model::{
         Cni, Diagnostic,
@@ -191,7 +191,7 @@ impl AddonPicker {
         }
     }
 
-    pub fn hints(&self) -> Vec<Hint> {
+    pub fn hints(&self) -> Vec<KeyHint> {
         let mut hints = vec![(Command::Up, ""), (Command::Down, "move")];
         match self.selected().and_then(|row| self.field(row)) {
             None => hints.push((Command::Mark, "toggle")),

@@ -2,7 +2,7 @@
 
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
 
-use super::{Hint, Screen, menu::Menu, or_dash};
+use super::{KeyHint, Screen, menu::Menu, or_dash};
 use crate::{
     model::{PoolName, addon::AddonName},
     status::{
@@ -48,7 +48,7 @@ impl Screen for AddonsPage {
         "Add-ons".to_owned()
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         vec![(Command::Open, "enable, change or disable")]
     }
 

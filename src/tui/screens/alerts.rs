@@ -3,7 +3,7 @@
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Span};
 
 use super::{
-    Hint, Screen, or_dash,
+    KeyHint, Screen, or_dash,
     pool::{self, PoolPage},
     run::RunPage,
     server::{self, ServerPage},
@@ -41,7 +41,7 @@ impl AlertList {
 }
 
 impl Screen for AlertList {
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         if self.table.selected().is_none() {
             return vec![(Command::Filter, "filter")];
         }

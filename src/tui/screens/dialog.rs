@@ -7,7 +7,7 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{Hint, Screen, ScreenKind, review::Review};
+use super::{KeyHint, Screen, ScreenKind, review::Review};
 use crate::{
     commands::preview,
     model::Diagnostic,
@@ -212,7 +212,7 @@ impl Screen for Dialog {
         ScreenKind::Popup
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         let mut hints = match (self.fields.len(), self.next_missing()) {
             (0, _) => vec![(Command::Confirm, "confirm")],
             (1, _) => vec![(Command::Open, "submit")],

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ratatui::{buffer::Buffer, layout::Rect};
 
-use super::{Hint, Screen, ScreenKind, text_page::TextPage};
+use super::{KeyHint, Screen, ScreenKind, text_page::TextPage};
 use crate::{
     inventory::enable::EnableFile,
     model::{Diagnostic, ServerName},
@@ -57,7 +57,7 @@ impl Screen for EnableReview {
         ScreenKind::Form
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         self.writable()
             .map(|_| (Command::Confirm, "write the file"))
             .into_iter()

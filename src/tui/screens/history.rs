@@ -2,7 +2,7 @@
 
 use ratatui::{buffer::Buffer, layout::Rect};
 
-use super::{Hint, Screen, run::RunPage, text_page::TextPage};
+use super::{KeyHint, Screen, run::RunPage, text_page::TextPage};
 use crate::{
     model::{PoolName, ServerName},
     status::{
@@ -37,7 +37,7 @@ fn row<'a>(ctx: &'a Context, rows: &[Vec<usize>], key: &TimelineKey) -> Vec<&'a 
 }
 
 impl Screen for HistoryList {
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         vec![(Command::Open, "details"), (Command::Filter, "filter")]
     }
 

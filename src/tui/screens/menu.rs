@@ -9,7 +9,7 @@ use ratatui::{
 };
 
 use super::{
-    Hint, Screen, ScreenKind,
+    KeyHint, Screen, ScreenKind,
     pool::{self, PoolPage},
     run::RunPage,
     runs,
@@ -202,7 +202,7 @@ impl Screen for Menu {
         ScreenKind::Popup
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         let mut hints = vec![
             (Command::Up, ""),
             (Command::Down, "move"),

@@ -32,7 +32,7 @@ use super::{
 use crate::model::Diagnostic;
 
 /// A command and its label in the footer.
-pub type Hint = (Command, &'static str);
+pub type KeyHint = (Command, &'static str);
 
 /// From this width, screens place more panels side by side.
 const WIDE: u16 = 120;
@@ -60,7 +60,7 @@ pub trait Screen {
     }
 
     /// Returns the key hints, most important first.
-    fn hints(&self, ctx: &Context) -> Vec<Hint>;
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint>;
 
     /// Returns the object that actions apply to.
     fn target(&self, _ctx: &Context) -> Target {

@@ -10,7 +10,7 @@ use ratatui::{
 };
 
 use super::{
-    Hint, Screen, WIDE, or_dash,
+    KeyHint, Screen, WIDE, or_dash,
     pool::{self, PoolPage},
     runs,
     servers::ServerList,
@@ -58,7 +58,7 @@ pub struct Overview {
 }
 
 impl Screen for Overview {
-    fn hints(&self, ctx: &Context) -> Vec<Hint> {
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let actions = (Command::Actions, "actions");
         let mut hints = match self.selected() {
             Some(_) => vec![

@@ -13,7 +13,7 @@ use ratatui::{
 };
 
 use super::{
-    Hint, Screen, ScreenKind,
+    KeyHint, Screen, ScreenKind,
     addon_picker::AddonPicker,
     or_dash, pool,
     review::{Review, change_line},
@@ -159,7 +159,7 @@ impl Screen for Picker {
         ScreenKind::Form
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         let mut hints = vec![(Command::Open, "review")];
         match self.focus {
             Focus::Name => {

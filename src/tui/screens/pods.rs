@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use ratatui::{buffer::Buffer, layout::Rect};
 
-use super::{Hint, Screen};
+use super::{KeyHint, Screen};
 use crate::{
     model::{
         PoolName,
@@ -136,7 +136,7 @@ impl Screen for PodsPage {
         }
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         vec![
             (Command::Sort, "sort"),
             (Command::Filter, "filter"),

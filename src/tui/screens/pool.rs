@@ -8,7 +8,7 @@ use ratatui::{
 };
 
 use super::{
-    Hint, Screen, WIDE, addons, or_dash, runs,
+    KeyHint, Screen, WIDE, addons, or_dash, runs,
     server::{self, ServerPage},
     servers,
     text_page::TextPage,
@@ -52,7 +52,7 @@ impl Screen for PoolPage {
         self.name.to_string()
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         vec![
             (Command::Open, "node"),
             (Command::Resize, "resize"),

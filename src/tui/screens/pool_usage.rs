@@ -9,7 +9,7 @@ use ratatui::{
 };
 
 use super::{
-    Hint, Screen, WIDE, or_dash,
+    KeyHint, Screen, WIDE, or_dash,
     pods::{PodScope, PodsPage, UsageOrder},
     time_axis::TimeAxis,
 };
@@ -116,7 +116,7 @@ impl Screen for PoolUsagePage {
         format!("Usage of {}", self.name)
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         let mut hints = Vec::from_iter(self.selected_pods().map(|_| (Command::Open, "pods")));
         hints
             .extend((self.section() == UsageSection::Resources).then_some((Command::Sort, "sort")));

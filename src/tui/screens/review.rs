@@ -10,7 +10,7 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{Hint, Screen, ScreenKind, WIDE, or_dash, pool, servers};
+use super::{KeyHint, Screen, ScreenKind, WIDE, or_dash, pool, servers};
 use crate::{
     model::{Diagnostic, ErrorKind, usage::UsageScope},
     ops::{Plan, Request},
@@ -63,7 +63,7 @@ impl Screen for Review {
         ScreenKind::Form
     }
 
-    fn hints(&self, ctx: &Context) -> Vec<Hint> {
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let mut hints = Vec::new();
         if self.is_typing(ctx) {
             hints.extend([(Command::Open, "apply"), (Command::Next, "more options")]);

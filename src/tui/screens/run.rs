@@ -7,7 +7,7 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{Hint, Screen, review::workload_table, runs, text_page::TextPage};
+use super::{KeyHint, Screen, review::workload_table, runs, text_page::TextPage};
 use crate::{
     model::{RunId, ServerName},
     run::{BlockedDrain, Outcome, PRUNED, Run},
@@ -47,7 +47,7 @@ impl Screen for RunPage {
         format!("Run {}", self.id)
     }
 
-    fn hints(&self, ctx: &Context) -> Vec<Hint> {
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let mut hints = vec![
             (Command::Up, ""),
             (Command::Down, "server"),

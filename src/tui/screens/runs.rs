@@ -6,7 +6,7 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{Hint, Screen, run::RunPage};
+use super::{KeyHint, Screen, run::RunPage};
 use crate::{
     model::RunId,
     run::{Run, RunActivity},
@@ -37,7 +37,7 @@ pub struct RunList {
 }
 
 impl Screen for RunList {
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         vec![
             (Command::Open, "details"),
             (Command::Actions, "actions"),

@@ -4,7 +4,7 @@ use jiff::SignedDuration;
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
 
 use super::{
-    Hint, Screen, WIDE, or_dash,
+    KeyHint, Screen, WIDE, or_dash,
     pods::{PodScope, PodsPage},
     pool, runs, servers,
     usage::UsagePanels,
@@ -50,7 +50,7 @@ impl Screen for ServerPage {
         self.name.to_string()
     }
 
-    fn hints(&self, ctx: &Context) -> Vec<Hint> {
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let pool = self.target(ctx).pool(&ctx.status);
         let mut hints = Vec::from_iter(pool.map(|_| (Command::Open, "pods")));
         hints.extend([

@@ -9,7 +9,7 @@ use ratatui::{
 };
 
 use super::{
-    Hint, Screen, WIDE, or_dash,
+    KeyHint, Screen, WIDE, or_dash,
     server::{self, ServerPage},
 };
 use crate::{
@@ -65,7 +65,7 @@ impl Screen for ServerList {
         "Servers".to_owned()
     }
 
-    fn hints(&self, ctx: &Context) -> Vec<Hint> {
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let mut hints = vec![(Command::Open, "details"), (Command::Mark, "select")];
         let first = self
             .marks

@@ -2,7 +2,7 @@
 
 use ratatui::{buffer::Buffer, layout::Rect};
 
-use super::{Hint, Screen, ScreenKind};
+use super::{KeyHint, Screen, ScreenKind};
 use crate::tui::{
     Effect, Subscription,
     context::Context,
@@ -70,7 +70,7 @@ impl Screen for TextPage {
         ScreenKind::Form
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         vec![
             (Command::Up, ""),
             (Command::Down, "scroll"),

@@ -8,7 +8,7 @@ use ratatui::{
     text::{Line, Span},
 };
 
-use super::{Hint, Screen, WIDE, or_dash, review::workload_table, servers};
+use super::{KeyHint, Screen, WIDE, or_dash, review::workload_table, servers};
 use crate::{
     model::{Diagnostic, ServerName, usage::Resource},
     status::{
@@ -212,7 +212,7 @@ impl Screen for WhatIfPage {
         "What if".to_owned()
     }
 
-    fn hints(&self, _: &Context) -> Vec<Hint> {
+    fn hints(&self, _: &Context) -> Vec<KeyHint> {
         let other = match self.focus {
             Focus::Zones => Some("servers"),
             Focus::Servers => self.has_zones().then_some("zones"),

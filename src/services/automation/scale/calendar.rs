@@ -302,6 +302,6 @@ impl<'a> Scaler<'_, 'a> {
 fn blocked(reason: &str) -> Verdict {
     Verdict::blocked(
         reason,
-        "this is never forced; move the pods, or drain the worker yourself with `pooldeck pool resize`",
+        hint!("this is never forced; move the pods, or drain the worker yourself with {}", suggest!("pool resize")),
     )
 }

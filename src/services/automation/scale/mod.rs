@@ -352,10 +352,7 @@ impl<'a> Scaler<'_, 'a> {
         {
             (
                 "the pool has no GPU device plugin".to_owned(),
-                format!(
-                    "run `pooldeck addon enable {} {NVIDIA_ADDON}`",
-                    self.pool.name
-                ),
+                hint!("run {}", suggest!("addon enable", "{} {NVIDIA_ADDON}", self.pool.name)),
             )
         } else if awaits_gpus && spares.iter().all(|(_, it)| it.gpus == 0) {
             (
@@ -370,7 +367,7 @@ impl<'a> Scaler<'_, 'a> {
         } else if self.demand(spares, 1, room).as_ref().is_some_and(helps) {
             (
                 "the remaining spares are reserved for auto-heal".to_owned(),
-                "enable more servers, or run `pooldeck fleet set --reserve-spares 0`".to_owned(),
+                hint!("enable more servers, or run {}", suggest!("fleet set", "--reserve-spares 0")),
             )
         } else if unlimited.as_ref().is_some_and(helps)
             && let Some((token, _)) = self
