@@ -1,5 +1,6 @@
 # shellcheck shell=sh
 # Prints the last POOLDECK_BYTES bytes that the log POOLDECK_SOURCE received in the last POOLDECK_SECONDS, in base64.
+# With POOLDECK_LINES, it prints what follows POOLDECK_CURSOR instead, and then a line `-- cursor: CURSOR`.
 # Read-only. The output may contain secrets, which the captain redacts.
 # Facts: the kubelet keeps container logs in /var/log/pods/NAMESPACE_POD_UID/CONTAINER, also while the API server is
 # down, and gzips old ones. containerd starts each line with the local time in RFC 3339 format. Events have UTC times.
@@ -52,7 +53,54 @@ events() {
     say "$lines" | newer_than "$(date -u -d "@$since" +%FT%T)" | sort
 }
 
+# Prints the journal entries after the cursor, or else the last ones. journalctl may omit the cursor if there are none.
+tail_journal() {
+    if [ -n "$POOLDECK_CURSOR" ]; then
+        set -- "$@" --after-cursor "$POOLDECK_CURSOR"
+    else
+        set -- "$@" --lines "$POOLDECK_LINES"
+    fi
+    journalctl "$@" --utc --output short-iso-precise --no-hostname --show-cursor --quiet --no-pager
+}
+
+# Prints the log of a container of POOLDECK_POD (NAMESPACE_NAME), by default of the one that wrote last.
+# POOLDECK_INSTANCE is 1 for its latest run and 2 for the one before. The cursor is FILE:OFFSET, and is followed by
+# the selected container and all containers.
+tail_container() {
+    files=$(find "$POD_LOGS/$POOLDECK_POD"_* -mindepth 2 -maxdepth 2 -type f -name '*.log' -printf '%T@ %p\n' \
+        2>/dev/null | sort -rn | cut -d ' ' -f 2)
+    [ -n "$files" ] || { say "no container of this pod has started on this server" >&2; return 1; }
+    containers=$(say "$files" | awk -F / '!seen[$(NF - 1)]++ { printf "%s ", $(NF - 1) }')
+    container=${POOLDECK_CONTAINER:-${containers%% *}}
+    case " $containers" in
+        *" $container "*) ;;
+        *) say "the pod has logs only of these containers: $containers" >&2; return 1 ;;
+    esac
+    file=$(say "$files" | grep -F "/$container/" | sed -n "${POOLDECK_INSTANCE}p")
+    [ -n "$file" ] || { say "the kubelet has kept no log of a previous container" >&2; return 1; }
+    position=$(find "$file" -printf '%i-%f:%s') || return
+    size=${position##*:} offset=0
+    [ "${POOLDECK_CURSOR%:*}" != "${position%:*}" ] || offset=${POOLDECK_CURSOR##*:}
+    [ "$offset" -le "$size" ] || offset=0
+    [ $((size - offset)) -le "$POOLDECK_BYTES" ] || offset=$((size - POOLDECK_BYTES))
+    tail -c "+$((offset + 1))" "$file" | head -c "$((size - offset))"
+    printf '\n-- cursor: %s %s %s\n' "$position" "$container" "$containers"
+}
+
+tail_log() {
+    case $POOLDECK_SOURCE in
+        kubelet | containerd) tail_journal --unit "$POOLDECK_SOURCE" ;;
+        kernel) tail_journal _TRANSPORT=kernel ;;
+        *) tail_container ;;
+    esac
+}
+
 read_log() {
+    if [ -n "${POOLDECK_LINES:-}" ]; then
+        tail_log
+        return
+    fi
+    since=$(($(date +%s) - POOLDECK_SECONDS))
     case $POOLDECK_SOURCE in
         kubelet | containerd) journal --unit "$POOLDECK_SOURCE" ;;
         events) events ;;
@@ -64,7 +112,6 @@ read_log() {
 }
 
 fetch() {
-    since=$(($(date +%s) - POOLDECK_SECONDS))
     # sh has no pipefail, so the status of read_log follows its error output.
     { errors=$({ { read_log; say "status $?" >&2; } | tail -c "$POOLDECK_BYTES" | base64 -w 0 >&5; } 2>&1); } 5>&1
     case $errors in

@@ -30,6 +30,7 @@ use super::{
     service::Service,
     v1,
 };
+use crate::client::LogReader;
 use crate::{
     client,
     model::{Diagnostic, ErrorKind},
@@ -42,12 +43,14 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const TLS_RELOAD_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The listen address and TLS files of an [`ApiServer`].
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct ServerOptions {
     /// Port 0 selects a free port.
     pub address: SocketAddr,
     /// PEM files with the certificate chain and its private key.
     pub tls: Option<(PathBuf, PathBuf)>,
+    /// Reads the logs of servers. Without it, that endpoint is unavailable.
+    pub logs: Option<Arc<dyn LogReader>>,
 }
 
 /// Serves the API until it is dropped.
@@ -62,7 +65,7 @@ impl ApiServer {
     /// # Errors
     /// If the address is in use, or is not a loopback address and `tls` is missing or unusable.
     pub fn start(store: Arc<dyn Store>, options: ServerOptions) -> Result<Self, Diagnostic> {
-        let ServerOptions { address, tls } = options;
+        let ServerOptions { address, tls, logs } = options;
         if tls.is_none() && !address.ip().is_loopback() {
             return Err(Diagnostic::invalid_input(
                 format!("listening on {address} requires TLS"),
@@ -97,7 +100,7 @@ impl ApiServer {
         // HTTP/2 would let one connection hold many requests.
         let server = server.http1_only().first_request_timeout(HEADER_TIMEOUT);
         let limit = ConnectionLimit::default();
-        let app = router(Arc::new(Service::new(store))).into_make_service();
+        let app = router(Arc::new(Service::new(store, logs))).into_make_service();
         runtime.spawn(async move {
             let result = match tls {
                 Some(config) => {

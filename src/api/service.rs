@@ -44,6 +44,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The state that all requests share.
 pub struct Service {
     pub store: Arc<dyn Store>,
+    pub logs: Option<Arc<dyn client::LogReader>>,
     pub views: ViewCache,
     pub plans: PlanCache,
     pub requests: RequestCounter,
@@ -51,9 +52,10 @@ pub struct Service {
 }
 
 impl Service {
-    pub fn new(store: Arc<dyn Store>) -> Self {
+    pub fn new(store: Arc<dyn Store>, logs: Option<Arc<dyn client::LogReader>>) -> Self {
         Self {
             store,
+            logs,
             views: ViewCache::default(),
             plans: PlanCache::default(),
             requests: RequestCounter::default(),

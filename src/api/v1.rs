@@ -29,6 +29,7 @@ use crate::{
     model::{
         Diagnostic, ErrorKind, ServerName,
         access::{AccessRequest, AccessRole, parse_subject},
+        logs::{LogQuery, LogTail},
     },
     status::{
         time_zone,
@@ -54,6 +55,7 @@ pub fn routes() -> Vec<Route> {
         Route::new(get("/v1/token"), ("getToken", "Show the caller's role, scope and quota"), token),
         Route::new(get("/v1/servers"), ("listServers", "List servers"), servers).cached(),
         Route::new(get("/v1/servers/{server}"), ("getServer", "Show a server"), server),
+        Route::post("/v1/servers/{server}/logs", ("readServerLog", "Read the end of a log, or what follows a cursor; outside the token's pools it needs the admin role"), server_log).for_operators(),
         Route::new(get("/v1/pools"), ("listPools", "List pools and spare servers"), pools).cached(),
         Route::new(get("/v1/pools/{pool}"), ("getPool", "Show a pool"), pool),
         Route::new(get("/v1/alerts"), ("listAlerts", "List alerts, most severe first"), alerts).cached(),
@@ -93,6 +95,19 @@ fn server(call: &Call) -> ApiResult<ServerDetailJson> {
         Some(row) if call.visible().server(name.as_str()) => Ok(ServerDetailJson::new(status, row)),
         _ => Err(ApiError::not_found("server", name)),
     }
+}
+
+fn server_log(call: &Call, query: LogQuery) -> ApiResult<LogTail> {
+    let name: ServerName = call.parameter(0, "server")?;
+    if !call.visible().server(name.as_str()) {
+        return Err(ApiError::not_found("server", name));
+    }
+    call.authorize().logs(&name)?;
+    let reader =
+        call.service.logs.as_ref().ok_or_else(|| {
+            Diagnostic::new(ErrorKind::Unavailable, "this process cannot read logs")
+        })?;
+    Ok(reader.read(call.snapshot(), &name, &query)?)
 }
 
 fn pools(call: &Call) -> ApiResult<PoolListJson> {

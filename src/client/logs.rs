@@ -1,15 +1,45 @@
-//! Saves the log archive that the captain has collected.
+//! Reads the end of a server's log, and saves the log archive that the captain has collected.
 
 use std::path::{self, Path, PathBuf};
 
 use crate::{
-    model::{Diagnostic, ErrorKind, logs::LogManifest},
+    model::{
+        Diagnostic, ErrorKind, ServerName,
+        logs::{LogManifest, LogQuery, LogTail},
+    },
     store::{
         Store,
         atomic_write::{self, WriteOptions},
         log_archive,
+        snapshot::Snapshot,
     },
 };
+
+/// Reads the end of a server's log, over SSH or through the captain's API.
+pub trait LogReader: Send + Sync {
+    /// Blocks until the server has responded. Must not be called from async code.
+    fn read(
+        &self,
+        snapshot: &Snapshot,
+        server: &ServerName,
+        query: &LogQuery,
+    ) -> Result<LogTail, Diagnostic>;
+}
+
+impl LogReader for super::api::ApiClient {
+    fn read(
+        &self,
+        _: &Snapshot,
+        server: &ServerName,
+        query: &LogQuery,
+    ) -> Result<LogTail, Diagnostic> {
+        self.call(
+            &reqwest::Method::POST,
+            &format!("v1/servers/{server}/logs"),
+            Some(query),
+        )
+    }
+}
 
 /// Moves the archive of a completed command from the store to a new file with mode 0600, and returns
 /// the file's absolute path. The default is a file in the working directory.

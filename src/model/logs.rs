@@ -1,4 +1,4 @@
-//! A request to collect a pool's logs, and the manifest of the resulting archive.
+//! Requests to collect a pool's logs or to follow one log, and their results.
 
 use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
@@ -78,22 +78,179 @@ impl LogRequest {
     JsonSchema,
     strum::Display,
     strum::EnumString,
+    Default,
+    clap::ValueEnum,
 )]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum LogSource {
+    #[default]
     Kubelet,
     Containerd,
     Kernel,
     /// What the kernel's security modules denied.
+    #[value(skip)]
     Denials,
     /// The package manager's output, and the installed versions.
+    #[value(skip)]
     Packages,
     KubeApiserver,
     KubeControllerManager,
     KubeScheduler,
     Etcd,
+    #[value(skip)]
     Events,
+}
+
+impl LogSource {
+    /// The logs of every server that can be followed.
+    pub const JOURNALS: [Self; 3] = [Self::Kubelet, Self::Containerd, Self::Kernel];
+    /// The static pods of a control plane.
+    pub const COMPONENTS: [Self; 4] = [
+        Self::KubeApiserver,
+        Self::Etcd,
+        Self::KubeControllerManager,
+        Self::KubeScheduler,
+    ];
+}
+
+/// Selects one log of a server, and the part of it to read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::Args)]
+#[serde(default, deny_unknown_fields)]
+pub struct LogQuery {
+    /// Service or control-plane component
+    #[arg(value_enum, default_value_t, conflicts_with = "pod")]
+    pub source: LogSource,
+    /// Read the log of this pod on the server instead
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    pub pod: Option<String>,
+    /// Container of the pod [default: the one that wrote last]
+    #[arg(short, long, value_name = "NAME", requires = "pod")]
+    pub container: Option<String>,
+    /// Read the log of the container before its last restart
+    #[arg(short, long)]
+    pub previous: bool,
+    /// Read at most this many of the last lines, up to 2000
+    #[arg(long, value_name = "N", default_value_t = Self::default().tail)]
+    pub tail: usize,
+    /// Continue after the response that had this cursor.
+    #[arg(skip)]
+    pub cursor: Option<String>,
+}
+
+impl Default for LogQuery {
+    fn default() -> Self {
+        Self {
+            source: LogSource::default(),
+            pod: None,
+            container: None,
+            previous: false,
+            tail: 200,
+            cursor: None,
+        }
+    }
+}
+
+impl LogQuery {
+    pub const MAX_LINES: usize = 2000;
+    /// The pause between two reads of a log that is followed.
+    pub const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
+
+    /// Returns whether the log is that of a container, and not in the journal.
+    pub fn is_of_container(&self) -> bool {
+        self.pod.is_some() || LogSource::COMPONENTS.contains(&self.source)
+    }
+
+    /// Checks every field, because the server uses them in paths and in arithmetic.
+    pub fn validate(&self) -> Result<(), Diagnostic> {
+        let consists_of = |text: &str, symbols: &str| {
+            (1..=253).contains(&text.len())
+                && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+                && text.chars().all(|character| {
+                    character.is_ascii_alphanumeric() || symbols.contains(character)
+                })
+        };
+        let is_pod = |pod: &String| {
+            pod.split_once('/').is_some_and(|(namespace, name)| {
+                consists_of(namespace, "-") && consists_of(name, "-.")
+            })
+        };
+        let is_cursor = |cursor: &String| match cursor.rsplit_once(':') {
+            Some((file, offset)) => {
+                consists_of(file, "-.")
+                    && offset
+                        .parse::<u32>()
+                        .is_ok_and(|number| number.to_string() == offset)
+            }
+            None => consists_of(cursor, "=;") && !self.is_of_container(),
+        };
+        let (message, hint) = if !self.pod.iter().all(is_pod) {
+            ("invalid pod", "give it as NAMESPACE/NAME")
+        } else if !self.container.iter().all(|name| consists_of(name, "-")) {
+            ("invalid container name", "use letters, digits and `-`")
+        } else if !self.cursor.iter().all(is_cursor) {
+            (
+                "invalid cursor",
+                "use the cursor of the previous response, or none",
+            )
+        } else if !(1..=Self::MAX_LINES).contains(&self.tail) {
+            ("invalid number of lines", "use 1 to 2000")
+        } else if !self.is_of_container() && !LogSource::JOURNALS.contains(&self.source) {
+            (
+                "this log cannot be followed",
+                "collect it with `pooldeck pool logs`",
+            )
+        } else if self.previous && !self.is_of_container() {
+            (
+                "only a container has a previous log",
+                "name a control-plane component or a pod",
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Diagnostic::invalid_input(message, hint))
+    }
+
+    /// Makes the query continue after `tail`.
+    pub fn advance(&mut self, tail: &LogTail) {
+        self.tail = Self::MAX_LINES;
+        self.cursor.clone_from(&tail.cursor);
+        self.container.clone_from(&tail.container);
+    }
+}
+
+/// The end of a log, without credentials and control characters. Output of `server logs`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogTail {
+    /// Oldest first.
+    pub lines: Vec<LogLine>,
+    /// Why `lines` do not directly follow the request's cursor.
+    pub gap: Option<LogGap>,
+    /// Send this to get the lines that follow. `null` while the log is empty.
+    pub cursor: Option<String>,
+    /// The container that wrote the lines. `null` for the journal.
+    pub container: Option<String>,
+    /// The pod's containers that have a log, by name.
+    pub containers: Vec<String>,
+}
+
+/// One line of a log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogLine {
+    /// By the server's clock. `null` for the continuation of a message.
+    pub at: Option<Timestamp>,
+    /// At most 2,000 bytes.
+    pub text: String,
+}
+
+/// An interruption in a log that is followed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogGap {
+    #[strum(to_string = "lines were skipped, because too many arrived at once")]
+    Skipped,
+    #[strum(to_string = "the container restarted, or its log was rotated")]
+    NewFile,
 }
 
 /// The contents of an archive, which includes this as `manifest.json`.

@@ -1,13 +1,18 @@
-//! The actions that collect a pool's logs and a support bundle.
+//! The actions that follow a server's logs, open a shell on it, and collect a pool's logs or a support bundle.
 
 use std::path::Path;
 
 use super::{
     Effect,
     actions::Action,
+    actions::{Activation, Target},
+    context::Context,
+    keymap::Command,
     screens::dialog::{Dialog, Outcome},
+    screens::log::LogPage,
     widgets::{choice::Choice, field::Field},
 };
+use crate::status::ServerRow;
 use crate::{
     model::{
         PoolName,
@@ -18,16 +23,73 @@ use crate::{
     store::command::CommandKind,
 };
 
+/// Returns the server whose logs explain the state of `target`. For a pool, that is a member with a fault, or
+/// else a control plane.
+pub fn subject<'a>(ctx: &'a Context, target: &Target) -> Option<&'a ServerRow> {
+    let status = &ctx.status;
+    match target {
+        Target::Servers(names) if names.len() == 1 => status.server(names.first()?),
+        Target::Pool(_, Some(name)) | Target::Run(_, Some(name)) => status.server(name),
+        Target::Pool(name, None) => {
+            let members = status
+                .snapshot
+                .fleet
+                .pools
+                .get(name)?
+                .members
+                .keys()
+                .filter_map(|name| status.server(name));
+            members.min_by_key(|row| (row.fault.is_none(), row.role))
+        }
+        Target::Alert(id) => subject(ctx, &status.alert(id)?.into()),
+        _ => None,
+    }
+}
+
+/// Returns the actions that follow the logs of the target's server, and open a shell on it.
+pub fn for_target(ctx: &Context, target: &Target) -> Vec<Action> {
+    let Some(row) = subject(ctx, target).filter(|_| !ctx.settings.read_only) else {
+        return Vec::new();
+    };
+    let name = &row.name;
+    let logs = Action::new(
+        format!("Follow logs of {name}"),
+        LogPage::of_server(ctx, row),
+    );
+    // On a run's page, the key opens the run's own log.
+    let mut actions = vec![if matches!(target, Target::Run(..)) {
+        logs
+    } else {
+        logs.key(Command::Log)
+    }];
+    // A pool alone does not say on which server a shell would open.
+    if !ctx.settings.remote && !matches!(target, Target::Pool(_, None)) {
+        let shell = Action::with(
+            format!("Open a shell on {name}"),
+            Activation::Effect(Effect::Shell(name.clone())),
+        );
+        actions.push(shell.key(Command::Shell).needing_real_servers(ctx));
+    }
+    actions
+}
+
 pub fn action(pool: &PoolName) -> Action {
+    const DEFAULT_SINCE: &str = "1h";
     let name = pool.clone();
     let text = "Writes the kubelet, containerd and control-plane logs and the events to an archive in the current directory. Changes nothing on the servers.";
     let dialog = Dialog::new(format!("Collect logs of {pool}"), text, move |_, values| {
-        let request = LogRequest::new(name.clone(), parse_duration(values[0])?);
+        let request = LogRequest::new(
+            name.clone(),
+            parse_duration(if values[0].is_empty() {
+                DEFAULT_SINCE
+            } else {
+                values[0]
+            })?,
+        );
         request.validate()?;
         Ok(CommandKind::CollectLogs(request).into())
     });
-    let since = Field::text("Since", "such as 30m").with_value("1h");
-    Action::dialog(dialog.field(since.required(true).checked(parse_duration)))
+    Action::dialog(dialog.field(Field::text("Since", DEFAULT_SINCE).checked(parse_duration)))
 }
 
 pub fn support_bundle() -> Action {

@@ -175,7 +175,10 @@ fn select_members<'a>(
     Ok(selected)
 }
 
-fn enabled_server<'a>(fleet: &'a Fleet, name: &ServerName) -> Result<&'a Server, Diagnostic> {
+pub(super) fn enabled_server<'a>(
+    fleet: &'a Fleet,
+    name: &ServerName,
+) -> Result<&'a Server, Diagnostic> {
     let server = fleet.servers.get(name).filter(|server| server.enabled);
     server.ok_or_else(|| {
         Diagnostic::new(

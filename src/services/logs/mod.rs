@@ -8,6 +8,7 @@ mod collect;
 mod known_secrets;
 mod pseudonyms;
 mod redact;
+mod tail;
 
 pub use self::{
     archive::{Tarball, last_lines},
@@ -15,4 +16,5 @@ pub use self::{
     known_secrets::KnownSecrets,
     pseudonyms::{NameKind, Pseudonyms},
     redact::Redactor,
+    tail::{SshLogReader, tail},
 };

@@ -1,5 +1,7 @@
 //! Removes credentials from collected logs.
 
+use std::sync::LazyLock;
+
 use regex::Regex;
 
 use super::KnownSecrets;
@@ -51,10 +53,14 @@ pub struct Redactor {
 
 impl Redactor {
     pub fn new(secrets: KnownSecrets) -> Result<Self, regex::Error> {
-        let compile = |pattern: &str| Regex::new(&pattern.replace("@KEY", SECRET_KEY));
+        // A log that is followed needs a new redactor every two seconds.
+        static COMPILED: LazyLock<Result<Vec<Regex>, regex::Error>> = LazyLock::new(|| {
+            let compile = |pattern: &str| Regex::new(&pattern.replace("@KEY", SECRET_KEY));
+            RULES.into_iter().map(compile).collect()
+        });
         Ok(Self {
             secrets: secrets.into_texts(),
-            rules: RULES.into_iter().map(compile).collect::<Result<_, _>>()?,
+            rules: COMPILED.clone()?,
         })
     }
 

@@ -12,6 +12,9 @@ use crate::{
 
 /// Each component logs once a minute, and the kubelet also quotes the cluster's bootstrap tokens.
 pub fn collect(world: &SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
+    if call.env("POOLDECK_LINES").parse::<u32>().is_ok() {
+        return tail(world, call);
+    }
     let source = call.env("POOLDECK_SOURCE").parse();
     let source: LogSource = source.map_err(|_| call.unsupported())?;
     let number = |key| call.env(key).parse::<u32>().unwrap_or(0);
@@ -49,4 +52,51 @@ pub fn collect(world: &SimState, call: &ScriptCall) -> Result<SecretString, Scri
     let log = lines.concat().into_bytes();
     let start = log.len().saturating_sub(number("POOLDECK_BYTES") as usize);
     Ok(STANDARD.encode(&log[start..]).into())
+}
+
+/// Each log gains a line every five seconds. An API server that cannot start ends with its error instead.
+fn tail(world: &SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit> {
+    const INTERVAL: i64 = 5;
+    let (source, pod) = (call.env("POOLDECK_SOURCE"), call.env("POOLDECK_POD"));
+    let faults = world.machines.get(&call.server).map(|host| &host.faults);
+    let is_api_server = pod.starts_with("kube-system_kube-apiserver-") && source == "container";
+    let error = faults
+        .filter(|_| is_api_server)
+        .and_then(|faults| faults.api_server_error());
+    if call.env("POOLDECK_INSTANCE") != "1" && error.is_none() {
+        return Err(ScriptExit::unknown(
+            "the kubelet has kept no log of a previous container",
+        ));
+    }
+    let (last, cursor) = (
+        world.now().as_second() / INTERVAL,
+        call.env("POOLDECK_CURSOR"),
+    );
+    let read = cursor
+        .rsplit([':', '='])
+        .next()
+        .and_then(|number| number.parse().ok());
+    let line = |number: i64, text: &str| {
+        let time =
+            world.now() - SignedDuration::from_secs(world.now().as_second() - number * INTERVAL);
+        match source {
+            "container" => format!("{time:.0} stderr F {text}\n"),
+            _ => format!("{time:.0} {source}[812]: {text}\n"),
+        }
+    };
+    let mut lines: Vec<_> = match (error, read) {
+        (Some(error), None) => vec![
+            line(last, "simulated log entry"),
+            line(last, &format!("Error: {error}")),
+        ],
+        (Some(_), Some(_)) => Vec::new(),
+        (None, _) => (read.unwrap_or(0).max(last - 50) + 1..=last)
+            .map(|number| line(number, &format!("simulated log entry {}", number % 1000)))
+            .collect(),
+    };
+    lines.push(match source {
+        "container" => format!("-- cursor: 1-0.log:{last} main main\n"),
+        _ => format!("-- cursor: i={last}\n"),
+    });
+    Ok(STANDARD.encode(lines.concat()).into())
 }

@@ -121,3 +121,111 @@ fn denials_come_from_the_journal_and_from_auditd() {
     let denials = collect(&mut host, "denials", 4096).unwrap();
     assert_eq!(last_words(&denials), ["operation=signal", "recent"]);
 }
+
+/// Reads the log of `shop/front` as a follower does. Returns the last words of its lines, and the cursor's line.
+fn tail(host: &mut Host, variables: &[(&str, &str)]) -> Result<(Vec<String>, String), String> {
+    let defaults = [
+        ("SOURCE", "container"),
+        ("POD", "shop_front"),
+        ("CONTAINER", ""),
+        ("INSTANCE", "1"),
+        ("CURSOR", ""),
+        ("LINES", "9"),
+        ("BYTES", "999"),
+    ];
+    let step = defaults
+        .iter()
+        .chain(variables)
+        .fold(Step::new("collect-logs"), |step, (name, value)| {
+            step.with(name, value)
+        });
+    let output = host.shell(&step, "main fetch >/tmp/stdout");
+    if output.code != 0 {
+        return Err(diagnose(&output.text).message);
+    }
+    let log = String::from_utf8(
+        STANDARD
+            .decode(host.root().read("/tmp/stdout").unwrap())
+            .unwrap(),
+    )
+    .unwrap();
+    let (lines, cursor) = log.rsplit_once("-- cursor: ").unwrap();
+    Ok((
+        last_words(lines.trim())
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
+        cursor.trim().to_owned(),
+    ))
+}
+
+#[test]
+fn container_log_continues_at_its_cursor_and_across_a_restart() {
+    let mut host = Host::new();
+    write_log(&host, "shop_front_a/proxy/0.log", &[(50, "proxy")]);
+    write_log(&host, "shop_front-2_b/app/0.log", &[(1, "other")]);
+    write_log(&host, "shop_front_a/app/0.log", &[(40, "one")]);
+    let (lines, trailer) = tail(&mut host, &[]).unwrap();
+    let (cursor, containers) = trailer.split_once(' ').unwrap();
+    assert_eq!(
+        (lines, containers),
+        (vec!["one".to_owned()], "app app proxy")
+    );
+    assert_eq!(
+        tail(&mut host, &[("CONTAINER", "proxy")]).unwrap().0,
+        ["proxy"]
+    );
+    assert_eq!(tail(&mut host, &[("CURSOR", cursor)]).unwrap().0, [""; 0]);
+    assert!(
+        tail(&mut host, &[("INSTANCE", "2")])
+            .unwrap_err()
+            .contains("no log of a previous container")
+    );
+
+    write_log(
+        &host,
+        "shop_front_a/app/0.log",
+        &[(40, "one"), (30, "crash")],
+    );
+    assert_eq!(tail(&mut host, &[("CURSOR", cursor)]).unwrap().0, ["crash"]);
+    write_log(
+        &host,
+        "shop_front_a/app/1.log",
+        &[(20, "again"), (10, "running")],
+    );
+    assert_eq!(
+        tail(&mut host, &[("CURSOR", cursor)]).unwrap().0,
+        ["again", "running"]
+    );
+    assert_eq!(
+        tail(&mut host, &[("INSTANCE", "2")]).unwrap().0,
+        ["one", "crash"]
+    );
+    assert!(
+        tail(&mut host, &[("CONTAINER", "db")])
+            .unwrap_err()
+            .contains("only of these containers: app proxy")
+    );
+    assert!(
+        tail(&mut host, &[("POD", "shop_gone")])
+            .unwrap_err()
+            .contains("has started")
+    );
+}
+
+#[test]
+fn journal_is_read_from_its_cursor() {
+    let mut host = Host::new();
+    host.reply(
+        "journalctl --unit kubelet --lines 9",
+        Reply::lines(["old", "-- cursor: s=1"]),
+    );
+    host.reply(
+        "journalctl --unit kubelet --after-cursor s=1",
+        Reply::lines(["new", "-- cursor: s=2"]),
+    );
+    for (cursor, line, next) in [("", "old", "s=1"), ("s=1", "new", "s=2")] {
+        let read = tail(&mut host, &[("SOURCE", "kubelet"), ("CURSOR", cursor)]);
+        assert_eq!(read, Ok((vec![line.to_owned()], next.to_owned())));
+    }
+}
