@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use super::{
     Effect,
     actions::Action,
+    context::Context,
     keymap::Command,
     screens::{
         dialog::{Dialog, Outcome},
@@ -18,8 +19,9 @@ use crate::model::{
     automation::parse_duration,
 };
 
-pub fn actions(pool: &PoolName) -> [Action; 3] {
-    [own(pool), issue(pool.clone()), revoke(pool.clone())]
+pub fn actions(ctx: &Context, pool: &PoolName) -> [Action; 3] {
+    [own(pool), issue(pool.clone()), revoke(ctx, pool.clone())]
+        .map(|action| action.needing_real_servers(ctx))
 }
 
 /// Shows the file, the real expiry and any warning, which a one-line notice would cut off.
@@ -37,11 +39,14 @@ fn own(pool: &PoolName) -> Action {
         Ok(Outcome::Apply(Effect::IssueKubeconfig(
             name.clone(),
             None,
-            values[0].into(),
+            match values[0] {
+                "" => format!("{name}.conf").into(),
+                path => path.into(),
+            },
         )))
     });
-    let file = Field::text("File", "").with_value(&format!("{pool}.conf"));
-    Action::dialog(dialog.field(file.required(true))).key(Command::Kubeconfig)
+    Action::dialog(dialog.field(Field::text("File", &format!("{pool}.conf"))))
+        .key(Command::Kubeconfig)
 }
 
 fn issue(pool: PoolName) -> Action {
@@ -49,7 +54,10 @@ fn issue(pool: PoolName) -> Action {
     let text = "Gives a user limited, expiring access. You review it first.";
     let dialog = Dialog::new(title.clone(), text, move |_, values| {
         let namespace = Some(values[2]).filter(|it| !it.is_empty());
-        let ttl = parse_duration(values[3])?;
+        let ttl = match values[3] {
+            "" => AccessRequest::DEFAULT_TTL,
+            text => parse_duration(text)?,
+        };
         let request = AccessRequest::new(values[0], values[1].parse()?, namespace, ttl)?;
         let file = match values[4] {
             "" => PathBuf::from(format!("{pool}-{}.conf", request.user)),
@@ -73,18 +81,35 @@ fn issue(pool: PoolName) -> Action {
             .checked(move |it| check(it, None, ttl)),
         Field::choice("Role", "", roles),
         Field::text("Namespace", "all").checked(move |it| check("user", Some(it), ttl)),
-        Field::text("TTL", "10m to 720h")
-            .with_value(&format!("{ttl:#}"))
-            .required(true)
+        Field::text("TTL", &format!("{ttl:#}"))
+            .with_help("Time until the access expires, from 10m to 30d")
             .checked(move |it| check("user", None, parse_duration(it)?)),
         Field::text("File", "POOL-USER.conf in the current directory"),
     ];
     Action::dialog(fields.into_iter().fold(dialog, Dialog::field))
 }
 
-fn revoke(pool: PoolName) -> Action {
+fn revoke(ctx: &Context, pool: PoolName) -> Action {
     let title = format!("Revoke access to {pool}");
-    let text = format!("`pooldeck pool list-grants {pool}` shows who has access.");
+    let grants = ctx.status.snapshot.grants.iter();
+    let valid = grants.filter(|(_, grant)| {
+        grant.pool == pool && grant.revoked.is_none() && ctx.now < grant.expires
+    });
+    let lines: Vec<_> = valid
+        .map(|(id, grant)| {
+            format!(
+                "{} ({id}) until {}, from {}",
+                grant.user,
+                ctx.time(grant.expires),
+                grant.by
+            )
+        })
+        .collect();
+    let text = if lines.is_empty() {
+        "No kubeconfig is recorded as valid.".to_owned()
+    } else {
+        format!("These kubeconfigs are valid:\n{}", lines.join("\n"))
+    };
     let dialog = Dialog::new(title.clone(), &text, move |_, values| {
         let subject = parse_subject(values[0])?;
         let preview = format!("Every kubeconfig of {subject} for {pool} stops working.");

@@ -178,6 +178,27 @@ pub fn operator_command(access: &SshAccess, remote: &str) -> std::process::Comma
     command
 }
 
+/// Returns an `ssh` command for the operator's own session. Apart from the host key check and the timeouts, the
+/// operator's configuration applies.
+///
+/// # Errors
+/// If the server's options, such as its bastion, are not available.
+pub fn interactive_command(access: &SshAccess) -> Result<std::process::Command, Diagnostic> {
+    let config = super::openssh::SshOptions::from_env().config;
+    option_arguments(access, config.as_deref())?;
+    let mut command = std::process::Command::new("ssh");
+    for option in [
+        "StrictHostKeyChecking=yes",
+        "ConnectTimeout=10",
+        "ServerAliveInterval=15",
+        "ServerAliveCountMax=3",
+    ] {
+        command.args(["-o", option]);
+    }
+    destination(&mut command, access, config.as_deref());
+    Ok(command)
+}
+
 fn master_command(
     access: &SshAccess,
     config: Option<&Path>,

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use crate::model::{ConnectError, ConnectErrorKind as Kind, Diagnostic, Server};
+use crate::model::{ConnectError, ConnectErrorKind as Kind, Diagnostic, Hint, Server};
 
 /// A failure to run a command on a server. Retryable unless the host key changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -11,7 +11,7 @@ pub struct TransportError {
     pub kind: Kind,
     pub message: String,
     pub cause: Option<String>,
-    pub hint: Option<String>,
+    pub hint: Option<Hint>,
     /// The server's key (`ED25519 SHA256:…`), if a probe failed with `HostKeyUnknown`.
     pub presented_key: Option<String>,
     pub sudo_block: Option<crate::model::SudoBlock>,
@@ -139,9 +139,9 @@ pub(super) fn sudo_refused(server: &Server, line: &str) -> TransportError {
     let mut error = transport_error(server, Kind::SudoRefused, line);
     if line.contains("must have a tty") {
         let user = server.access.user.as_deref().unwrap_or("USER");
-        error.hint = Some(format!(
-            "sudoers sets `requiretty`; add `Defaults:{user} !requiretty` after it"
-        ));
+        error.hint = Some(
+            format!("sudoers sets `requiretty`; add `Defaults:{user} !requiretty` after it").into(),
+        );
     }
     error
 }

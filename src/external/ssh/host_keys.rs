@@ -109,7 +109,7 @@ pub fn scan(server: &Server, config: Option<&Path>) -> Result<HostKey, Transport
                 "the host key of the bastion of {} is not trusted",
                 server.name
             );
-            error.hint = Some("connect to the bastion with `ssh` and verify its key".to_owned());
+            error.hint = Some("connect to the bastion with `ssh` and verify its key".into());
         }
         return Err(error);
     }

@@ -33,7 +33,7 @@ use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    connection::operator_command,
+    connection::{interactive_command, operator_command},
     error::{TransportError, transport_error},
     output_tail::OutputTail,
 };

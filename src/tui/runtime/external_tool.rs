@@ -1,4 +1,4 @@
-//! Runs programs that take over the terminal: `support-bundle`, and k9s or a shell with kubectl, which get
+//! Runs programs that take over the terminal: ssh, `support-bundle`, and k9s or a shell with kubectl, which get
 //! a temporary, personal kubeconfig.
 
 use std::{
@@ -19,7 +19,7 @@ use std::{
 
 use super::{UiEvent, terminal};
 use crate::{
-    model::{Diagnostic, ErrorKind, PoolName},
+    model::{Diagnostic, ErrorKind, PoolName, ServerName, note::is_unprintable},
     tui::Msg,
 };
 
@@ -58,7 +58,9 @@ pub fn start(
     thread::Builder::new()
         .name("tui-tool".to_owned())
         .spawn(move || {
+            let modes = terminal::SavedModes::save();
             let message = job();
+            modes.restore();
             remove_kubeconfig();
             RUNNING.store(false, Ordering::SeqCst);
             drop(events.send(UiEvent::ToolExited(message)));
@@ -85,6 +87,65 @@ pub fn support_bundle(command: &[OsString], masks_names: bool) -> Result<String,
     }
     let result = String::from_utf8_lossy(&output.stdout);
     Ok(crate::status::format::sentence(result.trim()))
+}
+
+/// Runs `pooldeck server ssh`. `command` is `pooldeck server` without a subcommand.
+///
+/// # Errors
+/// If ssh fails or the connection is lost. The cause is the end of ssh's error output.
+pub fn shell(command: &[OsString], server: &ServerName) -> Result<(), Diagnostic> {
+    /// ssh(1), EXIT STATUS. Any other status is that of the remote shell's last command.
+    const SSH_ERROR: i32 = 255;
+    let failed = || {
+        Diagnostic::new(
+            ErrorKind::Unavailable,
+            format!("the SSH session on {server} failed"),
+        )
+    };
+    let (program, args) = command.split_first().ok_or_else(failed)?;
+    let mut out = terminal::open().map_err(|error| failed().with_cause(error))?;
+    drop(writeln!(
+        out,
+        "ssh to {server}; exit to return to the dashboard"
+    ));
+    let child = Command::new(program)
+        .args(args)
+        .args(["ssh", server.as_str()])
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut child = child.map_err(|error| failed().with_cause(error))?;
+    let (stderr, (sender, chunks)) = (child.stderr.take(), std::sync::mpsc::channel());
+    // The dashboard would cover ssh's messages at once, so they are also kept. The thread is not joined, because a
+    // control master can keep the pipe open.
+    thread::spawn(move || {
+        let (mut stderr, mut buffer) = (stderr?, [0; 1024]);
+        while let Ok(length @ 1..) = io::Read::read(&mut stderr, &mut buffer) {
+            if is_running() {
+                drop(out.write_all(&buffer[..length]));
+            }
+            drop(sender.send(buffer[..length].to_vec()));
+        }
+        Some(())
+    });
+    let status = child.wait().map_err(|error| failed().with_cause(error))?;
+    let output = std::iter::from_fn(|| {
+        chunks
+            .recv_timeout(std::time::Duration::from_millis(100))
+            .ok()
+    });
+    let output: Vec<u8> = output.take(64).flatten().collect();
+    if status.code().is_some_and(|code| code != SSH_ERROR) {
+        return Ok(());
+    }
+    let output = String::from_utf8_lossy(&output);
+    let mut lines = output
+        .lines()
+        .map(|line| line.trim().replace(is_unprintable, ""))
+        .filter(|line| !line.is_empty());
+    let cause = lines.next_back().unwrap_or_else(|| status.to_string());
+    Err(failed().with_cause(cause).with_hint(format!(
+        "`pooldeck server ssh {server}` shows all of ssh's messages"
+    )))
 }
 
 /// Runs k9s or a shell. `fetch` is `pooldeck pool` without a subcommand.

@@ -123,12 +123,12 @@ fn copy_uses_osc52_and_mouse_is_opt_in() {
     let kept = std::fs::read_to_string(folder.path().join("pooldeck-copied"));
     assert_eq!(kept.unwrap(), "batch\n");
     pty.press("m");
-    pty.until("scrolling is on");
+    pty.until("mouse is on");
     assert!(written(&pty).contains("\x1b[?1000h\x1b[?1006h"));
-    // Scroll down one notch (three rows), then click, which is ignored.
-    pty.press("2s");
+    // Scroll down one notch (three rows), then click the border, which selects nothing.
+    pty.press("2>");
     pty.until(SERVERS);
-    pty.press("\x1b[<65;10;10M\x1b[<0;10;10M\x1b[<0;10;10m");
+    pty.press("\x1b[<65;10;10M\x1b[<0;1;10M\x1b[<0;1;10m");
     pty.press("\r");
     pty.until("Servers › s04");
     pty.press("\x03");
@@ -162,4 +162,48 @@ fn exit_message_lists_open_runs() {
         // The message follows the sequences that restore the terminal.
         pty.until(&format!("run 12 {expected}"));
     }
+}
+
+#[test]
+fn shell_gives_the_terminal_back_however_it_ends() {
+    // Like ssh with a remote editor, the stub takes the terminal, and does not restore it if the connection drops.
+    let script = r#"echo "READY $0 $1"; read -r line; [ "$line" != exit ] || exit 1
+        stty raw -echo; printf '\033[?1049h\033[?1003h\033[5;9r\033[?6h'
+        [ "$line" != kill ] || kill -KILL $$
+        echo 'client_loop: send disconnect: Broken pipe' >&2; exit 255"#;
+    let mut command = pty::dashboard("default");
+    command.env("POOLDECK_TEST_SHELL", script);
+    let mut pty = Pty::start(command);
+    pty.until(OVERVIEW);
+    pty.press("2");
+    pty.until(SERVERS);
+    for (input, notice) in [
+        ("drop\n", "Broken pipe"),
+        ("kill\n", "SIGKILL"),
+        ("exit\n", ""),
+    ] {
+        pty.press("s");
+        pty.wait_for("the shell", || {
+            pty.is_cooked() && pty.screen().contents().contains("READY ssh s")
+        });
+        pty.press(input);
+        pty.until(SERVERS);
+        pty.until(notice);
+        let screen = pty.screen();
+        assert!(
+            screen
+                .contents()
+                .lines()
+                .next()
+                .unwrap()
+                .contains("2 Servers"),
+            "{}",
+            screen.contents()
+        );
+        assert_eq!(screen.mouse_protocol_mode(), vt100::MouseProtocolMode::None);
+        assert_eq!(screen.contents().contains("session on"), !notice.is_empty());
+    }
+    pty.press("q");
+    assert!(pty.ended().success());
+    pty.assert_restored();
 }

@@ -113,6 +113,9 @@ fn child() {
         let print = print.unwrap_or_else(|_| "echo kubeconfig of $1".to_owned());
         options.pool_command = ["sh", "-c", &print].map(Into::into).into();
     }
+    if let Ok(script) = std::env::var("POOLDECK_TEST_SHELL") {
+        options.server_command = ["sh", "-c", &script].map(Into::into).into();
+    }
     options.bundle_command = ["echo", "wrote a bundle with"].map(Into::into).into();
 
     let store: Arc<dyn Store> = match mode.as_str() {
