@@ -74,6 +74,21 @@ impl LabelSelector {
         self.is_empty() || self.selector.matches(&server.all_labels(facts))
     }
 
+    /// Returns why `--only` with this selector leaves out a server. Like the dashboard's filter, it also knows `zone`.
+    pub fn objection(&self, server: &Server, facts: Option<&Facts>) -> Option<String> {
+        if self.is_empty() {
+            return None;
+        }
+        let labels = server.all_labels(facts);
+        let value = |key: &str| {
+            labels
+                .get(key)
+                .or(server.zone.as_ref().filter(|_| key == "zone"))
+        };
+        (!self.matches_with(|key| value(key).map(String::as_str)))
+            .then(|| format!("does not match `{}`", self.text))
+    }
+
     /// Like [`Selector::matches_with`].
     pub fn matches_with<'a>(&self, value: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.selector.matches_with(value)

@@ -17,8 +17,9 @@ use crate::plan::pods::PodCapacity;
 use crate::plan::{NearMatch, PlanSummary, StateChange};
 use crate::{
     model::{
-        Bytes, Capacity, Pool, PoolName, Role, ServerName, SizeChange,
+        Bytes, Capacity, Hint, Pool, PoolName, Role, ServerName, SizeChange,
         error::{Diagnostic, ErrorKind},
+        labels::LabelSelector,
     },
     plan::{
         IfBlocked, PlanError, Step, builder,
@@ -53,6 +54,9 @@ pub struct Resize {
     pub fit: Option<Fit>,
     pub add: BTreeSet<ServerName>,
     pub remove: BTreeSet<ServerName>,
+    /// Limits the servers that are selected automatically. Unlike the pool's selector, it is not kept.
+    #[serde(default, skip_serializing_if = "LabelSelector::is_empty")]
+    pub only: LabelSelector,
     /// Allow an absolute size that removes workers.
     pub shrink: bool,
     /// Accept up to 5% less capacity than requested.
@@ -68,7 +72,7 @@ pub struct Resize {
 
 impl Resize {
     /// Returns a request that changes nothing.
-    pub const fn unchanged(pool: PoolName) -> Self {
+    pub fn unchanged(pool: PoolName) -> Self {
         Self {
             pool,
             cores: None,
@@ -77,12 +81,18 @@ impl Resize {
             add: BTreeSet::new(),
             remove: BTreeSet::new(),
             shrink: false,
+            only: LabelSelector::default(),
             accept_less: false,
             if_blocked: IfBlocked::Revert,
             fit: None,
             keep_until: None,
             scheduled: false,
         }
+    }
+
+    const fn is_relative_growth(&self) -> bool {
+        matches!(self.cores, Some(SizeChange::More(_)))
+            || matches!(self.memory, Some(SizeChange::More(_)))
     }
 }
 
@@ -107,6 +117,7 @@ impl Operation for Resize {
             .fit(self.fit)
             .option("add", &self.add)
             .option("remove", &self.remove)
+            .selector("only", &self.only)
             .flag("shrink", self.shrink)
             .flag("accept-less", self.accept_less)
             .option("if-blocked", if_blocked)
@@ -217,6 +228,12 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
             it,
             needs_gpus || request.add.contains(it.name()),
         )
+    });
+    survey.exclude(|spare| {
+        request
+            .only
+            .objection(spare.server, Some(spare.facts))
+            .filter(|_| !request.add.contains(spare.name()))
     });
     check_names(context, pool, request, &survey)?;
     let WorkerSelection {
@@ -461,14 +478,18 @@ impl Resolution<'_> {
         Ok(Some(effect))
     }
 
-    /// Describes the automation that may reverse a manual change.
+    /// Describes the automation that may reverse a manual change, and a request for more that adds nothing.
     fn note_automation(&self, context: &PlanContext<'_>, summary: &mut PlanSummary) {
         let (pool, limits) = (self.pool, self.pool.limits_at(context.now));
-        if pool.automation.autoscale == AutomationMode::Auto && self.request.keep_until.is_none() {
-            summary.notes.push(
-                "autoscaling is on and may reverse this; prevent that with `--keep-until`"
-                    .to_owned(),
-            );
+        if self.request.keep_until.is_none() && !self.keeps_membership() && !self.request.scheduled
+        {
+            summary.cautions.extend(autoscale_caution(pool));
+        }
+        if self.totals.is_some()
+            && self.keeps_membership()
+            && !summary.after.covers(summary.desired)
+        {
+            summary.cautions.push(format!("no server is added, because {} is within 5% of that size; omit `--accept-less` to get all of it", pool.name));
         }
         let grows_past = !self.incoming.is_empty() && !limits.max.covers(summary.after);
         let shrinks_below = !self.outgoing.is_empty() && !summary.after.covers(limits.min);
@@ -525,6 +546,16 @@ impl Resolution<'_> {
             let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
             return Some(error.with_hint(last_worker_hint(self.pool)));
         }
+        if !self.request.only.is_empty() {
+            let message = format!(
+                "no worker that matches `{}` can be removed at that size",
+                self.request.only
+            );
+            return Some(
+                Diagnostic::new(ErrorKind::FailedPrecondition, message)
+                    .with_hint("lower the size further, or match more workers"),
+            );
+        }
         let (desired, all) = (totals.desired, select::total(&self.workers));
         let weights = CapacityWeights::of(desired);
         let missing =
@@ -547,7 +578,10 @@ impl Resolution<'_> {
             .collect::<Vec<_>>()
             .join(" and ");
         let name = &self.pool.name;
-        let hint = hint!("to remove it anyway, run {}", suggest!("pool resize", "{name} --remove {}", first.name));
+        let hint = hint!(
+            "to remove it anyway, run {}",
+            suggest!("pool resize", "{name} --remove {}", first.name)
+        );
         let omitted = self.omitted_dimension(left, desired);
         let message = format!(
             "no server can be removed: without {} the pool has {}, below the desired {kept}{omitted}",
@@ -567,16 +601,33 @@ impl Resolution<'_> {
     }
 }
 
-fn last_worker_hint(pool: &Pool) -> String {
+/// Warns that autoscaling may reverse a manual change of the pool's size, if it is on.
+pub(super) fn autoscale_caution(pool: &Pool) -> Option<String> {
+    (pool.automation.autoscale == AutomationMode::Auto).then(|| {
+        format!(
+            "autoscaling of {} may reverse this within minutes; prevent that with `--keep-until`",
+            pool.name
+        )
+    })
+}
+
+fn last_worker_hint(pool: &Pool) -> Hint {
     let name = &pool.name;
     let workers: Vec<_> = pool.with_role(Role::Worker).collect();
     let alternative = match workers[..] {
         [(only, _)] => {
-            hint!("replace it with {}", suggest!("pool resize", "{name} --add SERVER --remove {only}"))
+            hint!(
+                "replace it with {}",
+                suggest!("pool resize", "{name} --add SERVER --remove {only}")
+            )
         }
-        _ => "remove fewer workers".to_owned(),
+        _ => "remove fewer workers".into(),
     };
-    hint!("{alternative}, or delete the pool with {}", suggest!("pool destroy", "{name}"))
+    hint!(
+        "{}, or delete the pool with {}",
+        alternative,
+        suggest!("pool destroy", "{name}")
+    )
 }
 
 fn title(pool: &Pool, joining: &[ServerName], leaving: &[ServerName]) -> String {
@@ -675,9 +726,19 @@ fn select_workers<'a>(
     let in_maintenance =
         |it: &WorkerOption<'_>| context.fleet.maintenance(it.name, context.now).is_some();
     let only_gpus = totals.as_ref().is_some_and(|it| it.only_gpus);
+    let is_left_out = |name: &ServerName| {
+        let server = context.fleet.servers.get(name);
+        server.is_some_and(|server| {
+            request
+                .only
+                .objection(server, context.observed.facts(name))
+                .is_some()
+        })
+    };
     let must_stay = |it: &WorkerOption<'_>| {
         !shrinks
             || in_maintenance(it)
+            || is_left_out(it.name)
             || pool.loans.contains_key(it.name)
             || pool.is_control_plane(it.name)
             || (only_gpus || request.fit.is_some_and(|fit| fit.gpus > 0)) && it.capacity.gpus == 0
@@ -695,6 +756,11 @@ fn select_workers<'a>(
         fixed: &fixed,
         movable: &movable,
         accept_less: request.accept_less,
+        base: if request.is_relative_growth() {
+            pool.capacity()
+        } else {
+            Capacity::default()
+        },
     };
     let shortage = |near_match: Option<NearMatch>, fit| {
         let all = fixed.iter().chain(&movable);

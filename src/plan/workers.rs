@@ -30,6 +30,8 @@ pub(crate) struct WorkerQuery<'s, 'a> {
     pub movable: &'s [WorkerOption<'a>],
     /// Prefer a near match if it moves fewer servers.
     pub accept_less: bool,
+    /// The part of `desired` that a near match must provide in full. The tolerance applies to the rest.
+    pub base: Capacity,
 }
 
 /// The workers after the change.
@@ -77,6 +79,7 @@ pub(crate) fn choose<'a>(
         fixed: &[],
         movable: &gpu_spares.iter().map(as_cores).collect::<Vec<_>>(),
         accept_less: false,
+        base: Capacity::default(),
     })
     .map_err(|_| None)?;
     let is_chosen =
@@ -200,6 +203,7 @@ pub(crate) fn choose_to_fit<'a>(
         fixed: &chosen.copied().collect::<Vec<_>>(),
         movable: &[],
         accept_less: false,
+        base: Capacity::default(),
     };
     let mut selection = choose_among(&query)
         .ok()
@@ -222,7 +226,10 @@ fn choose_among<'a>(query: &WorkerQuery<'_, 'a>) -> Result<WorkerSelection<'a>, 
         return Ok(selection);
     }
     let exact = attempt(query, query.desired);
-    let short = attempt(query, near_match_floor(query.desired));
+    let short = attempt(
+        query,
+        query.base.min(query.desired) + near_match_floor(query.desired.saturating_sub(query.base)),
+    );
     let near_match = |set: &WorkerSelection<'_>| NearMatch {
         servers: set.workers.iter().map(|it| it.name.clone()).collect(),
         capacity: select::total(&set.workers),

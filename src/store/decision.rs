@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::command::CommandKind;
 use crate::{
-    model::{Hint, 
-        Automation, PoolName, ServerName,
+    model::{
+        Automation, Hint, PoolName, ServerName,
         vm::{VmCommand, VmRequest},
     },
     ops::Request,
@@ -33,7 +33,7 @@ pub struct Verdict {
     pub due: Option<Timestamp>,
     /// The operator's next action.
     #[serde(flatten)]
- pub hint: Option<Hint>,
+    pub hint: Option<Hint>,
     /// Executed if the state is `Acting`, and otherwise offered to the operator.
     pub action: Option<AutomaticChange>,
 }

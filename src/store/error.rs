@@ -3,8 +3,8 @@
 use std::fmt;
 
 use super::{FREE_TO_START, MAX_RECORD_BYTES};
-use crate::model::{Hint, 
-    Epoch,
+use crate::model::{
+    Epoch, Hint,
     error::{Diagnostic, ErrorKind},
 };
 

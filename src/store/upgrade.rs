@@ -29,7 +29,7 @@ type Migration = fn(&mut BTreeMap<String, String>) -> Result<(), StoreError>;
 /// The oldest format that can be upgraded.
 pub(super) const OLDEST_FORMAT: u32 = 12;
 /// The version of the store's record format that this build reads and writes.
-pub const FORMAT: u32 = 18;
+pub const FORMAT: u32 = 19;
 
 /// One migration for each format after [`OLDEST_FORMAT`], in order.
 const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
@@ -47,6 +47,8 @@ const MIGRATIONS: [Migration; (FORMAT - OLDEST_FORMAT) as usize] = [
     |_| Ok(()),
     // Format 18 also adds shutdowns, standby, schedules and loans.
     list_moved_servers,
+    // Format 19 only adds `only` to the requests of create and resize, and `remedies` to errors.
+    |_| Ok(()),
 ];
 
 /// Format 13 records whether an incident was seen to clear. Format 12 assumed that of every ended one.

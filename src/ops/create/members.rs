@@ -109,6 +109,12 @@ pub(super) fn retain_selected(
             }
         }
     }
+    survey.exclude(|spare| {
+        request
+            .only
+            .objection(spare.server, Some(spare.facts))
+            .filter(|_| !request.names(spare.name()))
+    });
     survey.exclude(|it| {
         worker_objection(request, it)
             .filter(|_| !request.names(it.name()) && !suits_control_plane(request, it))
@@ -317,6 +323,7 @@ fn select_workers<'s, 'a: 's>(
         fixed: &fixed,
         movable: &free,
         accept_less: request.accept_less,
+        base: crate::model::Capacity::default(),
     })
     .map_err(|near_match| (near_match, 0))
 }

@@ -28,7 +28,7 @@ use crate::{
         builder::{self, StepBuilder},
         candidates::{Exclusion, Survey},
         cidr,
-        command::{CommandLine, quoted},
+        command::CommandLine,
         context::PlanContext,
         control_planes,
         endpoint::{self, EndpointRequest},
@@ -56,6 +56,9 @@ pub struct Create {
     pub version: Option<String>,
     /// Workers by name. Selected automatically if empty.
     pub servers: BTreeSet<ServerName>,
+    /// Limits the servers that are selected automatically. Unlike the pool's selector, it is not kept.
+    #[serde(default, skip_serializing_if = "LabelSelector::is_empty")]
+    pub only: LabelSelector,
     /// Defaults to a free /16.
     pub pod_cidr: Option<Ipv4Net>,
     /// Defaults to a free /16.
@@ -139,7 +142,7 @@ impl Operation for Create {
             },
             control_planes,
         ) = (self.desired, self.control_planes);
-        let selector = |it: &LabelSelector| (!it.is_empty()).then(|| quoted(&it.to_string()));
+
         let command = CommandLine::new("pool create", &self.pool)
             .option("cores", (cores > 0).then_some(cores))
             .option("memory", (memory.0 > 0).then(|| memory.exact()))
@@ -149,11 +152,12 @@ impl Operation for Create {
             )
             .option("gpus", (gpus > 0).then_some(gpus))
             .fit(self.fit)
-            .option("selector", selector(&self.scheduling.selector))
-            .option(
+            .selector("selector", &self.scheduling.selector)
+            .selector(
                 "control-plane-selector",
-                selector(&self.scheduling.control_plane_selector),
+                &self.scheduling.control_plane_selector,
             )
+            .selector("only", &self.only)
             .flag(
                 "schedule-on-control-planes",
                 self.scheduling.schedule_on_control_planes,

@@ -283,7 +283,10 @@ fn rebuild(context: &PlanContext<'_>, archive: &ArchiveSummary) -> Result<Pool, 
                 pool.api(),
                 other.name
             ),
-            hint!("move that pool with {}", suggest!("pool set-endpoint", "{}", other.name)),
+            hint!(
+                "move that pool with {}",
+                suggest!("pool set-endpoint", "{}", other.name)
+            ),
         ));
     }
     let expected = format!("https://{}", pool.api());

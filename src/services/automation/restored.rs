@@ -35,7 +35,10 @@ fn decision(scan: &Scan<'_>, name: &ServerName) -> Option<Decision> {
     );
     let verdict = match pool.automation.auto_heal {
         AutomationMode::Auto => Verdict::acting(reason, AutomaticChange::PowerOff(name.clone())),
-        _ => Verdict::blocked(reason, hint!("run {}", suggest!("server power", "{name} off"))),
+        _ => Verdict::blocked(
+            reason,
+            hint!("run {}", suggest!("server power", "{name} off")),
+        ),
     };
     Some(Decision {
         automation: Automation::AutoHeal,

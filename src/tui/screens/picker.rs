@@ -1,13 +1,13 @@
 //! Create and resize: a target size and a server picker, beside the effect of the selection.
 //!
-//! Typing a size lets the planner select the workers. Picking a server clears the size.
+//! Typing a size lets the planner select the workers, among those that the filter shows. Picking a server clears the size.
 
 use std::collections::BTreeSet;
 
 use crossterm::event::{Event, KeyCode};
 use ratatui::{
     buffer::Buffer,
-    layout::{Constraint, Layout, Rect},
+    layout::{Constraint, Layout, Position, Rect},
     style::Style,
     text::{Line, Span},
 };
@@ -27,7 +27,10 @@ use crate::{
     client,
     model::{
         Bytes, Capacity, Cni, Diagnostic, ErrorKind, Pool, PoolName, Role, ServerName, SizeChange,
+        SuggestedCommand,
+        labels::LabelSelector,
         labels::PoolScheduling,
+        scheduling::HOSTNAME_LABEL,
         usage::{Resource, UsageScope},
     },
     ops::{Create, Plan, Request, Resize},
@@ -106,6 +109,10 @@ impl Focus {
 type Errors = Vec<(Focus, Diagnostic)>;
 
 #[derive(Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent inputs of a form"
+)]
 pub struct Picker {
     /// `None` for a new pool.
     pool: Option<PoolName>,
@@ -139,6 +146,10 @@ pub struct Picker {
     errors: Errors,
     /// Whether a review was requested. Until then, a missing name is not an error.
     submitted: bool,
+    /// Whether the last key asked to leave a form that has input.
+    is_discarding: bool,
+    /// The filter as a selector for the planner, or why it has none.
+    only: Option<Result<LabelSelector, Diagnostic>>,
     table: KeyedTable<ServerName>,
     filter: Filter,
     planning: Planning,
@@ -291,14 +302,38 @@ impl Screen for Picker {
             self.changes.clear();
         }
         if consumed {
-            self.accept_less = false;
+            (self.accept_less, self.is_discarding) = (false, false);
             self.plan(ctx);
         }
         consumed
     }
 
+    fn remedies(&self, _: &Context) -> Vec<SuggestedCommand> {
+        let error = self
+            .result
+            .as_ref()
+            .and_then(|result| result.as_ref().err());
+        error.map(Diagnostic::remedies).unwrap_or_default().to_vec()
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        let was_selected = (self.focus != Focus::Addons).then(|| self.table.click(position))??;
+        self.focus = Focus::Servers;
+        was_selected.then_some(Command::Mark)
+    }
+
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
+        let was_discarding = std::mem::take(&mut self.is_discarding);
         match (command, self.focus) {
+            (Command::Back | Command::Close, _)
+                if !was_discarding && self.pool.is_none() && !self.name.value().is_empty() =>
+            {
+                self.is_discarding = true;
+                ctx.warn(&format!(
+                    "Press {} again to discard this pool.",
+                    ctx.key(command)
+                ));
+            }
             (Command::Next, _) | (Command::Open, Focus::Name) => {
                 self.cycle_focus(&ctx.status, true);
             }
@@ -471,9 +506,10 @@ impl Picker {
     fn list_servers(&mut self, ctx: &Context) {
         let listed = ctx.status.servers.iter();
         let listed = listed.filter(|row| row.is_free() || self.workers.contains(&row.name));
-        let mut rows: Vec<_> = listed
-            .filter(|row| servers::matches(ctx, &self.filter, row))
-            .collect();
+        let (mut rows, hidden): (Vec<_>, Vec<_>) =
+            listed.partition(|row| servers::matches(ctx, &self.filter, row));
+        self.only = (!hidden.is_empty())
+            .then(|| selector_for(&ctx.status, self.filter.input.value(), &rows, &hidden));
         servers::sort_by_name(&mut rows);
         rows.sort_by_cached_key(|row| {
             (
@@ -498,7 +534,7 @@ impl Picker {
             ("--schedule-on-control-planes", Focus::RunsWorkloads),
         ];
         let phrases = [
-            ("--endpoint", "Endpoint to a load balancer's HOST:PORT"),
+            ("--endpoint", "Endpoint as HOST:PORT"),
             ("--no-default-addons", "unchecking the default add-ons"),
         ];
         let of_new_pool = flags
@@ -580,6 +616,11 @@ impl Picker {
                 .map(|it| (Focus::Addons, it)),
         );
         let selector = keep(&mut errors, Focus::Selector, self.selector.value().parse());
+        // Servers that are picked by name need no selector.
+        let only = self.only.clone().filter(|_| self.has_target());
+        let only = keep(&mut errors, Focus::Servers, only.transpose())
+            .flatten()
+            .unwrap_or_default();
         let (Some(name), true) = (name, errors.is_empty()) else {
             return Err(errors);
         };
@@ -591,10 +632,12 @@ impl Picker {
                 add: picked(&mut self.added()),
                 remove: picked(&mut self.removed()),
                 accept_less: self.accept_less,
+                only,
                 ..Resize::unchanged(name.clone())
             };
             if let Some(pool) = self.record(status) {
                 set_size(&mut resize, pool, cores, memory);
+                self.keep_relative_growth(&mut resize, current);
                 resize.gpus = gpus.map(SizeChange::To);
                 resize.shrink |= gpus.is_some_and(|it| it < pool.capacity().gpus);
             }
@@ -609,6 +652,7 @@ impl Picker {
                 control_plane_servers: self.control_planes.clone(),
                 servers: picked(&mut self.added()),
                 accept_less: self.accept_less,
+                only,
                 version: None,
                 pod_cidr: None,
                 service_cidr: None,
@@ -628,6 +672,27 @@ impl Picker {
         let is_change =
             self.has_target() || !self.changes.is_empty() || self.schedule_on_control_planes;
         Ok(is_change.then_some(request))
+    }
+
+    /// Makes a size that was typed as `+N` relative again, so that best fit tolerates 5% of the change and not of
+    /// the total.
+    fn keep_relative_growth(&self, resize: &mut Resize, current: Capacity) {
+        if let (Some(SizeChange::To(total)), true) =
+            (resize.cores, self.cores.value().starts_with('+'))
+        {
+            resize.cores = Some(SizeChange::More(total.saturating_sub(current.cores)));
+        }
+        if let (Some(SizeChange::To(total)), true) =
+            (resize.memory, self.memory.value().starts_with('+'))
+        {
+            resize.memory = Some(SizeChange::More(Bytes(
+                total.0.saturating_sub(current.memory.floor_mib().0),
+            )));
+        }
+    }
+
+    fn is_listed(&self, name: &ServerName) -> bool {
+        self.only.is_none() || self.table.keys().contains(name)
     }
 
     fn plan(&mut self, ctx: &mut Context) {
@@ -745,6 +810,7 @@ impl Picker {
         };
         match name.cloned() {
             Some(name) => self.toggle_worker(name),
+            None if self.only.is_some() => ctx.warn("No other server matches the filter."),
             None if grow => ctx.warn(if self.pool.is_some() {
                 "No spare is left. Type a size to see what other pools can lend."
             } else {
@@ -769,7 +835,9 @@ impl Picker {
         );
         let best = status
             .spares()
-            .filter(|row| !taken.contains(&row.name) && row.gpus().is_none())
+            .filter(|row| {
+                !taken.contains(&row.name) && row.gpus().is_none() && self.is_listed(&row.name)
+            })
             .min_by_key(|row| {
                 let cores = row.capacity.unwrap_or_default().cores as usize;
                 (
@@ -783,7 +851,10 @@ impl Picker {
     /// Prefers a worker that is down, then one without pods at risk, then the smallest.
     fn best_removal<'a>(&self, ctx: &'a Context) -> Option<&'a ServerName> {
         let removed: BTreeSet<_> = self.removed().collect();
-        let staying = self.workers.iter().filter(|name| !removed.contains(name));
+        let staying = self
+            .workers
+            .iter()
+            .filter(|name| !removed.contains(name) && self.is_listed(name));
         let cluster = self
             .pool
             .as_ref()
@@ -953,13 +1024,21 @@ impl Picker {
 
     fn render_servers(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let (theme, status) = (ctx.theme(), &ctx.status);
+        let zone_width = status
+            .servers
+            .iter()
+            .filter_map(|row| row.zone.as_deref())
+            .map(str::len)
+            .max()
+            .unwrap_or(0);
         let columns = [
             Column::text("    NAME", status.name_width + 4),
             Column::number("CPU", 3),
             Column::number("GiB", 4).from(1),
             Column::number("GPU", 3).only_if(status.has_gpus()),
-            Column::text("ZONE", 4).grow(6).from(40),
-            Column::text("", if area.width < 44 { 8 } else { 13 }).grow(15),
+            Column::text("ZONE", crate::tui::widgets::cells(zone_width).clamp(4, 8))
+                .only_if(zone_width > 0),
+            Column::text("", 9).grow(15),
             Column::text(" CPU USED", 12).grow(20).from(64),
             Column::text(" MEMORY", 12).grow(20).from(80),
         ];
@@ -971,8 +1050,19 @@ impl Picker {
             .filter(|_| self.table.focused);
         let note =
             selected.map(|row| format::cut(&servers::note(ctx, row), usize::from(area.width) - 4));
-        let block =
-            panel(theme, "Servers").title_bottom(caption(theme.muted(note.unwrap_or_default())));
+        let hidden = self
+            .changes
+            .iter()
+            .chain(&self.control_planes)
+            .filter(|name| !self.is_listed(name))
+            .count();
+        let block = panel(theme, "Servers").title_bottom(caption(match hidden {
+            0 => theme.muted(note.unwrap_or_default()),
+            _ => Span::styled(
+                format!("{hidden} selected but hidden by the filter"),
+                theme.degraded,
+            ),
+        }));
         let automatic: Vec<ServerName> = self
             .planned_control_planes()
             .map(|it| it.server.clone())
@@ -986,7 +1076,7 @@ impl Picker {
                         ("[C]", Span::styled("+ control", theme.changing))
                     }
                     _ if automatic.contains(name) => {
-                        ("(C)", Span::styled("auto: control", theme.changing))
+                        ("(C)", Span::styled("control", theme.changing))
                     }
                     (true, true) => ("[ ]", Span::styled("- remove", theme.down)),
                     (false, true) => ("[x]", Span::styled("+ add", theme.ok)),
@@ -1181,7 +1271,7 @@ impl Picker {
             );
             text.hanging(
                 ctx.theme().muted("Worker zones  "),
-                &servers::zone_counts(&ctx.status, self.added()),
+                &ctx.status.describe_zones(self.added()),
                 Style::new(),
             );
             text.gap();
@@ -1199,6 +1289,59 @@ impl Picker {
             text.hanging(key(), &near.text, Style::new());
         }
     }
+}
+
+/// Returns a selector that matches the `shown` servers and none of the `hidden` ones: the filter's `query` if it is
+/// such a selector, or else a list of names.
+fn selector_for(
+    status: &FleetStatus,
+    query: &str,
+    shown: &[&ServerRow],
+    hidden: &[&ServerRow],
+) -> Result<LabelSelector, Diagnostic> {
+    let snapshot = &status.snapshot;
+    let is_exact = |selector: &LabelSelector| {
+        let matches = |row: &&ServerRow| {
+            selector
+                .objection(
+                    &snapshot.fleet.servers[&row.name],
+                    snapshot.observed.facts(&row.name),
+                )
+                .is_none()
+        };
+        shown.iter().all(matches) && !hidden.iter().any(matches)
+    };
+    if shown.is_empty() {
+        return Err(Diagnostic::invalid_input(
+            "none matches the filter",
+            "change or clear the filter",
+        ));
+    }
+    let typed = query.parse().or_else(|_| {
+        query
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(",")
+            .parse()
+    });
+    typed.ok().filter(is_exact).map_or_else(
+        || {
+            let (operator, rows) = if shown.len() <= hidden.len() {
+                ("in", shown)
+            } else {
+                ("notin", hidden)
+            };
+            let names: Vec<_> = rows.iter().map(|row| row.name.as_str()).collect();
+            let listed = format!("{HOSTNAME_LABEL} {operator} ({})", names.join(",")).parse();
+            listed.map_err(|_| {
+                Diagnostic::invalid_input(
+                    "too many match this text to list them",
+                    "filter by label, such as zone=r1",
+                )
+            })
+        },
+        Ok,
+    )
 }
 
 /// Returns the value of a valid field, or adds its error to `errors`.

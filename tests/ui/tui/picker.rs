@@ -243,3 +243,46 @@ fn unschedulable_workload_is_explained_and_avoided() {
         assert_eq!(plan.summary.outgoing[0].server.as_str(), "s05");
     }
 }
+
+#[test]
+fn filter_limits_what_a_size_and_plus_select() {
+    let zones = |keys: &str| {
+        let mut ui = Driver::at(keys);
+        ui.shows("ZONE");
+        let plan = ui.press("Enter Y").submitted_plan();
+        let zone = |member: &pooldeck::plan::MemberChange| {
+            fixture::world()
+                .server(&member.server)
+                .unwrap()
+                .zone
+                .clone()
+                .unwrap()
+        };
+        plan.summary.incoming.iter().map(zone).collect::<Vec<_>>()
+    };
+    for zone in ["a", "b", "c"] {
+        assert_eq!(zones(&format!("jj R +16 Down /zone={zone} Enter")), [zone]);
+        assert_eq!(zones(&format!("jj R Down /zone={zone} Enter +")), [zone]);
+    }
+    let plan = Driver::at("jj R +16 Down /s28 Enter Enter Y").submitted_plan();
+    assert_eq!(names(&plan.summary.incoming), ["s28"]);
+    Driver::at("jj R + /s01 Enter").shows("1 selected but hidden");
+}
+
+#[test]
+fn best_fit_never_turns_growth_into_no_change() {
+    let plan = Driver::at("jj R +4 Down = Enter Y").submitted_plan();
+    assert_eq!(plan.summary.incoming.len(), 1);
+    Driver::at("jj R 100 Down = Enter")
+        .shows("Risks")
+        .shows("No server is added");
+}
+
+#[test]
+fn escape_asks_before_it_discards_a_new_pool() {
+    Driver::at("N class Esc")
+        .shows("again to discard")
+        .shows("class")
+        .press("Esc")
+        .lacks("New pool");
+}
