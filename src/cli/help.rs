@@ -31,9 +31,16 @@ const GUESSES: &[(&[&str], &[&str])] = &[
     (&["scale", "pool scale", "pool grow", "pool shrink"], &["pool resize NAME --cores N"]),
     (&["drain", "cordon", "server drain", "server cordon"], &["server maintain NAME --until TIME --reason TEXT"]),
     (&["uncordon", "server uncordon"], &["server return NAME"]),
+    (&["shutdown", "poweroff", "halt"], &["pool shutdown NAME", "fleet shutdown", "server shutdown NAME"]),
+    (&["pool stop", "pool poweroff"], &["pool shutdown NAME"]),
+    (&["server stop", "server poweroff"], &["server shutdown NAME", "server maintain NAME --until TIME --reason TEXT"]),
+    (&["patch", "pool patch", "server patch", "server update"], &["pool reboot POOL --update-os --if-needed"]),
+    (&["update", "pool update"], &["pool reboot POOL --update-os --if-needed", "pool upgrade POOL --list", "pool set POOL"]),
+    (&["grant", "pool grant"], &["pool kubeconfig NAME --user USER --role ROLE --ttl DURATION"]),
+    (&["shell", "exec", "server shell", "server exec"], &["server ssh NAME"]),
     (&["node", "nodes"], &["server list"]),
     (&["cluster", "clusters"], &["pool list"]),
-    (&["logs"], &["pool logs NAME", "run logs ID"]),
+    (&["logs"], &["server logs NAME", "pool logs NAME", "run logs ID"]),
     (&["bugreport", "diagnostics", "must-gather", "sosreport"], &["support-bundle"]),
     (&["usage"], &["top", "pool usage NAME"]),
     (&["history"], &["timeline"]),
@@ -85,7 +92,7 @@ pub(super) fn grouped(root: Command) -> Command {
 
 /// If `error` reports an unknown command in `args`, suggests the commands with that meaning.
 ///
-/// They replace clap's own suggestions, which are only similar in spelling.
+/// They replace clap's own suggestions, which are only similar in spelling. Of those, it keeps the ones for a typo.
 pub(super) fn suggest(root: &Command, args: &[OsString], mut error: clap::Error) -> clap::Error {
     let (ErrorKind::InvalidSubcommand, Some(ContextValue::String(word))) =
         (error.kind(), error.get(ContextKind::InvalidSubcommand))
@@ -93,18 +100,44 @@ pub(super) fn suggest(root: &Command, args: &[OsString], mut error: clap::Error)
         return error;
     };
     let mut before = args.iter().skip(1).take_while(|it| *it != word.as_str());
-    let commands = alternatives(before.find_map(|it| root.find_subcommand(it)), word);
+    let parent = before.find_map(|it| root.find_subcommand(it));
+    let mut commands = alternatives(parent, word);
+    if commands.is_empty() && parent.is_none() {
+        let groups = root
+            .get_subcommands()
+            .filter(|group| group.find_subcommand(word).is_some());
+        commands.extend(groups.map(|group| format!("{} {word}", group.get_name())));
+    }
+    let misspelled: Vec<_> = match error.get(ContextKind::SuggestedSubcommand) {
+        Some(ContextValue::Strings(names)) => names
+            .iter()
+            .filter(|name| is_typo(word, name))
+            .cloned()
+            .collect(),
+        _ => Vec::new(),
+    };
+    error.remove(ContextKind::SuggestedSubcommand);
     if !commands.is_empty() {
         let tips = commands
             .iter()
             .map(|it| format!("use `{PROGRAM} {it}`").into());
-        error.remove(ContextKind::SuggestedSubcommand);
         error.insert(
             ContextKind::Suggested,
             ContextValue::StyledStrs(tips.collect()),
         );
+    } else if !misspelled.is_empty() {
+        error.insert(
+            ContextKind::SuggestedSubcommand,
+            ContextValue::Strings(misspelled),
+        );
     }
     error
+}
+
+/// Returns whether `word` is the start of `name` or one edit away from it. clap's own test is looser, and takes
+/// `reset` for `resume`.
+fn is_typo(word: &str, name: &str) -> bool {
+    name.starts_with(word) || strsim::osa_distance(word, name) <= 1
 }
 
 /// Returns the commands to use instead of the subcommand `word` of `parent`, or of the program.

@@ -1,5 +1,7 @@
 //! What surrounds every screen: the tab bar, warning banner, notice and key hints.
 
+use std::ops::Range;
+
 use ratatui::{
     Frame,
     buffer::Buffer,
@@ -9,6 +11,7 @@ use ratatui::{
     widgets::{Paragraph, Wrap},
 };
 
+use super::actions::Target;
 use super::{
     context::{Context, Pending},
     keymap::Command,
@@ -49,8 +52,16 @@ pub fn fade(ctx: &Context, area: Rect, buf: &mut Buffer) {
     );
 }
 
-/// Returns the tab bar, or the breadcrumb `path` below a tab, and a banner if the data is stale.
-pub fn header(ctx: &Context, tab: usize, path: &[String], width: u16) -> Vec<Line<'static>> {
+/// The top of the screen.
+pub struct Header {
+    /// The tab bar or the breadcrumb, and a banner if the data is stale.
+    pub lines: Vec<Line<'static>>,
+    /// The columns of each tab. Empty for a breadcrumb.
+    pub tabs: Vec<Range<usize>>,
+}
+
+/// Returns the header with the tab bar, or with the breadcrumb `path` below a tab.
+pub fn header(ctx: &Context, tab: usize, path: &[String], width: u16) -> Header {
     let theme = ctx.theme();
     let right = indicators(ctx, width);
     let space = usize::from(width).saturating_sub(right.width());
@@ -63,29 +74,36 @@ pub fn header(ctx: &Context, tab: usize, path: &[String], width: u16) -> Vec<Lin
     ));
     let short = theme.bold(format!(" {} ", fleet.id.short()));
     let rest = space.saturating_sub(short.width());
-    let mut line = if path.is_empty() {
+    let (mut line, tabs) = if path.is_empty() {
         tab_bar(ctx, tab, rest)
     } else {
-        breadcrumb(ctx, tab, path, rest)
+        (breadcrumb(ctx, tab, path, rest), Vec::new())
     };
     let fits = line.width() + name.width() <= space;
     line.spans.insert(0, if fits { name } else { short });
+    let left = line.spans[0].width();
     let mut line = truncate(line, space);
     line.push_span(" ".repeat(space - line.width()));
     line.extend(right);
     let banner = banner(ctx).map(|(health, text)| {
         truncate(format!(" {text}").into(), width.into()).style(theme.health(health).reversed())
     });
-    [line].into_iter().chain(banner).collect()
+    Header {
+        lines: [line].into_iter().chain(banner).collect(),
+        tabs: tabs
+            .into_iter()
+            .map(|columns| columns.start + left..columns.end + left)
+            .collect(),
+    }
 }
 
-/// Omits the labels of inactive tabs if they do not fit.
-fn tab_bar(ctx: &Context, active: usize, space: usize) -> Line<'static> {
+/// Returns the tab bar and the columns of each tab. Omits the labels of inactive tabs if they do not fit.
+fn tab_bar(ctx: &Context, active: usize, space: usize) -> (Line<'static>, Vec<Range<usize>>) {
     let theme = ctx.theme();
     let bar = |labels: bool| {
-        let mut line = Line::default();
+        let (mut line, mut tabs) = (Line::default(), Vec::new());
         for (index, (command, label)) in TABS.into_iter().enumerate() {
-            let key = ctx.key(command);
+            let (key, start) = (ctx.key(command), line.width());
             if index == active {
                 line.push_span(Span::styled(format!(" {key} {label} "), theme.cursor));
             } else {
@@ -95,11 +113,12 @@ fn tab_bar(ctx: &Context, active: usize, space: usize) -> Line<'static> {
             if command == Command::Alerts {
                 line.extend(alert_counts(ctx));
             }
+            tabs.push(start..line.width());
         }
-        line
+        (line, tabs)
     };
     Some(bar(true))
-        .filter(|line| line.width() <= space)
+        .filter(|(line, _)| line.width() <= space)
         .unwrap_or_else(|| bar(false))
 }
 
@@ -201,6 +220,23 @@ fn banner(ctx: &Context) -> Option<(Health, String)> {
     })
 }
 
+/// Returns the screen's key hints without those that this dashboard refuses, after the one for a remedy.
+pub fn available_hints(ctx: &Context, screen: &dyn Screen) -> Vec<KeyHint> {
+    let mut hints = screen.hints(ctx);
+    let has_remedy = !ctx.notice_remedies.is_empty() || !screen.remedies(ctx).is_empty();
+    if has_remedy && hints.iter().all(|(command, _)| *command != Command::Fix) {
+        hints.insert(0, (Command::Fix, "fix"));
+    }
+    let settings = &ctx.settings;
+    hints.retain(|(command, _)| match command {
+        Command::Shell => !settings.read_only && !settings.remote,
+        Command::Fix => !settings.read_only,
+        Command::Log => !settings.read_only || matches!(screen.target(ctx), Target::Run(..)),
+        _ => true,
+    });
+    hints
+}
+
 /// Returns the notice, the filter and the key hints. Nothing ever replaces the hints.
 pub fn footer(
     ctx: &Context,
@@ -222,7 +258,7 @@ pub fn footer(
     }
     let mut lines = text.limit(MAX_NOTICE_LINES);
     let is_popup = screen.kind() == ScreenKind::Popup;
-    let mut hints = screen.hints(ctx);
+    let mut hints = available_hints(ctx, screen);
     let mut pinned = match screen.kind() {
         _ if is_tab => vec![(Command::Help, "help"), (Command::Close, "quit")],
         ScreenKind::Page => vec![(Command::Help, "help"), (Command::Back, "back")],

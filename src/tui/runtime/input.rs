@@ -113,6 +113,9 @@ fn forward<M: From<Msg>>(
         event::Event::Key(key) if key.kind == KeyEventKind::Press => Msg::Key(key),
         event::Event::Paste(text) => Msg::Paste(text),
         event::Event::Mouse(mouse) => match mouse.kind {
+            MouseEventKind::Down(event::MouseButton::Left) => {
+                Msg::Click((mouse.column, mouse.row).into())
+            }
             MouseEventKind::ScrollUp => Msg::Wheel(-WHEEL_ROWS),
             MouseEventKind::ScrollDown => Msg::Wheel(WHEEL_ROWS),
             _ => return Ok(()),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ratatui::{
     buffer::Buffer,
-    layout::{Margin, Rect},
+    layout::{Margin, Position, Rect},
     text::{Line, Span},
 };
 
@@ -22,6 +22,7 @@ use crate::{
         actions::{Action, Group, Target},
         context::Context,
         keymap::Command,
+        remedies, vocabulary,
         widgets::{
             caption, cells,
             input::Filter,
@@ -127,7 +128,17 @@ impl Menu {
         if !search.has_pool_actions {
             let pools = ctx.status.pools.iter();
             let targets = pools.map(|it| Target::Pool(it.name.clone(), None));
-            add_actions(ctx, &mut self.items, targets.chain([Target::Fleet]));
+            let alerting = ctx
+                .status
+                .alerts
+                .iter()
+                .filter(|alert| matches!(alert.target, crate::status::AlertTarget::Server(_)));
+            let alerting = alerting.take(MAX_NAMED_SERVERS).map(Target::from);
+            add_actions(
+                ctx,
+                &mut self.items,
+                targets.chain([Target::Fleet]).chain(alerting),
+            );
             (search.fixed, search.has_pool_actions) = (self.items.len(), true);
         }
         let servers = named_servers(&ctx.status, &query.to_lowercase());
@@ -136,6 +147,13 @@ impl Menu {
             &mut self.items,
             servers.into_iter().map(Target::server),
         );
+        for command in vocabulary::commands(&ctx.status, &query.to_lowercase()) {
+            self.items
+                .extend(remedies::action(ctx, &command).map(|action| Action {
+                    label: format!("pooldeck {command}"),
+                    ..action.group(Group::Commands)
+                }));
+        }
     }
 
     /// Returns the group of the item in a row, if the menu shows groups.
@@ -154,20 +172,19 @@ impl Menu {
     }
 }
 
-/// Returns the sort key of a search result. Matches at the start of a word come first, then matches
-/// inside a word, such as `lab` in "Available", and then runs.
-fn rank(item: &Action, query: &str) -> (bool, bool) {
-    let label = item.label.to_lowercase();
-    let starts_word = |word| {
-        label
-            .split([' ', '-'])
-            .chain(label.split(' '))
-            .any(|it| it.starts_with(word))
-    };
-    (
+/// Returns the sort key of a search result, or `None` if the item does not match. Commands of the CLI follow the
+/// actions that match as well, and runs come last.
+fn rank(item: &Action, query: &str) -> Option<(bool, vocabulary::Match)> {
+    let found = vocabulary::matches(&item.label, query)?;
+    let is_command = item.group == Some(Group::Commands);
+    Some((
         item.group == Some(Group::Runs),
-        !query.split_whitespace().all(starts_word),
-    )
+        if is_command {
+            found.max(vocabulary::Match::Synonym)
+        } else {
+            found
+        },
+    ))
 }
 
 /// Appends the actions of `targets` that `items` lacks. They get no key, because a key acts on the
@@ -222,14 +239,18 @@ impl Screen for Menu {
             self.items = load(ctx);
         }
         self.extend_search(ctx);
-        let mut rows: Vec<_> = (0..self.items.len())
-            .filter(|index| self.filter.matches(&[&self.items[*index].label]))
+        let query = self.filter.input.value().to_lowercase();
+        let mut rows: Vec<_> = self
+            .items
+            .iter()
+            .enumerate()
+            .filter_map(|(index, item)| Some((rank(item, &query)?, index)))
             .collect();
         if self.search.is_some() {
-            let query = self.filter.input.value().to_lowercase();
-            rows.sort_by_cached_key(|index| rank(&self.items[*index], &query));
+            rows.sort_unstable();
         }
-        self.table.set_rows(rows);
+        self.table
+            .set_rows(rows.into_iter().map(|(_, index)| index));
     }
 
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
@@ -257,8 +278,12 @@ impl Screen for Menu {
             return self.table.on_command(command);
         };
         ctx.pop();
-        ctx.open(self.items.swap_remove(index).screen);
+        self.items.swap_remove(index).activate(ctx);
         true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {

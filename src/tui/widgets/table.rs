@@ -2,7 +2,7 @@
 
 use ratatui::{
     buffer::Buffer,
-    layout::{HorizontalAlignment, Rect},
+    layout::{HorizontalAlignment, Position, Rect},
     text::{Line, Span},
     widgets::{Block, HighlightSpacing, Padding, Row, StatefulWidget, Table, TableState},
 };
@@ -126,6 +126,8 @@ pub struct KeyedTable<K> {
     lost: bool,
     offset: usize,
     page: usize,
+    /// Where the rows were last drawn.
+    rows_area: Rect,
     /// Whether the cursor is drawn.
     pub focused: bool,
     /// Columns that are left empty before the cursor, for the caller to draw in.
@@ -140,6 +142,7 @@ impl<K> Default for KeyedTable<K> {
             lost: false,
             offset: 0,
             page: 1,
+            rows_area: Rect::ZERO,
             focused: true,
             gutter: 0,
         }
@@ -196,6 +199,17 @@ impl<K: PartialEq> KeyedTable<K> {
         true
     }
 
+    /// Selects the row that was last drawn at `position`, if any. Returns whether it already had the cursor.
+    pub fn click(&mut self, position: Position) -> Option<bool> {
+        let row = self.offset + usize::from(position.y.checked_sub(self.rows_area.y)?);
+        if !self.rows_area.contains(position) || row >= self.keys.len() {
+            return None;
+        }
+        let had_cursor = self.focused && !self.lost && self.cursor == row;
+        (self.cursor, self.lost) = (row, false);
+        Some(had_cursor)
+    }
+
     /// Draws the table in a panel. `row` receives the column widths and returns one cell for each.
     pub fn render(
         &mut self,
@@ -229,6 +243,8 @@ impl<K: PartialEq> KeyedTable<K> {
             block = block.title(caption(theme.muted(position)).right_aligned());
         }
         let inner = render_panel(block.padding(Padding::new(self.gutter, 1, 0, 0)), area, buf);
+        self.rows_area = inner;
+        super::take_top(&mut self.rows_area, has_header.into());
         let space = inner.width.saturating_sub(MARKER_WIDTH);
         let spacing = if area.width >= 100 { 2 } else { 1 };
         let widths = fit(columns, area.width, space, spacing);

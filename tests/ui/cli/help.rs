@@ -60,12 +60,30 @@ fn unknown_verb_suggests_its_synonym() {
         ("pool delete web", "pool destroy"),
         ("--store x vm destroy vm-01", "vm delete"),
         ("server describe s01", "server show"),
+        ("resize web", "pool resize"),
+        ("shutdown", "pool shutdown NAME"),
+        ("pool patch web", "pool reboot POOL --update-os --if-needed"),
+        ("pool update web", "pool upgrade POOL --list"),
     ] {
         let error = parse(&format!("pooldeck {line}")).unwrap_err().to_string();
         assert!(
             error.contains(&format!("use `pooldeck {suggestion}`")),
             "{error}"
         );
+    }
+}
+
+#[test]
+fn only_a_typo_suggests_a_similar_command() {
+    for (line, similar, is_suggested) in [
+        ("resize web", "resume", false),
+        ("reset", "resume", false),
+        ("shutdown", "'stop'", false),
+        ("pool describ web", "destroy", false),
+        ("pool lsit", "'list'", true),
+    ] {
+        let error = parse(&format!("pooldeck {line}")).unwrap_err().to_string();
+        assert_eq!(error.contains(similar), is_suggested, "{error}");
     }
 }
 

@@ -1,0 +1,45 @@
+//! Finding actions by the user's words, and clicking.
+
+use pooldeck::tui::Msg;
+
+use super::{driver::Driver, fixture};
+
+#[test]
+fn verbs_of_the_cli_and_synonyms_find_their_actions() {
+    for (query, expected) in [
+        ("return s05", "▶ End maintenance of s05"),
+        ("server return s05", "pooldeck server return s05"),
+        ("drain s06", "▶ Start maintenance of s06"),
+        ("patch web", "▶ Patch web"),
+        ("update web", "Patch web"),
+        ("grant web", "Issue a kubeconfig for web"),
+        ("stop web", "Shut down web"),
+        ("stop", "pooldeck stop"),
+        ("ssh s06", "▶ Open a shell on s06"),
+        ("renew-certs lab", "▶ pooldeck pool renew-certs lab"),
+    ] {
+        Driver::on(fixture::in_maintenance("s05", 60), ":")
+            .key(query)
+            .shows(expected);
+    }
+}
+
+#[test]
+fn click_selects_a_tab_or_row_and_a_second_one_opens_it() {
+    fn click<'a>(ui: &'a mut Driver, text: &str) -> &'a mut Driver {
+        let screen = ui.text();
+        let mut found = screen
+            .lines()
+            .enumerate()
+            .filter_map(|(row, line)| Some((line[..line.find(text)?].chars().count(), row)));
+        let (column, row) = found.next().unwrap();
+        ui.send(Msg::Click(
+            (column.try_into().unwrap(), row.try_into().unwrap()).into(),
+        ))
+    }
+    let mut ui = Driver::at("");
+    click(&mut ui, "Servers").shows("servers by status");
+    click(&mut ui, "STATUS").lacks("Servers ›");
+    click(&mut ui, "s14").shows("▶ s14").lacks("Servers ›");
+    click(&mut ui, "s14").shows("Servers › s14");
+}
