@@ -1,4 +1,4 @@
-//! A pool's name and status above the digits, gauge and trend of its CPU and memory.
+//! One pool on the wall. In order of size, it shows the pool's health, its name, and its CPU and memory usage.
 
 use ratatui::{
     buffer::Buffer,
@@ -11,9 +11,7 @@ use super::{fade, font::Font, health_panel, render_large};
 use crate::{
     model::usage::{Ratio, Resource},
     status::{Health, format},
-    tui::widgets::{
-        caption, cells, chart::Chart, columns, gauge, render_lines, render_panel, take_top,
-    },
+    tui::widgets::{caption, cells, chart::Chart, gauge, render_lines, render_panel, take_top},
     wall::{
         WallModel, WallView,
         view::{WallPool, WallUsage},
@@ -31,6 +29,8 @@ pub struct Tile<'a> {
     status: &'a str,
     note: String,
     stale: bool,
+    /// Whether the tile stands for a fleet without pools.
+    is_fleet: bool,
     /// CPU and memory, unless they are too old to show.
     usage: Option<[&'a WallUsage; 2]>,
     gpus: Option<Ratio>,
@@ -59,6 +59,7 @@ impl<'a> Tile<'a> {
                 (None, None) => format::count(pool.nodes, "node"),
             },
             stale: age.is_some(),
+            is_fleet: false,
             usage: (!model.is_expired(pool)).then_some([&pool.cpu, &pool.memory]),
             gpus: pool.gpus.filter(|_| age.is_none()),
         }
@@ -74,6 +75,7 @@ impl<'a> Tile<'a> {
             status: "no pools",
             note: String::new(),
             stale: false,
+            is_fleet: true,
             usage: Some([&view.cpu, &view.memory]),
             gpus: None,
         }
@@ -97,7 +99,7 @@ impl<'a> Tile<'a> {
             block = block.title_bottom(caption(gpus));
         }
         let mut inner = render_panel(block, area, buf);
-        self.render_heading(&mut inner, buf);
+        let digit_rows = self.render_heading(&mut inner, buf);
         let unknown = WallUsage::default();
         let [cpu, memory] = self.usage.unwrap_or([&unknown; 2]);
         let left = Rect {
@@ -108,48 +110,72 @@ impl<'a> Tile<'a> {
             x: inner.right() - left.width,
             ..left
         };
-        self.render_usage(Resource::Cpu, cpu, left, buf);
-        self.render_usage(Resource::Memory, memory, right, buf);
+        self.render_usage(Resource::Cpu, cpu, digit_rows, left, buf);
+        self.render_usage(Resource::Memory, memory, digit_rows, right, buf);
         if self.stale {
             fade(theme, inner, buf);
         }
     }
 
-    /// Takes the top of `area`. The height depends only on the tile's size, so that tiles line up.
-    fn render_heading(&self, area: &mut Rect, buf: &mut Buffer) {
+    /// Returns a word for the pool's health that is short enough for the largest letters.
+    const fn verdict(&self) -> &'static str {
+        match self.health {
+            _ if self.is_fleet => "IDLE",
+            _ if self.stale && !matches!(self.health, Health::Down) => "OLD",
+            Health::Ok => "OK",
+            Health::Changing => "BUSY",
+            Health::Degraded => "WARN",
+            Health::Down => "DOWN",
+            Health::Unknown => "-",
+            Health::Maintenance | Health::Unavailable | Health::Disabled => "OFF",
+        }
+    }
+
+    /// Takes the top of `area`, and returns how many rows the digits below it may have. The heights depend only on
+    /// the tile's size, so that tiles line up.
+    fn render_heading(&self, area: &mut Rect, buf: &mut Buffer) -> u16 {
         let (model, theme) = (self.model, self.model.theme());
         let smallest = if model.has_half_blocks() { 3 } else { 5 };
         let Rect { width, height, .. } = *area;
-        let rows = (height / 8).max(smallest);
-        let gap = u16::from(height >= 22 || !model.has_half_blocks());
-        let mut take = |rows| {
-            take_top(area, gap);
-            take_top(area, rows)
+        let mut state =
+            Line::from(theme.badge(self.health, &self.status.to_uppercase())).centered();
+        let Some(font) = Font::fit(
+            "WARN",
+            width,
+            (height * 3 / 10).max(smallest),
+            model.has_half_blocks(),
+        )
+        .filter(|_| height > smallest) else {
+            state.render(take_top(area, 1), buf);
+            return 1;
         };
-        let [name, status] = if height < (smallest + gap) * 2 + 4 {
-            [Rect::ZERO, take_top(area, 1)]
-        } else if width >= rows * 22 {
-            columns(take(rows))
-        } else if width >= 36 && height >= (rows + gap) * 3 + 6 {
-            [take(rows), take(rows)]
-        } else {
-            [take(rows), take_top(area, 1)]
-        };
-        render_large(model, self.name, theme.strong, name, buf);
-        if status.height > 1 {
-            render_large(model, self.status, theme.health(self.health), status, buf);
-            take_top(area, gap);
-        } else {
-            Line::from(theme.badge(self.health, &self.status.to_uppercase()))
-                .centered()
-                .render(status, buf);
+        let gap = u16::from(font.fills_last_row());
+        take_top(area, u16::from(height >= 20));
+        font.render(
+            self.verdict(),
+            theme.health(self.health),
+            take_top(area, font.height()),
+            buf,
+        );
+        if area.height > 2 {
+            if self.status.eq_ignore_ascii_case(self.verdict()) {
+                state = Line::default();
+            }
+            state.render(take_top(area, 1), buf);
         }
+        let rows = (height / 6).max(smallest).min(font.height());
+        if area.height > rows + gap {
+            render_large(model, self.name, theme.strong, take_top(area, rows), buf);
+            take_top(area, gap.max(u16::from(height >= 20)));
+        }
+        rows
     }
 
     fn render_usage(
         &self,
         resource: Resource,
         usage: &WallUsage,
+        digit_rows: u16,
         mut area: Rect,
         buf: &mut Buffer,
     ) {
@@ -162,37 +188,26 @@ impl<'a> Tile<'a> {
         };
         let percent = usage.current.map(|it| u64::from(it.percent()));
         let style = percent.map_or(theme.dim, |it| theme.load(it));
-        let half_blocks = self.model.has_half_blocks();
-        let rows = (height * 2 / 5)
-            .max(if half_blocks { 3 } else { 5 })
-            .min(height.saturating_sub(1));
-        let number = percent.map_or("-".to_owned(), |it| it.to_string());
-        let is_wide = width >= (rows * 6).max(34);
-        let (widest, digits) = match (is_wide, percent) {
-            (true, Some(_)) => ("MEM 100%", format!("{name} {number}%")),
-            (true, None) => ("MEM 100%", format!("{name} -")),
-            (false, _) => ("100", number),
-        };
-        // A narrow tile has the label above the digits, and as high as they are if both fit.
-        let shared = rows.min(height.saturating_sub(2) / 2);
-        let label_font = Font::fit("MEM", width, shared, half_blocks).filter(|_| !is_wide);
-        if let Some(font) = label_font {
-            let label = take_top(&mut area, font.height());
-            font.render(name, theme.resource(resource), label, buf);
-            take_top(&mut area, u16::from(font.fills_last_row()));
-        }
-        let rows = label_font.map_or(rows, |_| shared);
-        match Font::fit(widest, width, rows, half_blocks) {
-            Some(font) => font.render(&digits, style, take_top(&mut area, font.height()), buf),
-            None => render_large(self.model, &digits, style, take_top(&mut area, 1), buf),
-        }
-
+        let number = percent.map_or("-".to_owned(), |percent| percent.to_string());
         let mark = if usage.current.is_some_and(|it| it.partial) {
             "*"
         } else {
             ""
         };
-        let mut label = Line::from(theme.bold(format!("{name}%{mark} ")));
+        let font = Font::fit(
+            "100",
+            width,
+            digit_rows.min(height.saturating_sub(1)),
+            self.model.has_half_blocks(),
+        );
+        let mut label = Line::from(theme.bold(match (font, percent) {
+            (Some(font), _) => {
+                font.render(&number, style, take_top(&mut area, font.height()), buf);
+                format!("{name}%{mark} ")
+            }
+            (None, Some(_)) => format!("{name} {number}%{mark} "),
+            (None, None) => format!("{name} - "),
+        }));
         let free = width.saturating_sub(cells(label.width()));
         let bar = |width| {
             percent
