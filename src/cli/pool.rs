@@ -17,16 +17,13 @@ use crate::{
     client::{OpenStore, declarative::Difference},
     json::{PoolDetailJson, PoolListJson, SettingsPreviewJson},
     model::{
-        AutomationMode, BackupSettings, BackupStatus, Fleet, Pool, PoolName, PoolUpdate, Role,
-        name::natural_cmp, plural::count, usage::Ratio,
+        AutomationMode, Fleet, Pool, PoolName, PoolUpdate, Role, name::natural_cmp, plural::count,
+        usage::Ratio,
     },
     ops::Request,
-    plan::pods::PendingCauses,
     status::{
-        FleetStatus, PoolRow, ResourceTotals, Total, addons, automation, backups,
-        certificate_expiries,
+        FleetStatus, PoolRow, ResourceTotals, Total, automation, details,
         format::{amount, exact_age, sentence},
-        hardware,
         upgrades::{AvailableUpgrades, ComponentUpgrades, UpgradeChoice},
     },
     store::{command::CommandKind, snapshot::Snapshot},
@@ -300,12 +297,21 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
         lines.extend(server::evidence_lines(fault));
         lines.push(field("Remedy", fault.hint()));
     }
-    lines.extend(capacity_lines(pool, row));
-    lines.extend(health_lines(&status, pool, row, verbose, now));
+    lines.extend(capacity_lines(row));
+    let format = |(label, value): details::Field| field(label, value);
+    lines.extend(
+        details::pool_state(&status, pool, row, verbose, now)
+            .into_iter()
+            .map(format),
+    );
     if verbose {
         lines.extend(run::recent(status.runs_of(name), now));
         lines.extend([String::new(), "Settings".to_owned()]);
-        lines.extend(setting_lines(&status.snapshot, pool, now));
+        lines.extend(
+            details::pool_settings(&status.snapshot, pool, now)
+                .into_iter()
+                .map(format),
+        );
     } else {
         lines.extend(decision_lines(&status.snapshot, name, now));
         lines.extend(run::recent(status.open_run_of(name).into_iter(), now));
@@ -329,7 +335,7 @@ fn show(ctx: &mut CliContext<'_>, name: &PoolName) -> CliResult {
     Ok(exit)
 }
 
-fn capacity_lines(pool: &Pool, row: &PoolRow) -> Vec<String> {
+fn capacity_lines(row: &PoolRow) -> Vec<String> {
     let usage = |ratio, resource, unit| {
         let [used, requested, allocatable, capacity] = totals(ratio, resource, unit);
         let used = format!("{used} ({})", percent(ratio));
@@ -344,7 +350,7 @@ fn capacity_lines(pool: &Pool, row: &PoolRow) -> Vec<String> {
         or_dash(row.workers_ready),
         row.workers
     );
-    let mut lines = vec![
+    vec![
         field("Ready nodes", nodes),
         field(
             "Cores",
@@ -354,49 +360,7 @@ fn capacity_lines(pool: &Pool, row: &PoolRow) -> Vec<String> {
             "Memory (GiB)",
             usage(row.usage.memory, &row.memory, BYTES_PER_GIB),
         ),
-    ];
-    lines.extend(hardware::describe_gpus(row).map(|it| field("GPUs", it)));
-    lines.push(field("Desired", pool.desired.format_desired()));
-    lines
-}
-
-/// Formats the state of the control plane, the add-ons and the backups.
-fn health_lines(
-    status: &FleetStatus,
-    pool: &Pool,
-    row: &PoolRow,
-    verbose: bool,
-    now: Timestamp,
-) -> Vec<String> {
-    let mut lines = Vec::new();
-    if let Some(cluster) = status.cluster(&pool.name, now).filter(|it| it.pending > 0) {
-        lines.push(field("Pending pods", PendingCauses::of(cluster)));
-    }
-    lines.extend([
-        field("Kubernetes", row.version_label()),
-        field("etcd", row.describe_etcd(pool)),
-        field("Survives", row.describe_resilience()),
-    ]);
-    for row in addons::rows(&status.snapshot, pool, now) {
-        let (name, version) = (row.name, &row.installed.version);
-        lines.push(field(
-            "Add-on",
-            format!("{name} {version}: {}", row.describe()),
-        ));
-    }
-    lines.push(field("Last backup", backup_text(&row.backup, verbose, now)));
-    let schedule = backups::schedule(&status.snapshot, pool);
-    let failure = schedule.and_then(|it| it.failure.as_ref());
-    lines.extend(failure.map(|it| field("Backup error", it.error.summary())));
-    if let Some((run, taken_at)) = backups::last_verification(status, pool) {
-        let (result, id) = (or_dash(run.result_label()), run.id());
-        let (tested, taken) = (exact_age(run.last_event_at, now), exact_age(taken_at, now));
-        lines.push(field(
-            "Restore test",
-            format!("{result} {tested} ago (run {id}), with the backup from {taken} ago"),
-        ));
-    }
-    lines
+    ]
 }
 
 /// Formats the current decisions of the pool's automation.
@@ -416,62 +380,6 @@ fn decision_lines(snapshot: &Snapshot, name: &PoolName, now: Timestamp) -> Vec<S
         );
     }
     lines
-}
-
-fn setting_lines(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<String> {
-    let mut lines = vec![
-        field("Environment", or_dash(pool.env.as_ref())),
-        field(
-            "Endpoint",
-            format!("{} ({})", pool.api(), pool.endpoint.label()),
-        ),
-        field("CNI", pool.cni),
-        field("Pod CIDR", pool.pod_cidr),
-        field("Service CIDR", pool.service_cidr),
-        field("Protected", if pool.protected { "yes" } else { "no" }),
-        field("Hardened", pool.security.describe_hardened()),
-        field("Sign-on", pool.security.describe_oidc()),
-        field("Usage label", pool.usage_label()),
-        field("Backups", BackupSettings::describe(pool.backups.as_ref())),
-    ];
-    if pool.adopted {
-        let etcd = if pool.external_etcd {
-            ", with external etcd"
-        } else {
-            ""
-        };
-        lines.push(field("Adopted", format!("yes{etcd}")));
-    }
-    let fields = hardware::scheduling_fields(pool).into_iter();
-    let fields = fields.chain(automation::fields(snapshot, pool, now));
-    lines.extend(fields.map(|(label, text)| field(label, text)));
-    for (name, addon) in &pool.addons {
-        let settings = addon.settings.iter();
-        lines.extend(settings.map(|(key, value)| field("Add-on", format!("{name}.{key}={value}"))));
-    }
-    for (name, value) in pool.repos.settings() {
-        lines.push(field("Setting", format!("{name}: {value}")));
-    }
-    for expiry in certificate_expiries(snapshot, pool) {
-        let file = or_dash(expiry.earliest.as_ref().map(|it| &it.file));
-        lines.push(field(
-            "Certificate",
-            format!("{}: {file} {}", expiry.server, expiry.describe(now)),
-        ));
-    }
-    lines
-}
-
-fn backup_text(backup: &BackupStatus, verbose: bool, now: Timestamp) -> String {
-    match backup {
-        BackupStatus::Unknown => "-".to_owned(),
-        BackupStatus::Never { .. } => "never".to_owned(),
-        BackupStatus::Taken { at, .. } if !verbose => format!("{} ago", exact_age(*at, now)),
-        BackupStatus::Taken { at, size, sha256 } => format!(
-            "{} ago, {size} bytes, SHA-256 {sha256}",
-            exact_age(*at, now)
-        ),
-    }
 }
 
 fn warning_lines(

@@ -16,15 +16,9 @@ use super::{
 use crate::{
     client,
     json::{ServerCheckJson, ServerDetailJson, ServerListJson},
-    model::{
-        Facts, PreflightFinding, Server, ServerName, ServerState, SourceReport, name::natural_cmp,
-        plural::count,
-    },
+    model::{PreflightFinding, ServerName, ServerState, SourceReport, name::natural_cmp},
     plan::format,
-    status::{
-        FleetStatus, ServerRow, format::exact_age, hardware, power::describe_bmc, runbook,
-        upgrades::describe_updates,
-    },
+    status::{FleetStatus, ServerRow, details, format::exact_age, runbook},
     store::command::CommandKind,
 };
 
@@ -36,6 +30,8 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &ServerCommand) -> CliResult 
             print_list(ctx, filter.select(&status)?.into_iter())
         }
         ServerCommand::Show { name } => show(ctx, name),
+        ServerCommand::Logs(args) => super::server_logs::logs(ctx, args),
+        ServerCommand::Ssh(args) => Ok(super::server_ssh::ssh(ctx, args)),
         ServerCommand::Trust { names } => host_keys::trust(ctx, names),
     }
 }
@@ -117,21 +113,6 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     let facts = observed.and_then(|observed| observed.facts.as_ref());
 
     let mut lines = vec![format!("{name}  {}", row.state)];
-    // Outside a pool, the state above already includes the maintenance note.
-    if let (Some(maintenance), Some(_)) = (&row.maintenance, &row.pool) {
-        let note = &maintenance.note;
-        lines.push(field(
-            "Maintenance",
-            format!("until {}: {}", note.until, note.reason),
-        ));
-    }
-    lines.extend(
-        fleet
-            .servers
-            .get(name)
-            .into_iter()
-            .flat_map(inventory_lines),
-    );
     if let Some(error) = observed.and_then(|observed| observed.error.as_ref()) {
         lines.push(field(
             "Connection",
@@ -140,18 +121,15 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
         lines.push(field("Error", error.message()));
         lines.extend(error.hint().map(|hint| field("Hint", hint)));
     }
-    lines.extend(describe_bmc(&status.snapshot, name, now).map(|it| field("BMC", it)));
-    lines.extend(node_line(&status, row, now));
     if let Some(fault) = &row.fault {
         lines.push(field("Fault", &fault.cause));
         lines.extend(evidence_lines(fault));
     }
-    lines.extend(row.describe_warm().map(|it| field("Warm for", it)));
-    let updates = observed
-        .filter(|_| row.pool.is_some())
-        .and_then(|it| describe_updates(it, now));
-    lines.extend(updates.map(|it| field("OS updates", it)));
-    lines.extend(row.reboot_required.then(|| field("Reboot", "required")));
+    lines.extend(
+        details::server_state(&status, row, now)
+            .into_iter()
+            .map(|(label, value)| field(label, value)),
+    );
     let [cpu, memory, disk] = [row.usage.cpu, row.usage.memory, row.usage.disk].map(percent);
     lines.push(field(
         "Usage",
@@ -161,44 +139,11 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     if findings.is_empty() && row.is_spare() && observed.is_some_and(|it| it.preflight.is_some()) {
         lines.push(field("Preflight", "passed"));
     }
-    if let Some(report) = status.source_report(row) {
-        let age = exact_age(report.at, now);
-        lines.extend(
-            report
-                .summary()
-                .map(|found| field("Sources", format!("{found}; checked {age} ago"))),
-        );
-    }
     for finding in &findings {
         lines.extend([
             field("Preflight", finding),
             field("Remedy", &finding.remedy),
         ]);
-    }
-    lines.extend(
-        fleet
-            .previous_pools
-            .get(name)
-            .map(|it| field("Last pool", it)),
-    );
-    let tenancy = fleet.tenancies.get(name);
-    lines.extend(tenancy.map(|it| field("Restricted", it.describe(name))));
-    if let Some(quarantine) = fleet.quarantined.get(name) {
-        lines.push(field(
-            "Quarantine",
-            format!(
-                "for {}, {}",
-                exact_age(quarantine.since, now),
-                quarantine.reason()
-            ),
-        ));
-    }
-    if let Some(cleanup) = fleet.pending_cleanups.get(name) {
-        let (age, pool) = (exact_age(cleanup.since, now), &cleanup.pool);
-        lines.push(field(
-            "Cleanup",
-            format!("pending for {age} after leaving {pool}: {}", cleanup.reason),
-        ));
     }
     lines.extend(
         runbook::for_server(&status, name)
@@ -207,92 +152,17 @@ fn show(ctx: &mut CliContext<'_>, name: &ServerName) -> CliResult {
     );
     lines.extend(run::recent(status.runs_on(name), now));
     match facts {
-        Some(facts) => {
-            lines.extend(fact_lines(facts));
-            let devices = hardware::server_fields(fleet.servers.get(name), facts);
-            lines.extend(devices.into_iter().map(|(label, text)| field(label, text)));
-        }
+        Some(facts) => lines.extend(
+            details::server_facts(fleet.servers.get(name), facts)
+                .into_iter()
+                .map(|(label, value)| field(label, value)),
+        ),
         None => lines.push(field(
             "Probe",
             format!("no data yet; run `pooldeck server check {name}`"),
         )),
     }
     ctx.print_all(lines)
-}
-
-fn inventory_lines(server: &Server) -> [String; 3] {
-    let access = &server.access;
-    let user = access
-        .user
-        .as_ref()
-        .map_or_else(String::new, |user| format!("{user}@"));
-    let port = access
-        .port
-        .map_or_else(String::new, |port| format!(":{port}"));
-    let via = access.proxy().map_or_else(String::new, |it| {
-        format!(", proxy {}", it.public_value().unwrap_or("command"))
-    });
-    let sudo = match (access.sudo, access.sudo_password) {
-        (true, true) => ", with sudo and a password",
-        (true, false) => ", with sudo",
-        (false, _) => "",
-    };
-    [
-        field("Defined at", &server.location),
-        field("Zone", or_dash(server.zone.as_ref())),
-        field("SSH", format!("{user}{}{port}{via}{sudo}", access.host)),
-    ]
-}
-
-fn node_line(status: &FleetStatus, row: &ServerRow, now: Timestamp) -> Option<String> {
-    let cluster = status.snapshot.observed.pools.get(row.pool.as_ref()?)?;
-    let node = cluster.nodes.get(row.name.as_str())?;
-    let mut parts = vec![match (node.ready, node.not_ready_since) {
-        (true, _) => "Ready".to_owned(),
-        (false, Some(since)) => format!("NotReady for {}", exact_age(since, now)),
-        (false, None) => "NotReady".to_owned(),
-    }];
-    parts.extend(
-        node.pressures
-            .iter()
-            .map(|pressure| pressure.kind.label().to_owned()),
-    );
-    parts.extend([count(node.pods as usize, "pod"), node.version.clone()]);
-    if let (Some(_), Some(at)) = (&cluster.error, cluster.last_seen) {
-        parts.push(format!("last reported {} ago", exact_age(at, now)));
-    }
-    Some(field("Node", parts.join(", ")))
-}
-
-fn fact_lines(facts: &Facts) -> Vec<String> {
-    let sockets = count(facts.sockets as usize, "socket");
-    let claim = facts.claim.as_ref().map(|claim| {
-        format!(
-            "pool {}, run {} ({})",
-            claim.pool,
-            claim.run,
-            claim.describe()
-        )
-    });
-    vec![
-        field("Machine ID", or_dash(facts.machine.as_ref())),
-        field("Cores", format!("{} in {sockets}", facts.capacity.cores)),
-        field("Memory", facts.capacity.memory),
-        field(
-            "Disk",
-            format!("{} free of {}", facts.disk_free, facts.disk_total),
-        ),
-        field(
-            "OS",
-            format!("{}, Linux {}, {}", facts.os, facts.kernel, facts.arch),
-        ),
-        field("Addresses", facts.addresses.join(", ")),
-        field("containerd", or_dash(facts.containerd.as_ref())),
-        field("kubelet", or_dash(facts.kubelet.as_ref())),
-        field("Listeners", facts.listeners.join(", ")),
-        field("Kubernetes", facts.kubernetes.join(", ")),
-        field("Claim", or_dash(claim)),
-    ]
 }
 
 /// Lists what the servers would install, once for all servers with the same result.

@@ -2,7 +2,7 @@
 
 use ratatui::{
     buffer::Buffer,
-    layout::Rect,
+    layout::{Position, Rect},
     style::Style,
     text::{Line, Span},
 };
@@ -17,13 +17,13 @@ use super::{
 use crate::model::health::Explanation;
 use crate::{
     model::{
-        BackupStatus, PoolName, Role, ServerName,
+        BackupStatus, PoolName, ServerName,
         cluster_health::WarningEvent,
         usage::{Resource, UsageScope},
     },
     status::{
         AlertKind, AlertTarget, Health, PoolRow, PoolState, ResourceTotals, addons::AddonState,
-        automation, certificate_expiries, format, hardware,
+        automation, certificate_expiries, details, format,
     },
     tui::{
         Subscription,
@@ -57,9 +57,11 @@ impl Screen for PoolPage {
             (Command::Open, "node"),
             (Command::Resize, "resize"),
             (Command::Actions, "actions"),
+            (Command::Log, "logs"),
+            (Command::Shell, "shell"),
             (Command::Details, "settings"),
             (Command::Usage, "usage"),
-            (Command::Log, "events"),
+            (Command::Events, "events"),
             (Command::Kubeconfig, "kubeconfig"),
             (Command::Kubectl, "kubectl"),
             (Command::Filter, "filter"),
@@ -96,7 +98,7 @@ impl Screen for PoolPage {
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match (command, self.nodes.selected()) {
             (Command::Open, Some(name)) => ctx.push(ServerPage::new(name.clone())),
-            (Command::Log, _) => {
+            (Command::Events, _) => {
                 let name = self.name.clone();
                 ctx.push(TextPage::new("Events", move |ctx, text, filter| {
                     events(ctx, &name, text, |it| {
@@ -108,6 +110,10 @@ impl Screen for PoolPage {
             _ => return self.nodes.on_command(command),
         }
         true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.nodes.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
@@ -438,60 +444,16 @@ fn details(ctx: &Context, name: &PoolName, text: &mut Paragraphs) {
     let Some(pool) = status.snapshot.fleet.pools.get(name) else {
         return;
     };
-    let version = status.pool(name).map(PoolRow::version_label);
-    text.field("Kubernetes", &or_dash(version));
-    text.field(
-        "etcd",
-        &or_dash(status.pool(name).map(|it| it.describe_etcd(pool))),
-    );
-    text.field(
-        "Survives",
-        &or_dash(status.pool(name).map(PoolRow::describe_resilience)),
-    );
-    text.field(
-        "Endpoint",
-        &format!("{} ({})", pool.api(), pool.endpoint.label()),
-    );
-    text.field("Desired", &pool.desired.format_desired());
-    for (label, value) in status
+    let state = status
         .pool(name)
-        .into_iter()
-        .flat_map(|row| hardware::pool_fields(pool, row))
+        .map(|row| details::pool_state(status, pool, row, false, ctx.now));
+    for (label, value) in
+        state
+            .into_iter()
+            .flatten()
+            .chain(details::pool_settings(&status.snapshot, pool, ctx.now))
     {
-        text.field(label, &value);
-    }
-    text.field(
-        "Networks",
-        &format!(
-            "pods {}, services {}, CNI {}",
-            pool.pod_cidr, pool.service_cidr, pool.cni
-        ),
-    );
-    let addons = addons::enabled(ctx, name);
-    let addons = addons.iter().map(|it| match it.state {
-        AddonState::Healthy => it.name.to_string(),
-        state => format!("{} ({state})", it.name),
-    });
-    text.field("Add-ons", &addons.collect::<Vec<_>>().join(", "));
-    for (label, value) in automation::fields(&status.snapshot, pool, ctx.now) {
         text.field(label, &ctx.hint(&value));
-    }
-    text.field("Protected", if pool.protected { "yes" } else { "no" });
-    if pool.security.hardened || pool.security.is_unverified {
-        text.field("Hardened", pool.security.describe_hardened());
-    }
-    if pool.security.oidc.is_some() || pool.security.is_unverified {
-        text.field("Sign-on", &pool.security.describe_oidc());
-    }
-    text.field(
-        "Workers",
-        &servers::zone_counts(status, pool.with_role(Role::Worker).map(|(name, _)| name)),
-    );
-    for expiry in certificate_expiries(&status.snapshot, pool) {
-        text.field(
-            "Certificate",
-            &format!("{} {}", expiry.server, expiry.describe(ctx.now)),
-        );
     }
     text.gap();
     text.lines.extend(

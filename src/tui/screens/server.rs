@@ -1,6 +1,5 @@
 //! The page of one server: usage, what is wrong and what to do, probe results and events.
 
-use jiff::SignedDuration;
 use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
 
 use super::{
@@ -11,12 +10,12 @@ use super::{
 };
 use crate::{
     model::{
-        Claim, Facts, NodeStatus, PreflightFinding, ServerName, ServerState, SourceReport,
+        NodeStatus, PreflightFinding, ServerName, ServerState,
         usage::{Resource, UsageScope},
     },
     status::{
-        AlertTarget, Health, ResourceTotals, ServerRow, Total, format, hardware, last_failure_on,
-        power::describe_bmc, runbook, upgrades::describe_updates,
+        AlertTarget, Health, ResourceTotals, ServerRow, Total, details, format, last_failure_on,
+        runbook,
     },
     tui::{
         Subscription,
@@ -52,7 +51,8 @@ impl Screen for ServerPage {
 
     fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let pool = self.target(ctx).pool(&ctx.status);
-        let mut hints = Vec::from_iter(pool.map(|_| (Command::Open, "pods")));
+        let mut hints = vec![(Command::Log, "logs"), (Command::Shell, "shell")];
+        hints.extend(pool.map(|_| (Command::Open, "pods")));
         hints.extend([
             (Command::Actions, "actions"),
             (Command::Up, ""),
@@ -231,132 +231,14 @@ fn diagnosis(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
 
 fn details(ctx: &Context, row: &ServerRow, text: &mut Paragraphs) {
     let snapshot = &ctx.status.snapshot;
-    let observed = snapshot.observed.servers.get(&row.name);
-    if let Some(window) = &row.maintenance {
-        text.field(
-            "Maintenance",
-            &format!("{} ({})", servers::note(ctx, row), window.note.by),
-        );
-    }
-    text.field("Warm for", &row.describe_warm().unwrap_or_default());
-    let sources = ctx.status.source_report(row);
-    text.field(
-        "Sources",
-        &sources.and_then(SourceReport::summary).unwrap_or_default(),
-    );
-    if let Some(pool) = snapshot.fleet.previous_pools.get(&row.name) {
-        text.field("Last pool", pool.as_str());
-    }
-    if let Some(tenancy) = snapshot.fleet.tenancies.get(&row.name) {
-        text.field("Restricted", &tenancy.describe(&row.name));
-    }
-    let server = &snapshot.fleet.servers[&row.name];
-    let user = server
-        .access
-        .user
-        .as_ref()
-        .map(|user| format!("{user}@"))
-        .unwrap_or_default();
-    let port = server
-        .access
-        .port
-        .map(|port| format!(" port {port}"))
-        .unwrap_or_default();
-    let probed = row.last_seen.map_or("never reached".to_owned(), |at| {
-        format!("last reached {} ago", ctx.age(at))
-    });
-    text.field(
-        "SSH",
-        &format!("{user}{}{port}, {probed}", server.access.host),
-    );
-    if let Some(bmc) = describe_bmc(snapshot, &row.name, ctx.now) {
-        text.field("BMC", &bmc);
-    }
-    if row.pool.is_some() {
-        let state = ctx.status.node(row, ctx.now).map(|node| {
-            let mut parts = vec![if node.ready { "Ready" } else { "NotReady" }];
-            parts.extend(node.cordoned.then_some("cordoned"));
-            parts.extend(node.pressures.iter().map(|it| it.kind.label()));
-            parts.join(", ")
-        });
-        text.field("Node", state.as_deref().unwrap_or("unknown"));
-    }
-    if let Some(usage) = observed
-        .and_then(|it| it.usage)
-        .filter(|_| row.usage.memory.is_some())
+    let facts = snapshot
+        .observed
+        .facts(&row.name)
+        .map(|facts| details::server_facts(snapshot.fleet.servers.get(&row.name), facts));
+    for (label, value) in details::server_state(&ctx.status, row, ctx.now)
+        .into_iter()
+        .chain(facts.into_iter().flatten())
     {
-        let uptime = SignedDuration::from_secs(usage.uptime.try_into().unwrap_or(i64::MAX));
-        text.field(
-            "Uptime",
-            &format!("{}, load average {:.1}", format::age(uptime), usage.load),
-        );
-    }
-    if let Some(facts) = observed.and_then(|it| it.facts.as_ref()) {
-        probe_results(ctx, facts, text);
-        let updates = observed
-            .filter(|_| row.pool.is_some())
-            .and_then(|it| describe_updates(it, ctx.now));
-        text.field("OS updates", &updates.unwrap_or_default());
-        for (label, value) in hardware::server_fields(Some(server), facts) {
-            text.field(label, &value);
-        }
-    }
-    text.field("Defined in", &server.location.to_string());
-}
-
-fn probe_results(ctx: &Context, facts: &Facts, text: &mut Paragraphs) {
-    let when = |condition: bool, value: String| if condition { value } else { String::new() };
-    let certificate = facts.certificates.iter().min_by_key(|it| it.expires);
-    let expiry = certificate.map(|it| {
-        format!(
-            "{} expires {}",
-            it.file,
-            ctx.settings.zone.to_datetime(it.expires).date()
-        )
-    });
-    for (label, value) in [
-        (
-            "Hardware",
-            when(facts.capacity.cores > 0, servers::size(facts.capacity)),
-        ),
-        (
-            "Disk",
-            when(
-                facts.disk_total.0 > 0,
-                format!(
-                    "{} free of {} in /var/lib",
-                    facts.disk_free, facts.disk_total
-                ),
-            ),
-        ),
-        (
-            "System",
-            format!("{}, {}, {}", facts.os, facts.kernel, facts.arch),
-        ),
-        ("Reboot", when(facts.reboot_required, "required".to_owned())),
-        ("kubelet", facts.kubelet.clone().unwrap_or_default()),
-        ("containerd", facts.containerd.clone().unwrap_or_default()),
-        ("Certificate", expiry.unwrap_or_default()),
-        ("Addresses", facts.addresses.join(", ")),
-        ("Listening", facts.listeners.join(", ")),
-        ("Swap", when(facts.swap.0 > 0, facts.swap.to_string())),
-        (
-            "Clock skew",
-            when(
-                facts.clock_ahead.abs() > 2.0,
-                format!("{:+.0}s", facts.clock_ahead),
-            ),
-        ),
-        ("Machine ID", or_dash(facts.machine.as_ref())),
-        (
-            "Claim",
-            facts
-                .claim
-                .as_ref()
-                .map(Claim::describe)
-                .unwrap_or_default(),
-        ),
-    ] {
         text.field(label, &value);
     }
 }
