@@ -18,6 +18,7 @@ use tokio::runtime::Runtime;
 use tracing::Level;
 use tracing_subscriber::{filter::Targets, prelude::*};
 
+use crate::services::logs::SshLogReader;
 use crate::{
     api::{ApiServer, ServerOptions},
     captain::{self, ControllerOptions, ExitReason, InventoryProvider},
@@ -102,8 +103,11 @@ fn dashboard(ctx: &mut CliContext<'_>, display: &DisplayFlags) -> CliResult {
         options.settings.read_only |= token.is_some_and(|it| it.role == TokenRole::Viewer);
         options.settings.scoped = token.is_some_and(|it| !it.pools.is_empty());
     }
+    options.settings.remote = opened.store.remote().is_some();
     if !options.settings.demo {
         options.pool_command = own_command(ctx, "pool")?;
+        options.server_command = own_command(ctx, "server")?;
+        options.logs = Some(cli::log_reader(ctx)?);
     }
     options.bundle_command = own_command(ctx, "support-bundle")?;
     tui::dashboard(Arc::clone(&opened.store), options).map_err(terminal_error)?;
@@ -159,7 +163,11 @@ fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
     let _publisher = publish::start(&demo.store, &location, view)?;
     // Makes printed commands refer to the demo's store.
     ctx.global.store = Some(demo.location.clone());
-    let _api = listen(ctx, &demo.store, &args.api)?;
+    let logs = Arc::new(SshLogReader {
+        transport: demo.transport.clone(),
+        runtime: demo.handle.clone(),
+    });
+    let _api = listen(ctx, &demo.store, &args.api, logs.clone())?;
     if args.headless {
         ctx.note("the simulated fleet is running; try `pooldeck pool list`")?;
         ctx.note(DEMO_NOTICE)?;
@@ -173,6 +181,7 @@ fn demo(ctx: &mut CliContext<'_>, args: &DemoArgs) -> CliResult {
         let mut options = dashboard_options(ctx, &args.display)?;
         options.settings.demo = true;
         options.operator = "you".into();
+        options.logs = Some(logs);
         options.bundle_command = own_command(ctx, "support-bundle")?;
         tui::dashboard(Arc::clone(&demo.store), options).map_err(terminal_error)?;
     }
@@ -282,11 +291,17 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         title: args.site_name.clone(),
     };
     let _publisher = publish::start(&opened.store, &opened.location, view)?;
+    let runtime = Runtime::new()?;
+    let ssh = Arc::new(runtime.block_on(async { transport() })?);
     // A temporary captain may inherit POOLDECK_LISTEN, but would stop serving at any time.
     let api = if args.until_idle {
         None
     } else {
-        listen(ctx, &opened.store, &args.api)?
+        let logs = SshLogReader {
+            transport: ssh.clone(),
+            runtime: runtime.handle().clone(),
+        };
+        listen(ctx, &opened.store, &args.api, Arc::new(logs))?
     };
     if audit_log.is_some() && !args.until_idle {
         ctx.note("audit entries are exported only while this captain is the active one; see `pooldeck status`")?;
@@ -300,9 +315,7 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
         log: Arc::new(|line| drop(writeln!(io::stderr(), "{line}"))),
         ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
     };
-    let runtime = Runtime::new()?;
     let reason = runtime.block_on(async {
-        let ssh = Arc::new(transport()?);
         let api = Arc::new(KubeApi::new(Arc::clone(&ssh)));
         captain::captain(opened.store, ssh, api, options)
             .await
@@ -325,12 +338,20 @@ fn listen(
     ctx: &mut CliContext<'_>,
     store: &Arc<dyn Store>,
     args: &ListenArgs,
+    logs: Arc<SshLogReader>,
 ) -> CliResult<Option<ApiServer>> {
     let Some(address) = args.listen else {
         return Ok(None);
     };
     let tls = args.tls_cert.clone().zip(args.tls_key.clone());
-    let server = ApiServer::start(Arc::clone(store), ServerOptions { address, tls })?;
+    let server = ApiServer::start(
+        Arc::clone(store),
+        ServerOptions {
+            address,
+            tls,
+            logs: Some(logs),
+        },
+    )?;
     ctx.note(format!("serving the API at {}", server.url()))?;
     ctx.hint("create a token with `pooldeck token create NAME --role admin`")?;
     Ok(Some(server))

@@ -126,7 +126,10 @@ impl StepReporter {
     pub async fn report_panic(&self, server: ServerName) {
         let run = self.run;
         let reason = Diagnostic::new(ErrorKind::Internal, "internal error: the step panicked")
-            .with_hint(hint!("see the captain's log, then retry with {}", suggest!("run resume", "{run}")));
+            .with_hint(hint!(
+                "see the captain's log, then retry with {}",
+                suggest!("run resume", "{run}")
+            ));
         // If this is rejected, the step is scheduled again.
         self.record(vec![EventKind::AwaitingOperator { server, reason }])
             .await

@@ -528,7 +528,10 @@ impl Handler<'_> {
                     ErrorKind::Unavailable,
                     format!("cannot verify that {name} is still spare: probe timed out"),
                 )
-                .with_hint(hint!("run {}, then retry", suggest!("server check", "{name}"))),
+                .with_hint(hint!(
+                    "run {}, then retry",
+                    suggest!("server check", "{name}")
+                )),
             );
         }
         let needs_api = !plan.policy.works_without_api;

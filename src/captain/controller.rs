@@ -765,12 +765,25 @@ impl Controller {
             let is_control_plane = run.plan().control_planes.contains(server);
             let involved = is_control_plane || run.plan().targets().contains(&server);
             let id = run.id();
-            let reason = Diagnostic::new(ErrorKind::Conflict, "the server's epoch is higher than the store's").with_cause(reason).with_hint(hint!("check for an edited claim or a second copy of the store, then run {}", suggest!("run resume", "{id}")));
+            let reason = Diagnostic::new(
+                ErrorKind::Conflict,
+                "the server's epoch is higher than the store's",
+            )
+            .with_cause(reason)
+            .with_hint(hint!(
+                "check for an edited claim or a second copy of the store, then run {}",
+                suggest!("run resume", "{id}")
+            ));
             // A rollback leaves the server pending cleanup, unless other servers' steps run on it.
             let reverting = run.rollback.is_some() || run.direction(server) != Direction::Forward;
             let server = server.clone();
-            let waits = involved && (is_control_plane || !reverting) && !run.awaiting_operator.contains(&server);
-            waits.then_some(EventKind::AwaitingOperator { server, reason }).into_iter().collect()
+            let waits = involved
+                && (is_control_plane || !reverting)
+                && !run.awaiting_operator.contains(&server);
+            waits
+                .then_some(EventKind::AwaitingOperator { server, reason })
+                .into_iter()
+                .collect()
         })
     }
 

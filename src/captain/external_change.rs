@@ -87,7 +87,11 @@ fn hold(run: &Run, server: &ServerName, change: &str, remedy: &str) -> Option<Ev
         ErrorKind::Conflict,
         format!("server {change} during run {id}"),
     )
-    .with_hint(hint!("{remedy}, then run {}; {} {cancel_effect}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}")));
+    .with_hint(hint!(
+        "{remedy}, then run {}; {} {cancel_effect}",
+        suggest!("run resume", "{id}"),
+        suggest!("run cancel", "{id}")
+    ));
     let server = server.clone();
     Some(EventKind::AwaitingOperator { server, reason })
 }

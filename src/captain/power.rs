@@ -14,7 +14,7 @@ use super::{cache_writer::CacheWriter, jobs::Job, state::ControllerState};
 use crate::{
     external::power::{BmcConnector, BmcSession},
     model::{
-        Diagnostic, ErrorKind, Role, ServerName,
+        Diagnostic, ErrorKind, Hint, Role, ServerName,
         hardware_id::Ownership,
         power::{Bmc, BmcReading, BmcStatus, PowerAction, PowerState},
     },
@@ -374,6 +374,6 @@ fn describe(server: &ServerName, reading: &BmcReading) -> String {
     format!("the power of {server} is {}{caveat}", reading.power)
 }
 
-fn status_hint(server: &ServerName) -> String {
+fn status_hint(server: &ServerName) -> Hint {
     hint!("run {}", suggest!("server power", "{server} status"))
 }

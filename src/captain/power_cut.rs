@@ -79,7 +79,10 @@ impl PowerCut {
             // BMCs lock an account after repeated login failures.
             if error.kind == ErrorKind::PermissionDenied || deadline <= Instant::now() {
                 let error = error.context(format!("{server} may still be powered off"));
-                return Err(error.with_hint(hint!("repair the BMC, then run {}", suggest!("server power", "{server} on"))));
+                return Err(error.with_hint(hint!(
+                    "repair the BMC, then run {}",
+                    suggest!("server power", "{server} on")
+                )));
             }
             reporter.line(&format!("failed to power on {server}: {}", error.summary()));
             sleep(RETRY_INTERVAL).await;

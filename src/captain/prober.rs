@@ -709,7 +709,11 @@ fn check_machine(
     if pinned.is_none() || machine == pinned {
         return Ok(());
     }
-    let hint = hint!("if it was reinstalled, run {} for a member of a pool, or else {}", suggest!("server repair", "{server}"), suggest!("server forget", "{server}"));
+    let hint = hint!(
+        "if it was reinstalled, run {} for a member of a pool, or else {}",
+        suggest!("server repair", "{server}"),
+        suggest!("server forget", "{server}")
+    );
     let error = Diagnostic::new(ErrorKind::FailedPrecondition, "the machine ID has changed");
     Err(TransportError::new(
         ConnectErrorKind::MachineIdMismatch,

@@ -638,8 +638,7 @@ impl ControllerState {
                             );
                             let text = error.context("the next run did not start");
                             EventKind::Proposed {
-                                text: text
-                                    .with_hint(hint!("to continue, run {}", &next.request)),
+                                text: text.with_hint(hint!("to continue, run {}", &next.request)),
                             }
                         }
                     };

@@ -373,6 +373,16 @@ pub enum ServerCommand {
         /// Server name
         name: ServerName,
     },
+    /// Print or follow the log of the kubelet, containerd, the kernel, a control-plane component or a pod
+    ///
+    /// Reads it over SSH, so it works while the API server is down. Masks credentials and control characters.
+    #[command(arg = flags::output(), after_help = example("server logs s01 kube-apiserver --follow"))]
+    Logs(super::server_logs::ServerLogsArgs),
+    /// Open a shell on a server with your own ssh, using the inventory's address, user and bastion
+    ///
+    /// Exits with the status of the shell, or with 255 if it cannot connect. It does not work with --api or --read-only.
+    #[command(after_help = example("server ssh s01 -- uptime"))]
+    Ssh(super::server_ssh::ServerSshArgs),
     /// Show SSH host keys and add them to your known_hosts file
     #[command(args = [flags::yes(), flags::output()], after_help = example("server trust s01 s02"))]
     Trust {

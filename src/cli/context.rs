@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     json::{ErrorsJson, MessageJson},
-    model::{Hint, Diagnostic, ErrorKind},
+    model::{Diagnostic, ErrorKind, Hint},
     plan::command::replace_program,
     store::StoreError,
 };
@@ -29,7 +29,7 @@ pub enum CliExit {
     /// The run cannot continue without operator action.
     NeedsOperator,
     Cancelled,
-    /// A Nagios check result: 0 OK, 1 warning, 2 critical, 3 unknown.
+    /// A status by another program's convention, such as a Nagios check result: 0 OK, 1 warning, 2 critical, 3 unknown.
     Check(u8),
 }
 

@@ -196,7 +196,7 @@ pub(super) fn verbose() -> Arg {
 }
 
 pub(super) fn yes() -> Arg {
-    arg!(--yes "Skip the yes/no prompt")
+    arg!(-y --yes "Skip the yes/no prompt")
 }
 
 pub(super) fn confirm() -> Arg {

@@ -75,7 +75,7 @@ pub fn follow(
             ctx.hint(if *stopped {
                 "clear the emergency stop with `pooldeck resume`".to_owned()
             } else if run.has_timed_out() {
-                run.resume_hint()
+                run.resume_hint().to_string()
             } else {
                 format!("see `pooldeck run show {id}`")
             })?;

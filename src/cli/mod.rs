@@ -34,6 +34,8 @@ mod reference;
 mod run;
 mod schema;
 mod server;
+mod server_logs;
+mod server_ssh;
 pub mod session;
 mod shell_support;
 mod slow_steps;
@@ -59,6 +61,7 @@ pub use self::{
     recover::recover,
     reference::reference,
     schema::schema,
+    server_logs::log_reader,
     shell_support::{completions, man_pages},
 };
 

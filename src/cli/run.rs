@@ -140,7 +140,7 @@ fn show(ctx: &mut CliContext<'_>, id: RunId) -> CliResult {
     if !run.is_pruned() {
         ctx.print("")?;
         ctx.print_styled(&progress::table(&progress))?;
-        let workloads = WorkloadTable::compared(&run);
+        let workloads = WorkloadTable::compared(&run, ctx.now());
         if !workloads.rows.is_empty() {
             let style = OutputStyle::detect(&std::io::stdout());
             ctx.print("")?;

@@ -43,6 +43,7 @@ pub fn schema<WallFeed: JsonSchema>() -> Schema {
         generator.subschema_for::<UsageTotalsJson>(),
         generator.subschema_for::<CapacityWeekJson>(),
         generator.subschema_for::<PoolLogsJson>(),
+        generator.subschema_for::<crate::model::logs::LogTail>(),
         generator.subschema_for::<SupportBundleJson>(),
         generator.subschema_for::<AvailableUpgrades>(),
         generator.subschema_for::<BackupListJson>(),

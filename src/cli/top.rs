@@ -50,26 +50,30 @@ pub fn top(ctx: &mut CliContext<'_>, args: &TopArgs) -> CliResult {
             &scope, usage, &history, args.range, now,
         ));
     }
-    let rows = [
-        (Resource::Cpu, "CPU cores", 1000),
-        (Resource::Memory, "Memory GiB", 1 << 30),
-        (Resource::Disk, "Disk GiB", 1 << 30),
-    ]
-    .map(|(resource, label, unit)| {
-        let (ratio, series) = (
-            usage.get(resource),
-            history.series(resource, args.range, now),
-        );
+    let rows =
         [
-            label.to_owned(),
-            or_dash(ratio.map(|it| amount(it.used, unit))),
-            or_dash(ratio.map(|it| amount(it.total, unit))),
-            percent(ratio),
-            or_dash(mean(&series).map(|it| format!("{it}%"))),
-            or_dash(series.iter().flatten().max().map(|it| format!("{it}%"))),
-            sparkline(&series),
+            (Resource::Cpu, "CPU cores", 1000),
+            (Resource::Memory, "Memory GiB", 1 << 30),
+            (Resource::Disk, "Disk GiB", 1 << 30),
         ]
-    });
+        .map(|(resource, label, unit)| {
+            let (ratio, series) = (
+                usage.get(resource),
+                history.series(resource, args.range, now),
+            );
+            [
+                label.to_owned(),
+                or_dash(ratio.map(|it| amount(it.used, unit))),
+                or_dash(ratio.map(|it| amount(it.total, unit))),
+                percent(ratio),
+                or_dash(mean(&series).map(|it| format!("{it}%"))),
+                // The points are averages, and the newest one may not include the current value.
+                or_dash(series.iter().flatten().max().map(|peak| {
+                    format!("{}%", ratio.map_or(*peak, |now| now.percent().max(*peak)))
+                })),
+                sparkline(&series),
+            ]
+        });
     let range = format!("LAST {}", args.range.label());
     let heading = [
         ("RESOURCE", Left),

@@ -170,12 +170,8 @@ fn create(
             _ => {
                 let error = vm.and_then(|vm| vm.error.clone());
                 let deleted = || Diagnostic::new(ErrorKind::Cancelled, "it was deleted");
-                let cleanup = format!("remove it with `pooldeck vm delete {name}`");
-                let error = error.map_or_else(deleted, |error| {
-                    let hint = error.hint.iter().cloned().chain([cleanup]);
-                    let hint = hint.collect::<Vec<_>>().join("; ");
-                    error.with_hint(hint)
-                });
+                let cleanup = hint!("remove it with {}", suggest!("vm delete", "{name}"));
+                let error = error.map_or_else(deleted, |error| error.with_further_hint(cleanup));
                 Some(Err(error.context(format!("failed to create {name}"))))
             }
         }

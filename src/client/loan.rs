@@ -76,16 +76,18 @@ pub(super) fn explain(
         })
     };
     let advice = match move_for(request, &offers) {
-        Some(request) => format!(
-            "or first borrow workers with `{} --until 3d`",
+        Some(request) => hint!(
+            "or first borrow workers with {}",
             Request::from(request)
+                .operation()
+                .command()
+                .option("until", ["3d"])
         ),
-        None => format!("or first free workers, as with `{}`", release()),
+        None => hint!("or first free workers, as with {}", &release()),
     };
-    let hint: Vec<_> = error.hint.take().into_iter().chain([advice]).collect();
     error
         .with_cause(causes.join("\n"))
-        .with_hint(hint.join("; "))
+        .with_further_hint(advice)
 }
 
 /// Returns the move that would ease the shortage of a resize, if it fails for that reason.

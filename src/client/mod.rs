@@ -27,7 +27,7 @@ pub use self::{
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
     loan::suggest_move,
-    logs::{save_logs, take_logs, write_private},
+    logs::{LogReader, save_logs, take_logs, write_private},
     open::{OpenStore, StatusReader},
     stale_facts::{MAX_FACTS_AGE, stale_among, stale_for_preview},
     usage_totals::usage_totals,

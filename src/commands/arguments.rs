@@ -16,6 +16,7 @@ use crate::{
         Bytes, Capacity, Cni, Diagnostic, ErrorKind, FleetSettingsUpdate, Note, PoolName,
         PoolUpdate, RunId, ServerName, SizeChange,
         addon::{AddonName, Assignment},
+        labels::LabelSelector,
         labels::PoolScheduling,
         name::TokenName,
         note::parse_expiry,
@@ -156,6 +157,9 @@ pub struct Create {
     /// Use these servers as workers instead of selecting them automatically
     #[arg(long = "server", value_name = "SERVER", num_args = 1..)]
     servers: Vec<ServerName>,
+    /// Select only servers that match this label selector; 'zone!=r1' excludes a zone
+    #[arg(long, value_name = "SELECTOR")]
+    only: Option<LabelSelector>,
     /// IPv4 range for pods
     #[arg(long, value_name = "CIDR")]
     pod_cidr: Option<Ipv4Net>,
@@ -192,6 +196,7 @@ impl Arguments for Create {
             control_plane_servers: named,
             version: self.version.clone(),
             servers: self.servers.iter().cloned().collect(),
+            only: self.only.clone().unwrap_or_default(),
             pod_cidr: self.pod_cidr,
             service_cidr: self.service_cidr,
             cni: self.cni,
@@ -223,7 +228,7 @@ pub struct Resize {
     #[command(flatten)]
     fit: FitArgs,
     /// Number of control planes: 1, 3 or 5; --add and --remove then name control planes
-    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "gpus", "fit", "shrink", "accept_less", "if_blocked", "keep_until"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "gpus", "fit", "shrink", "accept_less", "if_blocked", "keep_until", "only"])]
     control_planes: Option<u8>,
     /// Servers to add
     #[arg(long, value_name = "SERVER", num_args = 1..)]
@@ -231,6 +236,9 @@ pub struct Resize {
     /// Servers to remove
     #[arg(long, value_name = "SERVER", num_args = 1..)]
     remove: Vec<ServerName>,
+    /// Select only servers that match this label selector; 'zone!=r1' excludes a zone
+    #[arg(long, value_name = "SELECTOR")]
+    only: Option<LabelSelector>,
     /// Allow a total below the current size, or remove the workers that --fit does not need
     #[arg(long)]
     shrink: bool,
@@ -265,6 +273,7 @@ impl Arguments for Resize {
             gpus: self.gpus,
             add,
             remove,
+            only: self.only.clone().unwrap_or_default(),
             shrink: self.shrink,
             accept_less: self.accept_less,
             if_blocked: self.if_blocked,
@@ -385,7 +394,10 @@ impl Arguments for Move {
         for server in &self.servers {
             let from = state.pool_of(server)?.ok_or_else(|| {
                 let message = format!("cannot move {server}: it is in no pool");
-                Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint!("add it with {}", suggest!("pool resize", "{to} --add {server}")))
+                Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint!(
+                    "add it with {}",
+                    suggest!("pool resize", "{to} --add {server}")
+                ))
             })?;
             servers.insert(server.clone(), from);
         }

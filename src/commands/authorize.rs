@@ -169,6 +169,15 @@ impl Authorizer<'_> {
         }
     }
 
+    /// Checks that the token may read the logs of `server`. The rules are those of `pool logs`.
+    pub fn logs(&self, server: &ServerName) -> Verdict {
+        self.token.require_role(TokenRole::Operator, "read logs")?;
+        match self.snapshot.fleet.pool_of(server) {
+            Some(pool) => self.token.require_pool(&pool.name),
+            None => self.admin("read the logs of a server outside pools"),
+        }
+    }
+
     /// Limits a probe to distinct servers that the token can see, which also bounds its size.
     fn probes(&self, servers: &[ServerName]) -> Verdict {
         let (visible, mut seen) = (Visibility::new(self.token, self.snapshot), BTreeSet::new());

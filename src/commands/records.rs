@@ -10,7 +10,7 @@ use crate::model::units::Interval;
 use crate::{
     model::{
         Actor, AutomationMode, ConnectErrorKind, Diagnostic, ErrorKind, Fleet, FleetSettingsUpdate,
-        Maintenance, Note, PendingCleanup, Pool, PoolName, PoolUpdate, RunId, ServerName,
+        Hint, Maintenance, Note, PendingCleanup, Pool, PoolName, PoolUpdate, RunId, ServerName,
         access::{AccessChange, GrantRecord, parse_subject},
         addon::{AddonCatalog, AddonDefinition, AddonName, Assignment, Capability},
         name::TokenName,
@@ -134,7 +134,10 @@ impl Writer<'_> {
         let name = &token.name;
         if self.snapshot.tokens.contains_key(name) {
             let message = format!("token \"{name}\" already exists");
-            let hint = hint!("choose another name, or run {} first", suggest!("token revoke", "{name}"));
+            let hint = hint!(
+                "choose another name, or run {} first",
+                suggest!("token revoke", "{name}")
+            );
             return Err(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
         }
         self.put(key::token(name), token)?;
@@ -349,7 +352,11 @@ impl Writer<'_> {
         if let Some(Pool { name, .. }) =
             pool.filter(|it| !is_erased_control_plane(snapshot, it, server))
         {
-            let hint = hint!("run {} to keep it there, or first {}", suggest!("server repair", "{server}"), suggest!("pool resize", "{name} --remove {server}"));
+            let hint = hint!(
+                "run {} to keep it there, or first {}",
+                suggest!("server repair", "{server}"),
+                suggest!("pool resize", "{name} --remove {server}")
+            );
             return refuse(
                 ErrorKind::FailedPrecondition,
                 &format!("is in pool `{name}`"),
@@ -496,7 +503,7 @@ pub(super) fn define_addon(
 
 pub(super) fn remove_addon(catalog: &mut AddonCatalog, fleet: &Fleet, name: &AddonName) -> Message {
     catalog.find(name)?;
-    let refuse = |reason: String, hint: String| {
+    let refuse = |reason: String, hint: Hint| {
         Err(Diagnostic::invalid_input(
             format!("cannot remove {name}: {reason}"),
             hint,
@@ -504,14 +511,20 @@ pub(super) fn remove_addon(catalog: &mut AddonCatalog, fleet: &Fleet, name: &Add
     };
     if catalog.custom.remove(name).is_none() {
         let hint = format!("to remove it from a pool, run `pooldeck addon disable POOL {name}`");
-        return refuse("it is built in".to_owned(), hint);
+        return refuse("it is built in".to_owned(), hint.into());
     }
     if let Some(pool) = fleet.pools.values().find(|it| it.addons.contains_key(name)) {
-        let hint = hint!("run {} first", suggest!("addon disable", "{} {name}", pool.name));
+        let hint = hint!(
+            "run {} first",
+            suggest!("addon disable", "{} {name}", pool.name)
+        );
         return refuse(format!("it is enabled in pool \"{}\"", pool.name), hint);
     }
     if catalog.defaults.contains(name) {
-        let hint = hint!("change the defaults with {} first", suggest!("addon set-defaults"));
+        let hint = hint!(
+            "change the defaults with {} first",
+            suggest!("addon set-defaults")
+        );
         return refuse("new pools get it".to_owned(), hint);
     }
     Ok(format!("removed the definition of add-on {name}"))

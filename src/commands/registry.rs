@@ -88,7 +88,7 @@ fn commands() -> Vec<Spec> {
         Spec::new::<VmRequest>("vm create", "plan-only yes no-wait", "Clone a template and add the VM to the fleet as a spare\n\nWaits until SSH works. The defaults come from `pooldeck_proxmox` in the inventory.", "--cores 8 --memory 32GiB"),
         Spec::new::<args::DeleteVm>("vm delete", "plan-only confirm no-wait", "Destroy a VM that pooldeck created and that is in no pool", "vm-01"),
 
-        Spec::new::<args::Pause>("run pause", "confirm", "Pause a run after its current steps finish\n\nBackups, repairs, replacements and certificate renewal can run while it is paused.", "3 --after-server"),
+        Spec::new::<args::Pause>("run pause", "yes confirm", "Pause a run after its current steps finish\n\nBackups, repairs, replacements and certificate renewal can run while it is paused.", "3 --after-server"),
         Spec::new::<args::Resume>("run resume", "yes confirm wait verbose", "Resume a paused run", "3"),
         Spec::new::<args::Resolve>("run resolve", "yes confirm", "Decide how a run continues when it is blocked on a server", "3 s02 force"),
         Spec::new::<args::Cancel>("run cancel", ROLL_BACK, "Cancel a run\n\nEach server is rolled back, or completed if it has started an irreversible step.", "3"),

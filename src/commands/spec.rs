@@ -129,6 +129,43 @@ impl Spec {
         self.command().get_arguments().map(Field::new).collect()
     }
 
+    /// Assigns the arguments of a command line to the fields, without checking the values. Required ones may be
+    /// missing.
+    ///
+    /// # Errors
+    /// If an option is unknown, lacks its value or conflicts with another.
+    pub fn values(&self, arguments: &[String]) -> Result<Values, clap::Error> {
+        let as_text = |arg: Arg| {
+            if arg.get_action().takes_values() {
+                arg.value_parser(ValueParser::string())
+            } else {
+                arg
+            }
+        };
+        let command = self.command().no_binary_name(true).mut_args(as_text);
+        let matches = match command.clone().try_get_matches_from(arguments) {
+            Err(error) if error.kind() == ClapError::MissingRequiredArgument => command
+                .ignore_errors(true)
+                .try_get_matches_from(arguments)?,
+            result => result?,
+        };
+        let given = self.fields().into_iter().filter(|field| {
+            matches.value_source(&field.id) == Some(clap::parser::ValueSource::CommandLine)
+        });
+        let with_values = |field: Field| {
+            let texts = matches
+                .get_raw(&field.id)
+                .filter(|_| field.kind != FieldKind::Flag)
+                .into_iter()
+                .flatten();
+            let texts = texts
+                .map(|text| text.to_string_lossy().into_owned())
+                .collect();
+            (field.id, texts)
+        };
+        Ok(given.map(with_values).collect())
+    }
+
     /// Parses the values of a form or an API body.
     pub fn parse(&self, values: &Values) -> Result<Parsed, InvalidField> {
         let mut command = self.command().no_binary_name(true).disable_help_flag(true);

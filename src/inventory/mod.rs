@@ -95,12 +95,16 @@ impl InventoryError {
         let message = format!("cannot read {subject}: {}", error.message);
         Self {
             ansible_output: Some(error.cause.clone().unwrap_or_default()),
-            ..Self::new(at, message, error.hint.clone().unwrap_or_default())
+            ..Self::new(at, message, error.hint.as_deref().unwrap_or_default())
         }
     }
 
     fn from_diagnostic(at: &Position, error: Diagnostic) -> Self {
-        Self::new(at, error.summary(), error.hint.unwrap_or_default())
+        Self::new(
+            at,
+            error.summary(),
+            error.hint.as_deref().unwrap_or_default(),
+        )
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::model::schedule::ScheduleSpec;
 use crate::{
-    model::{SuggestedCommand, Hint, Automation, AutomationMode, Pool},
+    model::{Automation, AutomationMode, Hint, Pool, SuggestedCommand},
     status::automation::decisions,
     store::{decision::DecisionState, snapshot::Snapshot},
 };
@@ -53,8 +53,8 @@ struct DecisionJson {
     /// When a grace period or cooldown ends.
     due: Option<Timestamp>,
     hint: Option<String>,
- /// The commands that `hint` suggests.
- remedies: Vec<SuggestedCommand>,
+    /// The commands that `hint` suggests.
+    remedies: Vec<SuggestedCommand>,
     /// The equivalent of the proposed or starting run.
     command: Option<String>,
 }
@@ -106,7 +106,14 @@ impl AutomationJson {
                     state: it.verdict.state,
                     reason: crate::status::automation::explain(&it.verdict, now),
                     due: it.verdict.due,
-                    hint: it.verdict.hint.as_deref().map(str::to_owned), remedies: it.verdict.hint.iter().flat_map(Hint::remedies).cloned().collect(),
+                    hint: it.verdict.hint.as_deref().map(str::to_owned),
+                    remedies: it
+                        .verdict
+                        .hint
+                        .iter()
+                        .flat_map(Hint::remedies)
+                        .cloned()
+                        .collect(),
                     command: it.verdict.request().map(ToString::to_string),
                 })
                 .collect(),

@@ -31,7 +31,7 @@ struct DeadlineJson {
     /// Whether the notice period has begun.
     due: bool,
     #[serde(flatten)]
- hint: Hint,
+    hint: Hint,
 }
 
 impl DeadlineListJson {

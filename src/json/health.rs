@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    model::{Hint, Diagnostic, Note},
+    model::{Diagnostic, Hint, Note},
     status::{Alert, FleetStatus, doctor::LocalChecks},
     store::{heartbeat::StateBackupStatus, metadata::Severity},
 };
@@ -26,7 +26,7 @@ pub struct AlertJson {
     subject: String,
     message: String,
     #[serde(flatten)]
- hint: Hint,
+    hint: Hint,
     since: Option<Timestamp>,
     acknowledged: Option<Note>,
 }

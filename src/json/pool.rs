@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{DesiredJson, automation::AutomationJson, server::ServerJson};
 use crate::{
     model::{
-        BackupFailure, BackupStatus, Cni, Pool, Repos, StoredBackup,
+        BackupFailure, BackupStatus, Cni, Pool, Repos, StoredBackup, SuggestedCommand,
         cluster_health::WarningEvent,
         etcd::EtcdStatus,
         health::{Fault, FaultKind},
@@ -282,6 +282,8 @@ pub(super) struct FaultJson {
     /// Lines from the server that support the cause, or all that was found if the cause is unknown.
     evidence: Vec<String>,
     remedy: String,
+    /// The commands that `remedy` suggests.
+    remedies: Vec<SuggestedCommand>,
     since: Option<Timestamp>,
 }
 
@@ -292,7 +294,8 @@ impl From<&Fault> for FaultJson {
             server: fault.server.as_ref().map(ToString::to_string),
             cause: fault.cause.clone(),
             evidence: fault.evidence.clone(),
-            remedy: fault.hint(),
+            remedy: fault.hint().to_string(),
+            remedies: fault.hint().remedies().to_vec(),
             since: fault.since,
         }
     }

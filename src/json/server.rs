@@ -9,8 +9,8 @@ use serde::Serialize;
 use super::{CapacityJson, power::BmcJson};
 use crate::{
     model::{
-        Claim, ConnectError, ConnectErrorKind, Diagnostic, Facts, NodeStatus, Note, PendingCleanup,
-        PreflightFinding, Role,
+        Claim, ConnectError, ConnectErrorKind, Diagnostic, Facts, Hint, NodeStatus, Note,
+        PendingCleanup, PreflightFinding, Role, SuggestedCommand,
         cluster_health::Pressure,
         devices::{DiskKind, GpuVendor},
         usage::Ratio,
@@ -161,6 +161,8 @@ pub struct ServerDetailJson {
     restricted_to: Vec<String>,
     /// Suggested operator actions.
     next_steps: Vec<String>,
+    /// The commands that `next_steps` suggest.
+    remedies: Vec<SuggestedCommand>,
     /// IDs of the runs that involve this server, newest first.
     runs: Vec<u64>,
 }
@@ -177,6 +179,7 @@ impl ServerDetailJson {
             .and_then(|pool| snapshot.observed.pools.get(pool));
         let tenancy = snapshot.fleet.tenancies.get(name);
         let scopes = tenancy.into_iter().flat_map(|it| &it.scopes);
+        let steps = runbook::for_server(status, name);
         Self {
             summary: CheckedServerJson::new(status, row),
             defined_at: server.map(|server| server.location.to_string()),
@@ -194,7 +197,8 @@ impl ServerDetailJson {
                 .get(name)
                 .map(ToString::to_string),
             restricted_to: scopes.map(ToString::to_string).collect(),
-            next_steps: runbook::for_server(status, name),
+            next_steps: steps.iter().map(ToString::to_string).collect(),
+            remedies: steps.iter().flat_map(Hint::remedies).cloned().collect(),
             runs: status.runs_on(name).map(|run| run.id().0).collect(),
         }
     }

@@ -1,6 +1,6 @@
 //! The structured error that is shown to operators, stored in the journal and printed as JSON.
 
-use crate::model::{SuggestedCommand, Hint};
+use crate::model::{Hint, SuggestedCommand};
 use std::fmt;
 
 use schemars::JsonSchema;
@@ -63,7 +63,7 @@ pub struct Diagnostic {
     pub cause: Option<String>,
     /// The operator's next action.
     #[serde(flatten)]
- pub hint: Option<Hint>,
+    pub hint: Option<Hint>,
 }
 
 impl Diagnostic {
@@ -96,6 +96,16 @@ impl Diagnostic {
     #[must_use]
     pub fn with_hint(mut self, hint: impl Into<Hint>) -> Self {
         self.hint = Some(hint.into());
+        self
+    }
+
+    /// Appends `further` to the hint, if there is one.
+    #[must_use]
+    pub fn with_further_hint(mut self, further: Hint) -> Self {
+        self.hint = Some(match self.hint {
+            Some(first) => hint!("{}; {}", first, further),
+            None => further,
+        });
         self
     }
 
@@ -138,7 +148,7 @@ impl fmt::Display for Diagnostic {
             write!(f, "\ncause: {cause}")?;
         }
         if let Some(hint) = &self.hint {
-            write!(f, "\nhint: {}", hint.as_str())?;
+            write!(f, "\nhint: {hint}")?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Bytes, Pool, Role, ServerName};
+use super::{Bytes, Hint, Pool, Role, ServerName};
 
 /// etcd's members and alarms at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -184,14 +184,20 @@ impl EtcdStatus {
     }
 
     /// Returns what makes the unhealthy voters healthy, or removes them.
-    pub fn quorum_hint(&self, pool: &Pool) -> String {
+    pub fn quorum_hint(&self, pool: &Pool) -> Hint {
         let name = &pool.name;
         if !self.voters().has_quorum() {
-            hint!("start the members that are down, or run {}", suggest!("pool restore", "{name} --from BACKUP"))
+            hint!(
+                "start the members that are down, or run {}",
+                suggest!("pool restore", "{name} --from BACKUP")
+            )
         } else if self.extra_members(pool).any(|it| it.status.is_err()) {
-            hint!("remove the stale member with {}", suggest!("pool repair", "{name}"))
+            hint!(
+                "remove the stale member with {}",
+                suggest!("pool repair", "{name}")
+            )
         } else {
-            format!("repair or replace that control plane; see `pooldeck pool show {name}`")
+            format!("repair or replace that control plane; see `pooldeck pool show {name}`").into()
         }
     }
 }

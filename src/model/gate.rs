@@ -70,8 +70,11 @@ impl fmt::Display for GateState {
 
 impl Gate {
     /// Returns the operator's next action for an [invalid](GateState::Invalid) gate of `pool`.
-    pub fn invalid_hint(pool: &super::PoolName) -> String {
-        hint!("a gate must select at least one object, with one value each; correct it with {}", suggest!("pool set", "{pool} --gate GATE"))
+    pub fn invalid_hint(pool: &super::PoolName) -> super::Hint {
+        hint!(
+            "a gate must select at least one object, with one value each; correct it with {}",
+            suggest!("pool set", "{pool} --gate GATE")
+        )
     }
 
     /// Returns the line that `assets/steps/gate.sh` reads, with `-` for an omitted field:

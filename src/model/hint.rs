@@ -45,7 +45,10 @@ pub struct SuggestedCommand {
 impl SuggestedCommand {
     /// Returns whether `argument` stands for a value that the operator must supply.
     pub fn is_placeholder(argument: &str) -> bool {
-        !argument.is_empty() && argument.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'=')
+        !argument.is_empty()
+            && argument
+                .bytes()
+                .all(|byte| byte.is_ascii_uppercase() || byte == b'=')
     }
 }
 
@@ -53,7 +56,9 @@ impl SuggestedCommand {
 impl fmt::Display for SuggestedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.command)?;
-        self.arguments.iter().try_for_each(|argument| write!(f, " {argument}"))
+        self.arguments
+            .iter()
+            .try_for_each(|argument| write!(f, " {argument}"))
     }
 }
 
@@ -130,7 +135,10 @@ impl Deref for Hint {
 
 impl From<String> for Hint {
     fn from(text: String) -> Self {
-        Self { text, remedies: Vec::new() }
+        Self {
+            text,
+            remedies: Vec::new(),
+        }
     }
 }
 
@@ -158,19 +166,30 @@ impl PartialEq<&str> for Hint {
     }
 }
 
-//DISPLAY
+impl fmt::Display for Hint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.text)
+    }
+}
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+
     use crate::model::Diagnostic;
 
     #[test]
     fn nested_hints_keep_their_commands_and_quoted_text_adds_none() {
         let from_server = "run `pooldeck pool destroy db`";
-        let first = hint!("{from_server}, or {}", suggest!("server maintain", "s03 --reason 'new disk'"));
+        let first = hint!(
+            "{from_server}, or {}",
+            suggest!("server maintain", "s03 --reason 'new disk'")
+        );
         let both = hint!("{}; then {}", first, suggest!("resume"));
-        let commands: Vec<_> = both.remedies().iter().map(|remedy| (&*remedy.command, remedy.arguments.len())).collect();
+        let commands: Vec<_> = both
+            .remedies()
+            .iter()
+            .map(|remedy| (&*remedy.command, remedy.arguments.len()))
+            .collect();
         assert_eq!(commands, [("server maintain", 3), ("resume", 0)]);
         assert!(both.ends_with("--reason 'new disk'`; then `pooldeck resume`"));
     }

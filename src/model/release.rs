@@ -84,7 +84,10 @@ impl Releases {
                 .as_mut()
                 .filter(|_| *version > BUILT_IN[0].version)
             {
-                hint.push_str(", or add it to `releases` in `pooldeck_kubernetes`");
+                *hint = hint!(
+                    "{}, or add it to `releases` in `pooldeck_kubernetes`",
+                    &*hint
+                );
             }
             error
         })

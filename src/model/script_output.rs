@@ -3,7 +3,7 @@
 //! A record is a line of the form `::TAG:: TEXT`, printed by `report` in `assets/steps/lib.sh`.
 //! Every other line is free-form log output. The exit code says whether a failure is temporary.
 
-use super::{Hint, Diagnostic, ErrorKind, PreflightFinding, ServerName, blocked_pod::BlockedPod};
+use super::{Diagnostic, ErrorKind, PreflightFinding, ServerName, blocked_pod::BlockedPod};
 
 /// How many log lines are quoted as the cause of a failure.
 const CAUSE_LINES: usize = 3;
@@ -100,7 +100,7 @@ pub fn diagnose(output: &str) -> Diagnostic {
         },
         message: message.unwrap_or_else(|| "the script produced no output".to_owned()),
         cause: (!cause.is_empty()).then(|| cause.join("\n")),
-        hint,
+        hint: hint.map(Into::into),
     };
     diagnostic.truncate();
     diagnostic
@@ -110,7 +110,7 @@ pub fn diagnose(output: &str) -> Diagnostic {
 /// record, so its advice must not read as pooldeck's own.
 pub fn diagnose_on(server: &ServerName, output: &str) -> Diagnostic {
     let mut diagnostic = diagnose(output);
-    diagnostic.hint = diagnostic.hint.map(|hint| format!("from {server}: {hint}"));
+    diagnostic.hint = diagnostic.hint.map(|hint| hint!("from {server}: {}", hint));
     diagnostic
 }
 
@@ -174,7 +174,11 @@ mod tests {
         let line = "é".repeat(8000);
         let output = RecordTag::Error.record(&[&*line; 100].join("\n")) + "\n::hint:: " + &line;
         let error = diagnose(&output);
-        let parts = [error.message, error.cause.unwrap(), error.hint.unwrap()];
+        let parts = [
+            error.message,
+            error.cause.unwrap(),
+            error.hint.unwrap().to_string(),
+        ];
         assert!(parts.iter().all(|it| it.ends_with("é…")));
         assert_eq!(parts.map(|it| it.len()), [1023, 4095, 1023]);
     }

@@ -136,7 +136,10 @@ impl Adopt {
             .filter(|it| context.now.duration_since(it.at) < MAX_DISCOVERY_AGE)
             .ok_or_else(|| {
                 let message = format!("the cluster of {from} has not been inspected yet");
-                let hint = hint!("wait a moment, or run {}", suggest!("server check", "{from}"));
+                let hint = hint!(
+                    "wait a moment, or run {}",
+                    suggest!("server check", "{from}")
+                );
                 PlanError::new(ErrorKind::Unavailable, message, hint)
             })?;
         discovery.result.as_ref().map_err(|cause| {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation, Request};
 use crate::{
     model::{
-        Claim, Facts, Member, PendingCleanup, Pool, PoolName, Role, Server, ServerName,
+        Claim, Facts, Hint, Member, PendingCleanup, Pool, PoolName, Role, Server, ServerName,
         ServerState, server_state,
     },
     plan::{
@@ -87,12 +87,12 @@ const FOREIGN_HINT: &str =
 fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError> {
     let name = &request.server;
     let server = context.server(name)?;
-    let reject = |reason: String, hint: &str| PlanError::cannot("clean", name, reason, hint);
+    let reject = |reason: String, hint: Hint| PlanError::cannot("clean", name, reason, hint);
     // A disabled server is never changed, even if its cleanup is pending.
     if !server.enabled {
         return Err(reject(
             ServerState::Disabled.to_string(),
-            "enable it with `pooldeck_use: true` in the inventory",
+            "enable it with `pooldeck_use: true` in the inventory".into(),
         ));
     }
     let status = context.observed.servers.get(name);
@@ -104,15 +104,18 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
         ServerState::Member(pool) => {
             return Err(reject(
                 format!("it is a member of pool \"{pool}\""),
-                hint!("remove it with {}", suggest!("pool resize", "{pool} --remove {name}")),
+                hint!(
+                    "remove it with {}",
+                    suggest!("pool resize", "{pool} --remove {name}")
+                ),
             ));
         }
         other @ ServerState::Foreign(_) => {
-            return Err(reject(other.to_string(), FOREIGN_HINT));
+            return Err(reject(other.to_string(), FOREIGN_HINT.into()));
         }
         other => {
             let hint = context.hint(name, "pooldeck only removes its own installations");
-            return Err(reject(other.to_string(), &hint));
+            return Err(reject(other.to_string(), hint.into()));
         }
     }
     let facts = status
@@ -123,7 +126,8 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
         let reason = reason.map_or("not probed yet", |error| error.kind.label());
         return Err(reject(
             format!("no SSH connection ({reason})"),
-            "restore SSH access; a server with this fleet's claim is then cleaned automatically",
+            "restore SSH access; a server with this fleet's claim is then cleaned automatically"
+                .into(),
         ));
     };
     let pending = context.fleet.pending_cleanups.get(name);
@@ -132,7 +136,10 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
     {
         return Err(reject(
             "its machine ID has changed since it left the pool".to_owned(),
-            hint!("if the old machine is gone, run {}", suggest!("server forget", "{name}")),
+            hint!(
+                "if the old machine is gone, run {}",
+                suggest!("server forget", "{name}")
+            ),
         ));
     }
     if let Some(claim) = facts
@@ -140,7 +147,7 @@ fn clean(context: &PlanContext<'_>, request: &Clean) -> Result<Draft, PlanError>
         .as_ref()
         .filter(|claim| !claim.belongs_to(&context.fleet.id))
     {
-        return Err(reject(claim.describe(), FOREIGN_HINT));
+        return Err(reject(claim.describe(), FOREIGN_HINT.into()));
     }
     if pending.is_none() && facts.claim.as_ref().is_some_and(Claim::is_adopted) {
         return Ok(release_adopted(request));

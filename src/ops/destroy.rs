@@ -44,7 +44,10 @@ fn destroy(context: &PlanContext<'_>, request: &Destroy) -> Result<Draft, PlanEr
     let pool = context.pool(&request.pool)?;
     if !request.without_drain {
         context.cluster(pool).map_err(|error| {
-            Diagnostic::from(error).with_hint(hint!("to delete the pool and all its data anyway, run {}", suggest!("pool destroy", "{} --without-drain", pool.name)))
+            Diagnostic::from(error).with_hint(hint!(
+                "to delete the pool and all its data anyway, run {}",
+                suggest!("pool destroy", "{} --without-drain", pool.name)
+            ))
         })?;
     }
     let steps = builder::destroy(pool, !request.without_drain);
@@ -123,7 +126,10 @@ fn warn_undrainable_workers(summary: &mut PlanSummary, context: &PlanContext<'_>
         // A resize cannot remove the last worker.
         let alternative = match workers.len() {
             1 => String::new(),
-            _ => hint!(", or first run {}", suggest!("pool resize", "{} --remove {name}", pool.name)),
+            _ => format!(
+                ", or first run `pooldeck pool resize {} --remove {name}`",
+                pool.name
+            ),
         };
         let message = format!(
             "{name} is unreachable and NotReady, so the run will wait for it; use `--without-drain`{alternative}"

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation, Reboot, reboot};
 use crate::{
     model::{
-        BootId, Bytes, NodeStatus, Pool, PoolName, Role, ServerName,
+        BootId, Bytes, Hint, NodeStatus, Pool, PoolName, Role, ServerName,
         automation::parse_duration,
         power::{BmcStatus, PowerAction},
     },
@@ -267,14 +267,17 @@ impl Drill {
         target: &ServerName,
     ) -> Result<&'a ServerName, PlanError> {
         let reject =
-            |reason: &str, hint: &str| PlanError::cannot("run a drill on", target, reason, hint);
+            |reason: &str, hint: Hint| PlanError::cannot("run a drill on", target, reason, hint);
         reboot_of(pool, target).select(context, pool)?;
         if pool.is_control_plane(target)
             && pool.with_role(Role::ControlPlane).count() < REDUNDANT_CONTROL_PLANES
         {
             return Err(reject(
                 "the control plane is not redundant",
-                hint!("select a worker, or run {}", suggest!("pool resize", "{} --control-planes 3", pool.name)),
+                hint!(
+                    "select a worker, or run {}",
+                    suggest!("pool resize", "{} --control-planes 3", pool.name)
+                ),
             ));
         }
         let nodes = &context.cluster(pool)?.nodes;
@@ -286,7 +289,7 @@ impl Drill {
         if self.url.is_none() && !fits(target, 1) {
             return Err(reject(
                 "it is tainted or too full for the sample service",
-                "select another server with --server",
+                "select another server with --server".into(),
             ));
         }
         let pods = if self.url.is_some() {
@@ -300,7 +303,7 @@ impl Drill {
         .ok_or_else(|| {
             reject(
                 "no other worker can run the drill's pods",
-                "a drill needs another Ready, uncordoned and untainted worker with room for up to three small pods",
+                "a drill needs another Ready, uncordoned and untainted worker with room for up to three small pods".into(),
             )
         })
     }
@@ -368,22 +371,22 @@ fn cut_power(
 /// Returns the server's boot ID. Fails unless its BMC is reachable and verified.
 fn require_bmc<'a>(context: &PlanContext<'a>, name: &ServerName) -> Result<&'a BootId, PlanError> {
     let reject =
-        |reason: &str, hint: &str| PlanError::cannot("cut the power of", name, reason, hint);
+        |reason: &str, hint: Hint| PlanError::cannot("cut the power of", name, reason, hint);
     if context.server(name)?.bmc.is_none() {
         return Err(reject(
             "it has no BMC",
-            "set `pooldeck_bmc` in the inventory",
+            "set `pooldeck_bmc` in the inventory".into(),
         ));
     }
     let status = BmcStatus::of(context.fleet, context.observed, name).ok_or_else(|| {
         let hint = hint!("run {}", suggest!("server power", "{name} status"));
-        reject("its BMC has not been read yet", &hint)
+        reject("its BMC has not been read yet", hint)
     })?;
     status.permit(name, PowerAction::Off)?;
     let boot = context.facts(name).and_then(|it| it.boot.as_ref());
     boot.ok_or_else(|| {
         let hint = hint!("run {}", suggest!("server check", "{name}"));
-        reject("its boot ID is unknown", &hint)
+        reject("its boot ID is unknown", hint)
     })
 }
 

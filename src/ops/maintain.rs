@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation, Request};
 use crate::{
-    model::{Capacity, Maintenance, Pool, PoolName, Role, ServerName},
+    model::{Capacity, Hint, Maintenance, Pool, PoolName, Role, ServerName},
     plan::{
         IfBlocked, OnFailure, PlanError, StateChange, Step, WarningKind, builder,
         command::{CommandLine, quoted},
@@ -121,7 +121,7 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
     let (pool, name) = (context.pool(&request.pool)?, &request.server);
     let capacity = workload_capacity(pool, name, "return")?;
     let cluster = context.cluster(pool)?;
-    let reject = |reason: String, hint: String| PlanError::cannot("return", name, reason, hint);
+    let reject = |reason: String, hint: Hint| PlanError::cannot("return", name, reason, hint);
     let record = context.fleet.maintenance_windows.get(name);
     let Some(Maintenance {
         note,
@@ -130,7 +130,7 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
     else {
         return Err(reject(
             "it is not in maintenance".to_owned(),
-            format!("if it was cordoned manually, run `kubectl uncordon {name}`"),
+            format!("if it was cordoned manually, run `kubectl uncordon {name}`").into(),
         ));
     };
     if !cluster
@@ -140,7 +140,10 @@ fn end_maintenance(context: &PlanContext<'_>, request: &Return) -> Result<Draft,
     {
         return Err(reject(
             "the node is NotReady".to_owned(),
-            hint!("power it on and wait for kubelet, or run {}", suggest!("pool resize", "{} --remove {name}", pool.name)),
+            hint!(
+                "power it on and wait for kubelet, or run {}",
+                suggest!("pool resize", "{} --remove {name}", pool.name)
+            ),
         ));
     }
     let mut draft = Draft::for_pool(
@@ -167,7 +170,7 @@ fn check_drainable(
 ) -> Result<Capacity, PlanError> {
     let capacity = workload_capacity(pool, name, "drain")?;
     context.cluster(pool)?;
-    let reject = |reason: &str, hint: String| PlanError::cannot("drain", name, reason, hint);
+    let reject = |reason: &str, hint: Hint| PlanError::cannot("drain", name, reason, hint);
     let fleet = context.fleet;
     if fleet
         .maintenance_windows
@@ -176,7 +179,11 @@ fn check_drainable(
     {
         return Err(reject(
             "it is already in maintenance",
-            hint!("end it with {}, or extend it with {}", suggest!("server return", "{name}"), suggest!("server maintain", "{name}")),
+            hint!(
+                "end it with {}, or extend it with {}",
+                suggest!("server return", "{name}"),
+                suggest!("server maintain", "{name}")
+            ),
         ));
     }
     if pool.is_control_plane(name) {
@@ -197,7 +204,10 @@ fn check_drainable(
     if others.is_empty() {
         return Err(reject(
             "it is the only worker, so its pods cannot be rescheduled",
-            hint!("add a worker with {}", suggest!("pool resize", "{} --add SERVER", pool.name)),
+            hint!(
+                "add a worker with {}",
+                suggest!("pool resize", "{} --add SERVER", pool.name)
+            ),
         ));
     }
     let nodes = context
@@ -214,13 +224,16 @@ fn check_drainable(
     if !others.iter().any(|other| is_schedulable(&other)) {
         return Err(reject(
             "no other worker is schedulable",
-            format!("check `pooldeck pool show {}`, or add a worker", pool.name),
+            format!("check `pooldeck pool show {}`, or add a worker", pool.name).into(),
         ));
     }
     if context.observed.is_lost(&pool.name, name) {
         return Err(reject(
             "it is unreachable and NotReady, so its pods cannot terminate",
-            hint!("restore it, or force-remove it with {}", suggest!("pool resize", "{} --remove {name}", pool.name)),
+            hint!(
+                "restore it, or force-remove it with {}",
+                suggest!("pool resize", "{} --remove {name}", pool.name)
+            ),
         ));
     }
     Ok(capacity)
@@ -248,12 +261,15 @@ fn require_quorum_without(
     pool: &Pool,
     name: &ServerName,
 ) -> Result<(), PlanError> {
-    let reject = |reason: String, hint: String| Err(PlanError::cannot("drain", name, reason, hint));
+    let reject = |reason: String, hint: Hint| Err(PlanError::cannot("drain", name, reason, hint));
     let pool_name = &pool.name;
     if pool.with_role(Role::ControlPlane).count() < 3 {
         return reject(
             format!("pool \"{pool_name}\" has no API server without this control plane"),
-            hint!("use three control planes, or reboot it with {}", suggest!("pool reboot", "{pool_name} --server {name}")),
+            hint!(
+                "use three control planes, or reboot it with {}",
+                suggest!("pool reboot", "{pool_name} --server {name}")
+            ),
         );
     }
     let etcd = context
@@ -265,7 +281,7 @@ fn require_quorum_without(
         Ok((etcd, voters)) => Err(health::quorum_error(pool, etcd, name, voters).into()),
         Err(cause) => reject(
             format!("the state of etcd is unknown: {cause}"),
-            format!("see `pooldeck pool show {pool_name}`"),
+            format!("see `pooldeck pool show {pool_name}`").into(),
         ),
     }
 }

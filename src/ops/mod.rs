@@ -41,7 +41,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    model::{Hint, Diagnostic, Fleet, Observed, PoolName, ServerName, token::TokenRole},
+    model::{Diagnostic, Fleet, Hint, Observed, PoolName, ServerName, token::TokenRole},
     plan::{self, PlanContext, PlanError, PlanRequest, Site, command::CommandLine},
 };
 

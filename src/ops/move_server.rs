@@ -48,6 +48,7 @@ impl Operation for Move {
                 self.until.is_none() && loan.lender != self.to
             });
             draft.summary.title = format!("move {names} ({} of {runs}): leave {from}", index + 1);
+            self.adjust_autoscale_caution(context, from, &mut draft.summary.cautions);
             draft.policy.has_alternatives = false;
             removals.push(draft);
         }
@@ -90,6 +91,33 @@ impl Move {
             to,
             until: None,
         }
+    }
+
+    /// Replaces the warning of a resize that autoscaling may reverse it. A loan keeps its servers in the destination.
+    fn adjust_autoscale_caution(
+        &self,
+        context: &PlanContext<'_>,
+        name: &PoolName,
+        cautions: &mut Vec<String>,
+    ) {
+        let Some(of_resize) = context
+            .fleet
+            .pools
+            .get(name)
+            .and_then(super::resize::autoscale_caution)
+        else {
+            return;
+        };
+        cautions.retain(|caution| *caution != of_resize);
+        cautions.extend(match self.until {
+            _ if *name != self.to => Some(format!(
+                "autoscaling of {name} may add spares in their place"
+            )),
+            None => Some(format!(
+                "autoscaling of {name} may release them within minutes; prevent that with `--until`"
+            )),
+            Some(_) => None,
+        });
     }
 
     fn check(&self, context: &PlanContext<'_>) -> Result<(), PlanError> {
@@ -197,6 +225,7 @@ impl Move {
                 .extend(loan.map(|loan| StateChange::SetLoan(step.target.clone(), loan)));
         }
         let summary = &mut draft.summary;
+        self.adjust_autoscale_caution(context, &self.to, &mut summary.cautions);
         summary.title = title;
         summary.rollback =
             vec!["a server whose join fails or is cancelled becomes a spare".to_owned()];

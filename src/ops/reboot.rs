@@ -254,7 +254,7 @@ impl Reboot {
         let names = format::list(unknown, LISTED_SERVERS);
         (self.if_needed && self.update_os && !names.is_empty()).then(|| {
             format!(
-                "the OS updates of {names}, so they are skipped; see `pooldeck server show NAME`"
+                "the OS updates of {names} are unknown, so those servers are skipped; see `pooldeck server show NAME`"
             )
         })
     }

@@ -97,7 +97,10 @@ impl Operation for Reconfigure {
             repos: new.clone(),
             ..pool.clone()
         };
-        let hint = hint!("run {} first", suggest!("addon enable", "{} {}", pool.name, security::POLICY_ADDON));
+        let hint = hint!(
+            "run {} first",
+            suggest!("addon enable", "{} {}", pool.name, security::POLICY_ADDON)
+        );
         security::require_network_policy(&target, hint)?;
         // Restarting containerd keeps pods running, but a restarted kubelet may reject them.
         let pods = (security::kubelet_overrides(&pool) != security::kubelet_overrides(&target)

@@ -154,7 +154,10 @@ impl<'a> Rejoin<'a> {
         let mut others = builder::control_planes(pool);
         others.retain(|other| other != name);
         if others.is_empty() {
-            let hint = hint!("run {}", suggest!("pool restore", "{} --from BACKUP", pool.name));
+            let hint = hint!(
+                "run {}",
+                suggest!("pool restore", "{} --from BACKUP", pool.name)
+            );
             return Err(self.repair.reject("it is the only control plane", &hint));
         }
         context.require_managed_control_plane(pool)?;

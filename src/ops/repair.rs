@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation, rejoin::Rejoin};
 use crate::{
     model::{
-        ConnectErrorKind, Pool, PoolName, ServerName,
+        ConnectErrorKind, Hint, Pool, PoolName, ServerName,
         evidence::HostChange,
         health::{Explanation, Fault, FaultKind, NodeRemedy},
         idle_run::UrgentWork,
@@ -191,7 +191,7 @@ impl Repair {
             .unwrap_or_default()
     }
 
-    pub(super) fn reject(&self, reason: &str, hint: &str) -> PlanError {
+    pub(super) fn reject(&self, reason: &str, hint: impl Into<Hint>) -> PlanError {
         PlanError::cannot("repair", &self.server, reason, hint)
     }
 
@@ -214,7 +214,11 @@ impl Repair {
         } else if let Some(error) = error.filter(|_| !has_new_machine(context, name)) {
             Err(self.reject(
                 &format!("no SSH connection ({})", error.kind.label()),
-                hint!("run {} or {}", suggest!("server power", "{name} cycle"), suggest!("server replace", "{name}")),
+                hint!(
+                    "run {} or {}",
+                    suggest!("server power", "{name} cycle"),
+                    suggest!("server replace", "{name}")
+                ),
             ))
         } else {
             Ok(())
@@ -228,7 +232,10 @@ impl Repair {
         pool: &Pool,
     ) -> Result<(Fault, NodeRemedy), PlanError> {
         let name = &self.server;
-        let drain_first = hint!("to drain and reboot it, run {}", suggest!("pool reboot", "{} --server {name}", pool.name));
+        let drain_first = hint!(
+            "to drain and reboot it, run {}",
+            suggest!("pool reboot", "{} --server {name}", pool.name)
+        );
         let Some(fault) = context.health(pool).node_fault(name) else {
             context.cluster(pool)?;
             return Err(self.reject("no fault is observed on it", &drain_first));

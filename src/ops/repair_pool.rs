@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Draft, Operation};
 use crate::{
     model::{
-        Pool, PoolName, Role, ServerName,
+        Hint, Pool, PoolName, Role, ServerName,
         etcd::{EtcdMember, EtcdStatus},
         health::{ETCD_SIZE_WARNING_PERCENT, Fault, FaultKind, Remedy},
         idle_run::UrgentWork,
@@ -132,7 +132,7 @@ impl<'a> EtcdRepair<'a> {
         pool.require_stacked_etcd()?;
         let health = context.health(pool);
         let show = format!("see `pooldeck pool show {}`", pool.name);
-        let reject = |reason: &str, hint| {
+        let reject = |reason: &str, hint: Hint| {
             PlanError::precondition(
                 format!("cannot repair pool \"{}\": {reason}", pool.name),
                 hint,
@@ -142,7 +142,7 @@ impl<'a> EtcdRepair<'a> {
         let status = status.map_err(|cause| {
             reject(
                 &format!("the state of etcd is unknown: {cause}"),
-                show.clone(),
+                show.clone().into(),
             )
         })?;
         let mut faults = health.pool_faults().into_iter();
@@ -169,7 +169,7 @@ impl<'a> EtcdRepair<'a> {
         if servers.is_empty() {
             return Err(reject(
                 "no control plane is enabled, reachable and healthy",
-                show,
+                show.into(),
             ));
         }
         let extra = status.extra_members(pool);

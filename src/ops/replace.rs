@@ -191,7 +191,10 @@ impl Replace {
         } else {
             select(context, pool, name, &survey.candidates).ok_or_else(|| {
                 let reason = format!("the spares cannot provide its {}", format::size(missing));
-                let hint = hint!("enable another server, choose a smaller one with `--with`, or run {}", suggest!("pool resize", "{} --remove {name}", pool.name));
+                let hint = hint!(
+                    "enable another server, choose a smaller one with `--with`, or run {}",
+                    suggest!("pool resize", "{} --remove {name}", pool.name)
+                );
                 PlanError::cannot("replace", name, reason, hint)
             })?
         };
@@ -322,6 +325,7 @@ pub(crate) fn select(
             fixed: &[],
             movable: &movable,
             accept_less: false,
+            base: Capacity::default(),
         })
         .ok()?;
         warm::prefer(&mut selection, pool, &suitable, &BTreeSet::new(), desired);

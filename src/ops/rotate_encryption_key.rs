@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Draft, Operation};
 use crate::{
-    model::{Pool, PoolName, ServerName},
+    model::{Hint, Pool, PoolName, ServerName},
     plan::{
         OnFailure, PlanContext, PlanError, StepId, StepScope, backup,
         builder::{self, StepBuilder},
@@ -87,7 +87,7 @@ impl Operation for RotateEncryptionKey {
 
 /// Fails unless the API servers use pooldeck's own `EncryptionConfiguration`, and reload it.
 fn require_own_encryption(pool: &Pool) -> Result<(), PlanError> {
-    let refuse = |reason: &str, hint: String| {
+    let refuse = |reason: &str, hint: Hint| {
         let message = format!(
             "cannot rotate the encryption key of pool \"{}\": {reason}",
             pool.name
@@ -99,10 +99,13 @@ fn require_own_encryption(pool: &Pool) -> Result<(), PlanError> {
         || flags.any(|flag| flag == "encryption-provider-config" || flag == security::RELOAD_FLAG)
     {
         let hint = "follow \"Rotate a decryption key\" in the Kubernetes documentation";
-        return refuse("pooldeck does not manage its encryption", hint.to_owned());
+        return refuse("pooldeck does not manage its encryption", hint.into());
     }
     if !pool.security.has_default_flags || pool.security.is_unverified {
-        let hint = hint!("run {} first", suggest!("pool reconfigure", "{}", pool.name));
+        let hint = hint!(
+            "run {} first",
+            suggest!("pool reconfigure", "{}", pool.name)
+        );
         return refuse("its API servers may not reload their keys", hint);
     }
     Ok(())

@@ -136,7 +136,10 @@ impl SetScheduling {
             if !on && pool.with_role(Role::Worker).next().is_none() {
                 return Err(PlanError::precondition(
                     format!("pool \"{}\" has no worker to run its workloads", pool.name),
-                    hint!("add one first with {}", suggest!("pool resize", "{} --add SERVER", pool.name)),
+                    hint!(
+                        "add one first with {}",
+                        suggest!("pool resize", "{} --add SERVER", pool.name)
+                    ),
                 ));
             }
         }

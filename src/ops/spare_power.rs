@@ -71,12 +71,12 @@ impl Operation for ShutdownSpares {
                         hint!("shut its pool down with {}", suggest!("pool shutdown")),
                     ));
                 }
-                state => return Err(refuse(&state, context.hint(name, "choose a spare"))),
+                state => return Err(refuse(&state, context.hint(name, "choose a spare").into())),
             }
             if context.site.is_on(context.fleet, name) {
                 return Err(refuse(
                     &"the captain runs on it",
-                    "choose another server".to_owned(),
+                    "choose another server".into(),
                 ));
             }
             if self.standby
@@ -84,7 +84,7 @@ impl Operation for ShutdownSpares {
             {
                 return Err(refuse(
                     &reason,
-                    "standby needs a working `pooldeck_bmc` in the inventory".to_owned(),
+                    "standby needs a working `pooldeck_bmc` in the inventory".into(),
                 ));
             }
             let step = builder.add(Action::PowerOff, name, &[], Env::new());
@@ -146,8 +146,10 @@ impl Operation for StartSpares {
                     ));
                 }
                 state => {
-                    let hint =
-                        hint!("to power it on anyway, run {}", suggest!("server power", "{name} on"));
+                    let hint = hint!(
+                        "to power it on anyway, run {}",
+                        suggest!("server power", "{name} on")
+                    );
                     return Err(PlanError::cannot("start", name, state, hint));
                 }
             }

@@ -54,6 +54,7 @@ impl Surge {
                 .map(placement::worker_option)
                 .collect::<Vec<_>>(),
             accept_less: false,
+            base: Capacity::default(),
         })
         .map_err(|_| {
             PlanError::precondition(

@@ -275,8 +275,10 @@ impl Upgrade {
         let name = &pool.name;
         let list = hint!("see {}", suggest!("pool upgrade", "{name} --list"));
         if !self.has_target() {
-            let hint =
-                format!("name a Kubernetes or containerd version, or another component; {list}");
+            let hint = hint!(
+                "name a Kubernetes or containerd version, or another component; {}",
+                list
+            );
             return Err(PlanError::invalid("nothing to upgrade", hint));
         }
         let bundles_runc = |name| bundles_runc(context, name);
@@ -302,7 +304,7 @@ impl Upgrade {
         let offered: Vec<_> = reports.flat_map(|it| &it.containerd).collect();
         let is_wanted = |it: &&ContainerdVersion| it.release == wanted.release && *it >= wanted;
         (!offered.is_empty() && !offered.iter().any(is_wanted)).then(|| {
-            hint!("the repository had no containerd {wanted} at the last check; see {}", suggest!("pool upgrade", "{} --list", pool.name))
+            format!("the repository had no containerd {wanted} at the last check; see `pooldeck pool upgrade {} --list`", pool.name)
         })
     }
 

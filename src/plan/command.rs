@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{Confirmation, Plan, PlanRequest};
-use crate::model::{Hint, fit::Fit};
+use crate::model::{Hint, fit::Fit, labels::LabelSelector};
 
 pub use crate::model::hint::PROGRAM;
 
@@ -60,6 +60,14 @@ impl CommandLine {
         self.option("fit", fit).option(
             "survive",
             fit.map(|fit| fit.survive).filter(|failures| *failures > 0),
+        )
+    }
+
+    /// Appends a label selector, unless it is empty.
+    pub fn selector(self, name: &str, selector: &LabelSelector) -> Self {
+        self.option(
+            name,
+            (!selector.is_empty()).then(|| quoted(&selector.to_string())),
         )
     }
 

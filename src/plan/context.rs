@@ -134,7 +134,10 @@ impl<'a> PlanContext<'a> {
             Err(PlanError::new(
                 ErrorKind::Conflict,
                 format!("run {run} is {state} on pool \"{name}\""),
-                hint!("{action} (`pooldeck run show {run}`) or cancel it ({})", suggest!("run cancel", "{run}")),
+                hint!(
+                    "{action} (`pooldeck run show {run}`) or cancel it ({})",
+                    suggest!("run cancel", "{run}")
+                ),
             ))
         };
         let mut reserved = pool
@@ -213,7 +216,10 @@ impl<'a> PlanContext<'a> {
         if matches!(pool.endpoint, Endpoint::Direct(_)) {
             return Err(PlanError::precondition(
                 format!("pool \"{}\" has no controlPlaneEndpoint", pool.name),
-                hint!("first run {}", suggest!("pool set-endpoint", "{} --vip ADDRESS", pool.name)),
+                hint!(
+                    "first run {}",
+                    suggest!("pool set-endpoint", "{} --vip ADDRESS", pool.name)
+                ),
             ));
         }
         Ok(())
@@ -367,7 +373,10 @@ pub(crate) fn current_version(
         [only] => Ok(only.to_owned()),
         [oldest, .., newest] => Err(PlanError::precondition(
             format!("pool \"{}\" runs both {oldest} and {newest}", pool.name),
-            hint!("finish the upgrade first with {}", suggest!("pool upgrade", "{} --version {newest}", pool.name)),
+            hint!(
+                "finish the upgrade first with {}",
+                suggest!("pool upgrade", "{} --version {newest}", pool.name)
+            ),
         )),
     }
 }

@@ -21,7 +21,9 @@ use super::{
     repos::{ResolvedRepos, parse_version},
     select::CapacityWeights,
 };
-use crate::model::{Bytes, Capacity, ConnectErrorKind, Endpoint, Observed, Pool, Role, ServerName};
+use crate::model::{
+    Bytes, Capacity, ConnectErrorKind, Endpoint, Hint, Observed, Pool, Role, ServerName,
+};
 
 /// Supported control-plane counts. An even count adds no etcd fault tolerance.
 pub const CONTROL_PLANES: [u8; 3] = [1, 3, 5];
@@ -44,19 +46,23 @@ pub(crate) fn require_valid_count(count: u8) -> Result<(), PlanError> {
 }
 
 /// Returns the operator's options once etcd has lost quorum.
-pub fn options_without_quorum(pool: &Pool) -> String {
+pub fn options_without_quorum(pool: &Pool) -> Hint {
     let count = pool.with_role(Role::ControlPlane).count();
-    hint!("start {} again, or run {}", match count {
+    hint!(
+        "start {} again, or run {}",
+        match count {
             1 => "the control plane".to_owned(),
             _ => format!(
                 "at least {} of the {count} control planes",
                 count - fault_tolerance(count)
             ),
-        }.to_string(), suggest!("pool restore", "{} --from BACKUP", pool.name))
+        },
+        suggest!("pool restore", "{} --from BACKUP", pool.name)
+    )
 }
 
 /// Returns the first thing to try when the pool's API is unreachable.
-pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) -> String {
+pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) -> Hint {
     let names = builder::control_planes(pool);
     let is_down = |name: &&ServerName| {
         observed
@@ -71,23 +77,27 @@ pub fn api_unreachable_hint(observed: &Observed, pool: &Pool, now: Timestamp) ->
     };
     if names.iter().filter(may_be_lost).count() > fault_tolerance(names.len()) {
         let options = options_without_quorum(pool);
-        return format!(
-            "run `kubectl get nodes`; if it works, restore SSH access, otherwise {options}"
+        return hint!(
+            "run `kubectl get nodes`; if it works, restore SSH access, otherwise {}",
+            options
         );
     }
     match names.first() {
-        None => "check the control plane".to_owned(),
+        None => "check the control plane".into(),
         Some(name) if is_down(&name) => {
-            format!("restore SSH access to {name} first; the cluster may still be working")
+            format!("restore SSH access to {name} first; the cluster may still be working").into()
         }
         Some(name)
             if observed
                 .renewal_deadline(pool, name)
                 .is_some_and(|at| at <= now) =>
         {
-            hint!("its certificates have expired; run {}", suggest!("pool renew-certs", "{}", pool.name))
+            hint!(
+                "its certificates have expired; run {}",
+                suggest!("pool renew-certs", "{}", pool.name)
+            )
         }
-        Some(name) => format!("check `journalctl -u kubelet` and /var/log/pods on {name}"),
+        Some(name) => format!("check `journalctl -u kubelet` and /var/log/pods on {name}").into(),
     }
 }
 
@@ -176,15 +186,15 @@ pub(crate) fn replacements(
 }
 
 /// Says which servers could become control planes of `pool`.
-pub(crate) fn spare_hint(pool: &Pool) -> String {
+pub(crate) fn spare_hint(pool: &Pool) -> Hint {
     let (hint, selector) = (
         placement::control_plane_hint(pool.endpoint.vip()),
         &pool.scheduling.control_plane_selector,
     );
     if selector.is_empty() {
-        hint
+        hint.into()
     } else {
-        format!("{hint} that match `{selector}`")
+        format!("{hint} that match `{selector}`").into()
     }
 }
 
@@ -223,7 +233,7 @@ pub(crate) fn note_fault_tolerance<R>(
     }
     if pool.endpoint == Endpoint::Hosts {
         summary.cautions.push(
-            "nodes fail over, but a kubeconfig names one control plane; `--vip` or `--endpoint` gives it a stable address".to_owned(),
+            "nodes fail over, but a kubeconfig names one control plane; for a stable address, set a virtual IP (`--vip`) or a load balancer (`--endpoint`)".to_owned(),
         );
     }
 }
@@ -379,7 +389,11 @@ impl ControlPlaneChange<'_> {
             {
                 return Err(PlanError::precondition(
                     format!("cannot change the control planes while {name} is in maintenance"),
-                    hint!("run {}, or power it off and run {}", suggest!("server return", "{name}"), suggest!("server replace", "{name}")),
+                    hint!(
+                        "run {}, or power it off and run {}",
+                        suggest!("server return", "{name}"),
+                        suggest!("server replace", "{name}")
+                    ),
                 ));
             } else if is_down {
                 failed.push(name);
@@ -426,7 +440,10 @@ impl ControlPlaneChange<'_> {
                 "remove",
                 name,
                 format!("the pool's endpoint {} is its address", pool.api()),
-                hint!("first run {}", suggest!("pool set-endpoint", "{} --vip ADDRESS", pool.name)),
+                hint!(
+                    "first run {}",
+                    suggest!("pool set-endpoint", "{} --vip ADDRESS", pool.name)
+                ),
             ));
         }
         Ok(Partition {

@@ -4,8 +4,8 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt::Display};
 
 use super::{candidates::Exclusion, format};
 use crate::model::fit::Fit;
-use crate::model::{Hint, 
-    Bytes, Capacity, ServerName, ServerState,
+use crate::model::{
+    Bytes, Capacity, Hint, ServerName, ServerState,
     error::{Diagnostic, ErrorKind},
 };
 
@@ -19,11 +19,7 @@ pub enum PlanError {
 }
 
 impl PlanError {
-    pub(crate) fn new(
-        kind: ErrorKind,
-        message: impl Into<String>,
-        hint: impl Into<Hint>,
-    ) -> Self {
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>, hint: impl Into<Hint>) -> Self {
         Diagnostic::new(kind, message).with_hint(hint).into()
     }
 
@@ -107,19 +103,21 @@ impl Shortage {
         let is_unknown = |it: &&Exclusion| matches!(it.state, ServerState::Unknown(_));
         let unknown = self.excluded.iter().filter(is_unknown).count();
         let hint = if let Some(near_match) = &self.near_match {
-            format!("{near_match}; pass `--accept-less` to accept that")
+            format!("{near_match}; pass `--accept-less` to accept that").into()
         } else if unknown > self.servers {
             let servers = format::count(unknown, "server");
-            hint!("the state of {servers} is unknown; find out why with {}", suggest!("server check"))
+            hint!(
+                "the state of {servers} is unknown; find out why with {}",
+                suggest!("server check")
+            )
         } else if self.fits_on_control_planes {
-            "pass `--schedule-on-control-planes` to run workloads on the control planes too, or enable more servers".to_owned()
+            "pass `--schedule-on-control-planes` to run workloads on the control planes too, or enable more servers".into()
         } else if self.fit.is_some() {
-            "request fewer or smaller pods, or free more servers; see `pooldeck server list`"
-                .to_owned()
+            "request fewer or smaller pods, or free more servers; see `pooldeck server list`".into()
         } else if self.available.gpus < self.desired.gpus {
-            "request fewer GPUs, or free more GPU servers; see `pooldeck server list`".to_owned()
+            "request fewer GPUs, or free more GPU servers; see `pooldeck server list`".into()
         } else if self.available == Capacity::default() {
-            "enable more servers with `pooldeck_use: true`; see `pooldeck server list`".to_owned()
+            "enable more servers with `pooldeck_use: true`; see `pooldeck server list`".into()
         } else {
             // Rounded down, so that the figure is accepted when pasted into a new request.
             let memory = Bytes::gib(self.available.memory.0 >> 30);
@@ -128,6 +126,7 @@ impl Shortage {
                 format::cpus(self.available.cores),
                 memory.exact()
             )
+            .into()
         };
         let diagnostic = Diagnostic::new(ErrorKind::FailedPrecondition, message).with_hint(hint);
         if self.excluded.is_empty() {

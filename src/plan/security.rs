@@ -15,7 +15,7 @@ use super::{
     kubeadm::{self, API_SERVER_FILES},
 };
 use crate::model::{
-    Cni, Pool, Repos, ServerName,
+    Cni, Hint, Pool, Repos, ServerName,
     access::AccessRole,
     addon::Capability,
     checksum,
@@ -119,7 +119,7 @@ pub(crate) fn overridden<'a>(
 }
 
 /// Fails if `pool` is hardened, and pooldeck manages its network but nothing enforces NetworkPolicy.
-pub(crate) fn require_network_policy(pool: &Pool, hint: String) -> Result<(), PlanError> {
+pub(crate) fn require_network_policy(pool: &Pool, hint: Hint) -> Result<(), PlanError> {
     let mut capabilities = pool.addons.values().flat_map(|addon| &addon.provides);
     if pool.security.hardened
         && pool.cni != Cni::None

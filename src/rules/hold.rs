@@ -148,9 +148,10 @@ impl<'a> Conditions<'a> {
                 let stop = stop.filter(|it| it.all || hold == Hold::Stop)?;
                 let message = format!("changes were stopped by {}", stop.by);
                 let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
-                Some(
-                    error.with_hint(hint!("an administrator can allow them again with {}", suggest!("resume"))),
-                )
+                Some(error.with_hint(hint!(
+                    "an administrator can allow them again with {}",
+                    suggest!("resume")
+                )))
             }
             Hold::InvalidInventory => self.snapshot.inventory.blocking_error(),
             Hold::Partition => self.partition.map(|partition| {

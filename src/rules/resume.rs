@@ -36,7 +36,10 @@ pub fn require_turn(snapshot: &Snapshot, run: &Run) -> Result<(), Diagnostic> {
     };
     let message = format!("run {} cannot continue while run {other} is open", run.id());
     Err(
-        Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint!("wait for it (`pooldeck run show {other}`) or cancel it ({})", suggest!("run cancel", "{other}"))),
+        Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint!(
+            "wait for it (`pooldeck run show {other}`) or cancel it ({})",
+            suggest!("run cancel", "{other}")
+        )),
     )
 }
 

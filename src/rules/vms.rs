@@ -4,8 +4,8 @@ use std::{cmp::Reverse, collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use ipnet::Ipv4Net;
 
-use crate::model::{Hint, 
-    Bytes, Diagnostic, ErrorKind, ServerName,
+use crate::model::{
+    Bytes, Diagnostic, ErrorKind, Hint, ServerName,
     proxmox::{Catalog, ProxmoxNode, ProxmoxSettings, StaticRange, Template},
     vm::{StaticNetwork, Vm, VmPhase, VmRequest, VmSize, VmSpec},
 };
@@ -221,7 +221,7 @@ impl Snapshot {
     /// Returns the VM if it may be deleted, or with `forget`, if its record may be removed.
     pub fn deletable_vm(&self, name: &ServerName, forget: bool) -> Result<&Vm, Diagnostic> {
         let vm = self.vm(name)?;
-        let refuse = |reason: String, hint: String| {
+        let refuse = |reason: String, hint: Hint| {
             Err(refusal(format!("cannot delete {name}: {reason}"), hint))
         };
         // The inventory keeps this server in the fleet, so it may be forgotten even while in use.
@@ -231,13 +231,16 @@ impl Snapshot {
         if let Some(run) = self.fleet.busy.get(name) {
             return refuse(
                 format!("run {run} is changing it"),
-                format!("wait for it; see `pooldeck run show {run}`"),
+                format!("wait for it; see `pooldeck run show {run}`").into(),
             );
         }
         if let Some(pool) = self.fleet.pool_of(name).map(|it| &it.name) {
             return refuse(
                 format!("it is in pool {pool}"),
-                hint!("remove it first: {}", suggest!("pool resize", "{pool} --remove {name}")),
+                hint!(
+                    "remove it first: {}",
+                    suggest!("pool resize", "{pool} --remove {name}")
+                ),
             );
         }
         if forget {
@@ -247,24 +250,27 @@ impl Snapshot {
         let own = self.captain.as_ref().and_then(|it| it.machine.as_ref());
         if own.is_some() && own == self.fleet.machines.get(name) {
             let hint = "start a captain on another host".to_owned();
-            return refuse("it runs the captain".to_owned(), hint);
+            return refuse("it runs the captain".to_owned(), hint.into());
         }
         if let Some(role) = self.host_role(name) {
             let hint = "move that elsewhere, then run `pooldeck store forget`".to_owned();
-            return refuse(format!("it runs {role}"), hint);
+            return refuse(format!("it runs {role}"), hint.into());
         }
         // A clone whose request is still under way would appear after its record is gone.
         if vm.phase == VmPhase::Cloning {
             return refuse(
                 "it is being cloned".to_owned(),
-                format!("wait for the clone to end; {LIST_HINT}"),
+                format!("wait for the clone to end; {LIST_HINT}").into(),
             );
         }
         // The inventory may list the same machine, and a pool may be using it.
         match self.vm_collision(name, vm.address()) {
             Some(collision) if vm.connection.is_some() => refuse(
                 collision,
-                hint!("remove that from the inventory, or run {}", suggest!("vm delete", "{name} --forget")),
+                hint!(
+                    "remove that from the inventory, or run {}",
+                    suggest!("vm delete", "{name} --forget")
+                ),
             ),
             _ => Ok(vm),
         }

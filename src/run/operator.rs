@@ -11,7 +11,9 @@ use super::{
     StepState, policy::revert,
 };
 use crate::{
-    model::{Diagnostic, ErrorKind, Fleet, Observed, RunId, ServerName, ServerState, server_state},
+    model::{
+        Diagnostic, ErrorKind, Fleet, Hint, Observed, RunId, ServerName, ServerState, server_state,
+    },
     plan::{Step, format},
     steps::NodeEffect,
 };
@@ -234,7 +236,7 @@ impl Run {
     }
 
     /// Lists the `run resolve` commands available for a blocked drain.
-    pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> String {
+    pub fn answer_hint(&self, drain: &BlockedDrain<'_>) -> Hint {
         let can_revert = self.can_revert(drain.server);
         let others = [
             ("skip, ", can_revert),
@@ -245,7 +247,10 @@ impl Run {
             .filter_map(|(answer, allowed)| allowed.then_some(answer))
             .collect();
         let (id, server) = (self.id(), drain.server);
-        hint!("{}, or {others}force, cancel", suggest!("run resolve", "{id} {server} wait"))
+        hint!(
+            "{}, or {others}force, cancel",
+            suggest!("run resolve", "{id} {server} wait")
+        )
     }
 
     /// Returns whether the server's removal can still be reverted.
@@ -318,7 +323,10 @@ impl Run {
                 .rejection(format!(
                     "cannot skip {server}: run {id} cannot succeed without it"
                 ))
-                .with_hint(hint!("cancel the run with {}", suggest!("run cancel", "{id}"))));
+                .with_hint(hint!(
+                    "cancel the run with {}",
+                    suggest!("run cancel", "{id}")
+                )));
         }
         Ok(self.skip(
             server,

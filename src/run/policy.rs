@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::{EventKind, Outcome, RollbackCause, Run, StepProgress, StepState, step_failure};
 use crate::model::power::{PowerGoal, PoweredOff};
 use crate::{
-    model::{Capacity, Diagnostic, ErrorKind, Pool, PoolName, Quarantine, ServerName},
+    model::{Capacity, Diagnostic, ErrorKind, Hint, Pool, PoolName, Quarantine, ServerName},
     plan::{IfBlocked, OnCancel, OnFailure, StateChange, Step, StepScope, Undo, UndoRule},
     steps::{AppliesTo, NodeEffect},
 };
@@ -88,7 +88,11 @@ impl Run {
             return None;
         }
         let id = self.id();
-        let reason = reason.clone().with_hint(hint!("unblock these pods and run {}, or uncordon {server} with {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}")));
+        let reason = reason.clone().with_hint(hint!(
+            "unblock these pods and run {}, or uncordon {server} with {}",
+            suggest!("run resume", "{id}"),
+            suggest!("run cancel", "{id}")
+        ));
         Some(vec![
             EventKind::retrying(step.id, reason.clone(), now),
             EventKind::AwaitingOperator {
@@ -240,31 +244,58 @@ impl Run {
     }
 
     /// Lists the operator's choices for a paused run.
-    pub fn resume_hint(&self) -> String {
+    pub fn resume_hint(&self) -> Hint {
         let id = self.id();
         if let Some(run) = self.yielded_to {
             format!("it continues after run {run}, unless its remaining steps have become worse")
+                .into()
         } else if let Some(gate) = self
             .held_steps()
             .find(|it| it.step.is_gate())
             .filter(|_| self.has_timed_out())
         {
             let server = &gate.step.target;
-            hint!("keep waiting with {}; to skip the gate, first run {}", suggest!("run resume", "{id}"), suggest!("run resolve", "{id} {server} force"))
+            hint!(
+                "keep waiting with {}; to skip the gate, first run {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run resolve", "{id} {server} force")
+            )
         } else if let Some(test) = self.held_steps().find(|held| held.step.is_node_test()) {
             let server = &test.step.target;
-            hint!("test {server} again with {}, or run {}; to skip the test, first run {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"), suggest!("run resolve", "{id} {server} force"))
+            hint!(
+                "test {server} again with {}, or run {}; to skip the test, first run {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run cancel", "{id}"),
+                suggest!("run resolve", "{id} {server} force")
+            )
         } else if self.has_timed_out() {
-            hint!("keep waiting with {}, or roll back with {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"))
+            hint!(
+                "keep waiting with {}, or roll back with {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run cancel", "{id}")
+            )
         } else if self.rollback.is_some() {
-            hint!("continue the rollback with {}", suggest!("run resume", "{id}"))
+            hint!(
+                "continue the rollback with {}",
+                suggest!("run resume", "{id}")
+            )
         } else if let Some((step, _)) = self
             .paused_failures()
             .find(|(step, _)| self.can_skip_member(&step.target))
         {
-            hint!("run {} or {}, or continue without {} with {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"), step.target.to_string(), suggest!("run resolve", "{id} {} skip", step.target))
+            hint!(
+                "run {} or {}, or continue without {} with {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run cancel", "{id}"),
+                step.target.to_string(),
+                suggest!("run resolve", "{id} {} skip", step.target)
+            )
         } else {
-            hint!("run {} or {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"))
+            hint!(
+                "run {} or {}",
+                suggest!("run resume", "{id}"),
+                suggest!("run cancel", "{id}")
+            )
         }
     }
 
@@ -501,9 +532,9 @@ impl Run {
     }
 
     /// Returns what remains to be done after the run.
-    pub fn follow_up(&self) -> Option<String> {
+    pub fn follow_up(&self) -> Option<Hint> {
         if let Some(next) = self.next {
-            return Some(format!("continued in run {next}"));
+            return Some(format!("continued in run {next}").into());
         }
         if let Some(next) = &self.plan().next {
             if !next.policy.leaving.is_empty() && next.next.is_none() {
@@ -516,12 +547,18 @@ impl Run {
         }
 
         if self.plan().policy.adopts && matches!(self.outcome, Some(Outcome::Stuck(_))) {
-            return Some(hint!("the cluster is unchanged; adopt it again, or remove the remaining claims with {}", suggest!("server clean")));
+            return Some(hint!(
+                "the cluster is unchanged; adopt it again, or remove the remaining claims with {}",
+                suggest!("server clean")
+            ));
         }
 
         if self.is_halted() {
             let request = &self.plan().request;
-            return Some(hint!("the servers were left as they were; to start again, run {}", &request));
+            return Some(hint!(
+                "the servers were left as they were; to start again, run {}",
+                request
+            ));
         }
         let pool = self.plan().pool.as_ref()?;
         let succeeded = matches!(
@@ -533,6 +570,7 @@ impl Run {
                 "install a CNI for the pod CIDR {}; until then the nodes are NotReady",
                 pool.pod_cidr
             )
+            .into()
         })
     }
 

@@ -126,6 +126,15 @@ impl HostFaults {
         self.edited_manifest || self.damaged_etcd
     }
 
+    /// Returns the last line that an API server logs if it cannot start.
+    pub const fn api_server_error(&self) -> Option<&'static str> {
+        match (self.damaged_etcd, self.edited_manifest) {
+            (true, _) => Some("error creating leases"),
+            (false, true) => Some("unknown flag: --verbose"),
+            (false, false) => None,
+        }
+    }
+
     /// Returns what keeps the CNI pod from running at `now`.
     pub fn cni_at(&self, now: Timestamp) -> Option<CniFault> {
         self.cni

@@ -65,7 +65,7 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
                     .verdict
                     .hint
                     .clone()
-                    .map(|hint| ("  Next step", hint)),
+                    .map(|hint| ("  Next step", hint.to_string())),
             );
         }
     }

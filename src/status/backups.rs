@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{FleetStatus, format};
 use crate::{
-    model::{Pool, ScheduleStatus},
+    model::{Hint, Pool, ScheduleStatus},
     ops::Request,
     run::Run,
     store::snapshot::Snapshot,
@@ -38,7 +38,7 @@ pub fn last_verification<'a>(
 ///
 /// A single failure is tolerated once the schedule has worked, because the next attempt follows
 /// within minutes.
-pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(String, String)> {
+pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(String, Hint)> {
     let (every, status) = (pool.backups.as_ref()?.every, schedule(snapshot, pool)?);
     let age = now.duration_since(status.last.as_ref().map_or(status.since, |it| it.at));
     let overdue = (age > every + every.min(MAX_GRACE))
@@ -48,11 +48,16 @@ pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(Stri
     let Some(error) = failure.map(|it| &it.error) else {
         let hint = "check that a captain is running, and the pool's open runs";
         return overdue
-            .map(|message| (message, hint.to_owned()))
+            .map(|message| (message, hint.into()))
             .or_else(|| low_space(status));
     };
     let state = overdue.as_deref().unwrap_or("scheduled backup failed");
-    let retry = || hint!("run {} for details", suggest!("pool backup", "{}", pool.name));
+    let retry = || {
+        hint!(
+            "run {} for details",
+            suggest!("pool backup", "{}", pool.name)
+        )
+    };
     Some((
         format!("{state}: {}", error.summary()),
         error.hint.clone().unwrap_or_else(retry),
@@ -60,14 +65,14 @@ pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(Stri
 }
 
 /// Describes a destination that has room for only a few more backups.
-fn low_space(status: &ScheduleStatus) -> Option<(String, String)> {
+fn low_space(status: &ScheduleStatus) -> Option<(String, Hint)> {
     const SPARE_BACKUPS: u64 = 10;
     let (free, size) = (status.free_bytes?, status.last.as_ref()?.size_bytes);
     (free < size.saturating_mul(SPARE_BACKUPS)).then(|| {
         let (megabytes, destination) = (free / 1_000_000, &status.target.destination);
         (
             format!("only {megabytes} MB free at {destination}, which is less than {SPARE_BACKUPS} backups"),
-            "free up space or lower `--backup-keep`; the backups of an earlier pool with this name are never deleted".to_owned(),
+            "free up space or lower `--backup-keep`; the backups of an earlier pool with this name are never deleted".into(),
         )
     })
 }

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use super::{Health, format};
 use crate::{
-    model::{Hint, 
-        Pool, PoolName, Role, ServerName,
+    model::{
+        Hint, Pool, PoolName, Role, ServerName,
         cluster_health::{KubeletCertificate, RENEW_BEFORE},
         release,
     },
@@ -202,7 +202,7 @@ impl List<'_> {
                 subject,
                 certificate.expires,
                 Some(notice),
-                hint.to_owned(),
+                hint.into(),
             );
         }
     }
@@ -219,7 +219,7 @@ impl List<'_> {
                 subject,
                 Some(token.expires),
                 is_needed.then_some(TOKEN_NOTICE),
-                hint,
+                hint.into(),
             );
         }
     }
@@ -236,7 +236,8 @@ impl List<'_> {
                 Some(other) => format!(
                     "replace /etc/kubernetes/pki/{} manually; pooldeck does not renew it",
                     other.file
-                ),
+                )
+                .into(),
                 None => hint!("run {}", suggest!("pool renew-certs", "{}", pool.name)),
             };
             let (subject, at) = (
@@ -262,7 +263,7 @@ impl List<'_> {
                 format!("CA {}", ca.file),
                 Some(ca.expires),
                 Some(CA_NOTICE),
-                hint.to_owned(),
+                hint.into(),
             );
         }
     }
@@ -299,7 +300,7 @@ impl List<'_> {
                 format!("kubelet certificate on {name}"),
                 Some(at),
                 Some(notice),
-                hint,
+                hint.into(),
             );
         }
     }
@@ -318,7 +319,7 @@ impl List<'_> {
             "downloaded admin kubeconfig".to_owned(),
             Some(at),
             notice,
-            hint,
+            hint.into(),
         );
     }
 
@@ -332,7 +333,10 @@ impl List<'_> {
             .filter(|report| !report.key_expiries.is_empty())
             .max_by_key(|report| report.at);
         for (repository, at) in latest.into_iter().flat_map(|report| &report.key_expiries) {
-            let hint = hint!("set `{repository}_key` to an extended copy, then run {}", suggest!("pool set-sources", "{}", pool.name));
+            let hint = hint!(
+                "set `{repository}_key` to an extended copy, then run {}",
+                suggest!("pool set-sources", "{}", pool.name)
+            );
             self.add(
                 DeadlineKind::SigningKey,
                 format!("signing key of `{repository}`"),
@@ -372,7 +376,10 @@ impl List<'_> {
             message: message.unwrap_or_else(|| format!("the end of {subject} is unknown")),
             subject,
             notice: Some(END_OF_LIFE_NOTICE),
-            hint: hint!("it gets no security fixes after that date; run {}", suggest!("pool upgrade", "{} --version VERSION", pool.name)),
+            hint: hint!(
+                "it gets no security fixes after that date; run {}",
+                suggest!("pool upgrade", "{} --version VERSION", pool.name)
+            ),
         });
     }
 }

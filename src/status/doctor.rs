@@ -134,7 +134,10 @@ fn never_probed(snapshot: &Snapshot) -> Option<Alert> {
     let mut observed = snapshot.observed.servers.values();
     (observed.all(|it| it.last_seen.is_none()) && !snapshot.fleet.servers.is_empty()).then(|| {
         let message = "no server has been probed successfully";
-        let hint = hint!("run {} to see the connection errors", suggest!("server check"));
+        let hint = hint!(
+            "run {} to see the connection errors",
+            suggest!("server check")
+        );
         Alert::new(Fleet, AlertKind::ProbeOverdue, message, hint)
     })
 }

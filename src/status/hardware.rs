@@ -1,12 +1,12 @@
 //! The lines about hardware and scheduling that the CLI and the dashboard share.
 
+use super::details::Field;
 use super::{PoolRow, Total};
 use crate::model::{Facts, Pool, Server};
 
 const NO_SMART_DATA: &str = "unknown: no SMART data; install smartmontools 7 or newer";
 
 /// A label and its text.
-type Field = (&'static str, String);
 
 /// Describes a server's devices, labels and taints. Omits what it does not have.
 pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
@@ -38,13 +38,6 @@ pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
     ];
     fields.retain(|(_, text)| !text.is_empty());
     fields
-}
-
-/// Describes a pool's GPUs and selectors, and whether its control planes run workloads. Omits the
-/// defaults.
-pub fn pool_fields(pool: &Pool, row: &PoolRow) -> Vec<Field> {
-    let gpus = describe_gpus(row).map(|it| ("GPUs", it));
-    gpus.into_iter().chain(scheduling_fields(pool)).collect()
 }
 
 /// Formats a pool's requested, allocatable and total GPUs. `None` if it has none.

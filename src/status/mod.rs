@@ -9,6 +9,7 @@ pub mod backups;
 pub mod capacity;
 mod certificates;
 pub mod deadlines;
+pub mod details;
 pub mod doctor;
 mod downtime;
 pub mod drill;

@@ -228,7 +228,7 @@ impl ServerProgress {
         if let Some(error) = &mut error {
             error
                 .hint
-                .get_or_insert_with(|| format!("see `pooldeck run logs {}`", run.id()));
+                .get_or_insert_with(|| format!("see `pooldeck run logs {}`", run.id()).into());
         }
         Self {
             name: name.clone(),
@@ -302,7 +302,7 @@ impl<'a> StepView<'a> {
         };
         error
             .hint
-            .get_or_insert_with(|| self.step.action.spec().hint.to_owned());
+            .get_or_insert_with(|| self.step.action.spec().hint.into());
         Some(error)
     }
 }

@@ -3,7 +3,7 @@
 use super::{FleetStatus, ServerCondition};
 use crate::{
     model::{
-        ConnectErrorKind, Server, ServerName, ServerState,
+        ConnectErrorKind, Hint, Server, ServerName, ServerState,
         cluster_health::PressureKind,
         power::{BmcStatus, Fencing, fencing},
     },
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Returns the steps for a server's connection error, or else for its state.
-pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<String> {
+pub fn for_server(status: &FleetStatus, name: &ServerName) -> Vec<Hint> {
     let observed = status.snapshot.observed.servers.get(name);
     let error = observed.and_then(|it| it.error.as_ref());
     if let Some(step) = power_on(&status.snapshot, name) {
@@ -58,88 +58,104 @@ pub fn replaced_control_plane(snapshot: &Snapshot, name: &ServerName) -> Option<
 
 /// Returns the operator's hint for an unreachable server: a warning if it is a control plane that a
 /// restore replaced, or else the power-on command if its BMC last reported it off.
-pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<String> {
+pub fn power_on(snapshot: &Snapshot, name: &ServerName) -> Option<Hint> {
     let error = snapshot.observed.servers.get(name)?.error.as_ref()?;
     if error.kind.is_offline()
         && let Some(warning) = replaced_control_plane(snapshot, name)
     {
-        return Some(warning);
+        return Some(warning.into());
     }
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
     let read_at = BmcStatus::of(fleet, observed, name)?.at;
-    (fencing(fleet, observed, name, read_at) == Fencing::Off)
-        .then(|| hint!("it was last seen powered off; run {}", suggest!("server power", "{name} on")))
+    (fencing(fleet, observed, name, read_at) == Fencing::Off).then(|| {
+        hint!(
+            "it was last seen powered off; run {}",
+            suggest!("server power", "{name} on")
+        )
+    })
 }
 
 /// Returns steps in the order to try them. The first one also serves as the alert's hint.
-pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<String> {
+pub fn for_connect_error(kind: ConnectErrorKind, server: &Server) -> Vec<Hint> {
     let (name, host) = (&server.name, &server.access.host);
     let user = server.access.user.as_deref();
     let ssh = ssh_arguments(server);
-    let mut steps = match kind {
+    let mut steps: Vec<Hint> = match kind {
         ConnectErrorKind::Unreachable => vec![
-            "check power and network".to_owned(),
-            format!("run `ssh {ssh} true` on the captain's host"),
-            "a timeout suggests a firewall or no power; no route, a wrong address".to_owned(),
+            "check power and network".into(),
+            format!("run `ssh {ssh} true` on the captain's host").into(),
+            "a timeout suggests a firewall or no power; no route, a wrong address".into(),
         ],
         ConnectErrorKind::Refused => vec![
-            "start sshd from the console: `systemctl start ssh`".to_owned(),
-            "if sshd uses another port, set `ansible_port` in the inventory".to_owned(),
+            "start sshd from the console: `systemctl start ssh`".into(),
+            "if sshd uses another port, set `ansible_port` in the inventory".into(),
         ],
         ConnectErrorKind::Authentication => vec![
-            format!("check that `ssh {ssh} true` logs in without a prompt"),
-            format!("run `ssh-copy-id {ssh}` on the captain's host to install its key"),
-            "check `ansible_user` and `ansible_ssh_private_key_file`".to_owned(),
+            format!("check that `ssh {ssh} true` logs in without a prompt").into(),
+            format!("run `ssh-copy-id {ssh}` on the captain's host to install its key").into(),
+            "check `ansible_user` and `ansible_ssh_private_key_file`".into(),
         ],
         ConnectErrorKind::CredentialsLost => vec![
-            "reconnect your SSH agent, or load the key with `ssh-add`".to_owned(),
-            "waiting runs then continue automatically".to_owned(),
+            "reconnect your SSH agent, or load the key with `ssh-add`".into(),
+            "waiting runs then continue automatically".into(),
         ],
         ConnectErrorKind::HostKeyUnknown => vec![
-            format!("run `pooldeck server trust {name}` to review the key and trust it"),
+            format!("run `pooldeck server trust {name}` to review the key and trust it").into(),
             "verify it on the console: `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`".into(),
-            "for many servers, run `pooldeck inventory import-host-keys FILE`".to_owned(),
-            "`@cert-authority` lines in known_hosts are also accepted".to_owned(),
-            "so are SSHFP records, with DNSSEC and `VerifyHostKeyDNS yes`".to_owned(),
+            "for many servers, run `pooldeck inventory import-host-keys FILE`".into(),
+            "`@cert-authority` lines in known_hosts are also accepted".into(),
+            "so are SSHFP records, with DNSSEC and `VerifyHostKeyDNS yes`".into(),
         ],
         ConnectErrorKind::HostKeyChanged => vec![
-            "find out why: this could be a man-in-the-middle attack".to_owned(),
-            format!("after a reinstall, `pooldeck server trust {name}` names the key to remove"),
+            "find out why: this could be a man-in-the-middle attack".into(),
+            format!("after a reinstall, `pooldeck server trust {name}` names the key to remove")
+                .into(),
         ],
         ConnectErrorKind::SudoRefused if server.access.sudo_password => {
             return vec![
-                hint!("correct the sudo password, then run {}", suggest!("server check", "{name}")),
-                "a rejected password is not tried again until then".to_owned(),
+                hint!(
+                    "correct the sudo password, then run {}",
+                    suggest!("server check", "{name}")
+                ),
+                "a rejected password is not tried again until then".into(),
                 format!(
                     "on the server, check `sudo -l -U {0}` and `faillock --user {0}`",
                     user.unwrap_or("USER")
-                ),
+                )
+                .into(),
             ];
         }
         ConnectErrorKind::SudoRefused => vec![
-            "allow passwordless sudo with `visudo`".to_owned(),
-            sudoers_line(user),
-            format!("Defaults:{} !requiretty", user.unwrap_or("USER")),
-            "or set `pooldeck_become_password_file` or `ansible_user: root`".to_owned(),
+            "allow passwordless sudo with `visudo`".into(),
+            sudoers_line(user).into(),
+            format!("Defaults:{} !requiretty", user.unwrap_or("USER")).into(),
+            "or set `pooldeck_become_password_file` or `ansible_user: root`".into(),
         ],
         ConnectErrorKind::Disconnected => vec![
-            "wait for the automatic reconnect; running steps continue".to_owned(),
-            format!("if it happens often, check the network and `ssh {ssh} uptime`"),
+            "wait for the automatic reconnect; running steps continue".into(),
+            format!("if it happens often, check the network and `ssh {ssh} uptime`").into(),
         ],
         ConnectErrorKind::InvalidResponse => vec![
-            format!("check that `ssh {ssh} true` succeeds"),
-            "check the login scripts, the key file and the SSH configuration".to_owned(),
+            format!("check that `ssh {ssh} true` succeeds").into(),
+            "check the login scripts, the key file and the SSH configuration".into(),
         ],
-        ConnectErrorKind::MachineIdMismatch => vec![hint!("check which machine has this address now; if it was reinstalled, run {} for a member of a pool, or else {}", suggest!("server repair", "{name}"), suggest!("server forget", "{name}"))],
+        ConnectErrorKind::MachineIdMismatch => vec![hint!(
+            "check which machine has this address now; if it was reinstalled, run {} for a member of a pool, or else {}",
+            suggest!("server repair", "{name}"),
+            suggest!("server forget", "{name}")
+        )],
     };
     if matches!(
         kind,
         ConnectErrorKind::SudoRefused | ConnectErrorKind::Authentication
     ) {
         if user.is_none() {
-            steps.push(format!("`ssh -G {host}` shows the login USER"));
+            steps.push(format!("`ssh -G {host}` shows the login USER").into());
         }
-        steps.push(hint!("then run {}, or wait up to 3 minutes for a retry", suggest!("server check", "{name}")));
+        steps.push(hint!(
+            "then run {}, or wait up to 3 minutes for a retry",
+            suggest!("server check", "{name}")
+        ));
     }
     steps
 }
@@ -159,23 +175,32 @@ fn ssh_arguments(server: &Server) -> String {
 }
 
 /// Returns the steps that make a reachable server available; empty if none are needed.
-pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
+pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<Hint> {
     let step = match state {
         ServerState::Maintenance(_) => {
-            hint!("wait for the window to end, or run {}", suggest!("server return", "{name}"))
+            hint!(
+                "wait for the window to end, or run {}",
+                suggest!("server return", "{name}")
+            )
         }
         ServerState::Quarantined(_) => {
-            hint!("repair it, then run {}", suggest!("server return", "{name}"))
+            hint!(
+                "repair it, then run {}",
+                suggest!("server return", "{name}")
+            )
         }
-        ServerState::InUse(_) => "stop and remove its workloads manually; pooldeck never does",
+        ServerState::InUse(_) => "stop and remove its workloads manually; pooldeck never does".into(),
         ServerState::Foreign(_) => {
-            "ask its owner to release it, or run `pooldeck recover` if its fleet is yours and the store was lost"
+            "ask its owner to release it, or run `pooldeck recover` if its fleet is yours and the store was lost".into()
         }
         ServerState::NeedsCleanup(_) => hint!("run {}", suggest!("server clean", "{name}")),
         ServerState::Ineligible(_) => {
-            hint!("fix the errors, then run {}", suggest!("server check", "{name}"))
+            hint!(
+                "fix the errors, then run {}",
+                suggest!("server check", "{name}")
+            )
         }
-        ServerState::Disabled => "set `pooldeck_use: true` for the server in the inventory",
+        ServerState::Disabled => "set `pooldeck_use: true` for the server in the inventory".into(),
         ServerState::ShutDown => hint!("run {}", suggest!("server start", "{name}")),
         ServerState::Standby
         | ServerState::Unknown(_)
@@ -183,11 +208,11 @@ pub fn for_state(state: &ServerState, name: &ServerName) -> Vec<String> {
         | ServerState::Busy(_)
         | ServerState::Spare => return Vec::new(),
     };
-    vec![step.to_owned()]
+    vec![step]
 }
 
 /// Returns the first thing to try for a reachable server in this condition.
-pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> String {
+pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> Hint {
     let step = match condition {
         ServerCondition::Cordoned => "run `kubectl uncordon` unless this is intended",
         ServerCondition::NotCordoned => "run `kubectl cordon`, or end the maintenance",
@@ -197,14 +222,14 @@ pub(super) fn for_condition(condition: ServerCondition, name: &ServerName) -> St
         ServerCondition::Pressure(PressureKind::Disk) => "check `du -xhd1 /var/lib`",
         ServerCondition::Pressure(PressureKind::Pid) => "check `ps -eLf` for a process leak",
         ServerCondition::Pressure(PressureKind::Network) => "check the CNI pod on the node",
-        _ => return format!("see `pooldeck server show {name}`"),
+        _ => return format!("see `pooldeck server show {name}`").into(),
     };
-    step.to_owned()
+    step.into()
 }
 
 /// Returns the steps to try after `action` failed permanently.
-pub fn for_step(action: Action) -> Vec<String> {
-    vec![action.spec().hint.to_owned()]
+pub fn for_step(action: Action) -> Vec<Hint> {
+    vec![action.spec().hint.into()]
 }
 
 #[cfg(test)]
@@ -262,16 +287,21 @@ mod tests {
 
     #[test]
     fn advice_names_the_configured_user() {
-        let all = for_connect_error(ConnectErrorKind::SudoRefused, &server(Some("ops")));
+        let steps = |kind, user| -> Vec<String> {
+            for_connect_error(kind, &server(user))
+                .iter()
+                .map(Hint::to_string)
+                .collect()
+        };
+        let all = steps(ConnectErrorKind::SudoRefused, Some("ops"));
         assert!(
             all.contains(&"ops ALL=(ALL:ALL) NOPASSWD: ALL".to_owned()),
             "{all:?}"
         );
         assert!(!all.concat().contains("USER"));
-        let unknown = for_connect_error(ConnectErrorKind::SudoRefused, &server(None)).concat();
+        let unknown = steps(ConnectErrorKind::SudoRefused, None).concat();
         assert!(unknown.contains("ssh -G 10.0.0.5"), "{unknown}");
-        let login =
-            for_connect_error(ConnectErrorKind::Authentication, &server(Some("ops"))).concat();
+        let login = steps(ConnectErrorKind::Authentication, Some("ops")).concat();
         assert!(login.contains("ssh -p 2222 ops@10.0.0.5"), "{login}");
     }
 }

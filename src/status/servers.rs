@@ -439,7 +439,10 @@ fn failed_test(snapshot: &Snapshot, pool: &PoolName, name: &ServerName) -> Optio
         pool: pool.clone(),
         server: Some(name.clone()),
         cause: format!("it failed its test in run {id}: {}", reason.message),
-        remedy: Remedy::Manual(hint!("fix the cause in `pooldeck run show {id}`, then run {}", suggest!("pool test", "{pool} --server {name}"))),
+        remedy: Remedy::Manual(hint!(
+            "fix the cause in `pooldeck run show {id}`, then run {}",
+            suggest!("pool test", "{pool} --server {name}")
+        )),
         explanation: Explanation::None,
         evidence: Vec::new(),
         changed_files: Vec::new(),
@@ -475,7 +478,12 @@ fn without_failed_remedy(
         Remedy::After(action, _) => format!("{action}; "),
         _ => String::new(),
     };
-    let text = hint!("{first}run {id} has already tried to {}; see `pooldeck run show {id}` and `pooldeck pool logs {}`, or run {}", remedy.label().to_string(), fault.pool.to_string(), suggest!("server replace", "{name}"));
+    let text = hint!(
+        "{first}run {id} has already tried to {}; see `pooldeck run show {id}` and `pooldeck pool logs {}`, or run {}",
+        remedy.label().to_string(),
+        fault.pool.to_string(),
+        suggest!("server replace", "{name}")
+    );
     Fault {
         remedy: Remedy::Manual(text),
         ..fault

@@ -351,7 +351,10 @@ impl PoolOutcome {
             let (pending, all) = (pods.pending, count(pods.pods as usize, "pod"));
             (
                 Health::Degraded,
-                format!("{bound}{pending} of {all} cannot be rescheduled"),
+                format!(
+                    "{bound}{pending} of {all} cannot be rescheduled{}",
+                    pods.capacity_bound()
+                ),
             )
         } else if workloads().any(|it| it.uncertain > 0) {
             (Health::Unknown, "Some pods may not find a node".to_owned())

@@ -64,7 +64,14 @@ impl WorkloadTable {
     }
 
     /// Compares the prediction with the actual result. Empty unless the run is complete.
-    pub fn compared(run: &Run) -> Self {
+    pub fn compared(run: &Run, now: jiff::Timestamp) -> Self {
+        // The captain records the result within 30 seconds.
+        let is_recent = now.duration_since(run.last_event_at).as_secs() < 45;
+        let unknown = if is_recent {
+            "waiting for the pods"
+        } else {
+            "not observed"
+        };
         let predicted = |it: &WorkloadImpact| {
             counts(
                 it,
@@ -81,25 +88,24 @@ impl WorkloadTable {
             .max()
             .unwrap_or(0);
         let row = |(it, actual): (&WorkloadImpact, Option<ActualPods>)| {
-            let (health, actual) =
-                actual.map_or((Health::Unknown, "not observed".to_owned()), |actual| {
-                    let health = match actual.available() {
-                        all if all == it.pods => Health::Ok,
-                        _ if actual.pending + actual.unready > 0 => Health::Down,
-                        _ => Health::Degraded,
-                    };
-                    (
-                        health,
-                        counts(
-                            it,
-                            &[
-                                (actual.available(), "available"),
-                                (actual.unready, "not Ready"),
-                                (actual.pending, "Pending"),
-                            ],
-                        ),
-                    )
-                });
+            let (health, actual) = actual.map_or((Health::Unknown, unknown.to_owned()), |actual| {
+                let health = match actual.available() {
+                    all if all == it.pods => Health::Ok,
+                    _ if actual.pending + actual.unready > 0 => Health::Down,
+                    _ => Health::Degraded,
+                };
+                (
+                    health,
+                    counts(
+                        it,
+                        &[
+                            (actual.available(), "available"),
+                            (actual.unready, "not Ready"),
+                            (actual.pending, "Pending"),
+                        ],
+                    ),
+                )
+            });
             WorkloadRow::new(it, health, format!("{:width$}  {actual}", predicted(it)))
         };
         Self::new(

@@ -1,11 +1,11 @@
 //! What can be done with a pool, servers, a run or an alert.
 //!
-//! Every action opens a screen, and only that screen's confirmation changes anything.
+//! No action changes the fleet by itself. That takes the confirmation of the screen that it opens.
 
 use std::collections::BTreeSet;
 
 use super::{
-    access, addons, automation,
+    Effect, access, addons, automation,
     context::Context,
     forms,
     keymap::Command,
@@ -27,7 +27,7 @@ use crate::ops::{ShutdownSpares, StartSpares};
 use crate::{
     commands,
     model::{
-        ConnectErrorKind, PoolName, PoolUpdate, Role, RunId, ServerName, ServerState,
+        ConnectErrorKind, Hint, PoolName, PoolUpdate, Role, RunId, ServerName, ServerState,
         addon::AddonName, power::PowerAction,
     },
     ops::{Clean, Move, Prewarm, Return},
@@ -56,6 +56,7 @@ pub enum Group {
     Node,
     Delete,
     Fleet,
+    Commands,
     Runs,
 }
 
@@ -69,22 +70,56 @@ impl Group {
     }
 }
 
+/// What choosing an [`Action`] does.
+pub enum Activation {
+    Screen(Box<dyn Screen>),
+    Effect(Effect),
+    /// Explains why the action is not available here.
+    Refusal(&'static str),
+}
+
 /// An entry of the action menu.
 pub struct Action {
     pub label: String,
     /// Opens the screen without the menu.
     pub shortcut: Option<Command>,
     pub group: Option<Group>,
-    pub screen: Box<dyn Screen>,
+    pub activation: Activation,
 }
 
 impl Action {
     pub fn new(label: impl Into<String>, screen: impl Screen + 'static) -> Self {
+        Self::with(label, Activation::Screen(Box::new(screen)))
+    }
+
+    pub(super) fn with(label: impl Into<String>, activation: Activation) -> Self {
         Self {
             label: label.into(),
             shortcut: None,
             group: None,
-            screen: Box::new(screen),
+            activation,
+        }
+    }
+
+    pub fn activate(self, ctx: &mut Context) {
+        match self.activation {
+            Activation::Screen(screen) => ctx.open(screen),
+            Activation::Effect(effect) => _ = ctx.emit(effect),
+            Activation::Refusal(reason) => ctx.warn(reason),
+        }
+    }
+
+    /// In the demo, marks the action as unavailable, so that nobody fills in its form in vain.
+    pub(super) fn needing_real_servers(self, ctx: &Context) -> Self {
+        if !ctx.settings.demo {
+            return self;
+        }
+        Self {
+            label: format!("{} (not in the demo)", self.label),
+            activation: Activation::Refusal(
+                "This needs real servers. Those of the demo are simulated.",
+            ),
+            ..self
         }
     }
 
@@ -200,7 +235,11 @@ impl Target {
 
     /// Returns the actions that are possible now, by group.
     pub fn actions(&self, ctx: &Context) -> Vec<Action> {
-        let mut actions = self.own_actions(ctx);
+        let mut actions: Vec<_> = Group::Respond
+            .of(super::remedies::actions(ctx, self))
+            .collect();
+        actions.extend(self.own_actions(ctx));
+        actions.extend(Group::Inspect.of(super::logs::for_target(ctx, self)));
         actions.push(forms::all_commands(ctx, self).group(Group::Fleet));
         actions.sort_by_key(|it| it.group);
         actions
@@ -310,6 +349,15 @@ fn resize(status: &FleetStatus, name: &PoolName) -> Action {
     .group(Group::Size)
 }
 
+/// Returns the action that reviews `reboot`, which installs the OS updates of `subject`.
+fn patch(ctx: &Context, subject: &str, reboot: &Hint) -> Option<Action> {
+    let action = super::remedies::action(ctx, reboot.remedies().first()?)?;
+    Some(Action {
+        label: format!("Patch {subject} (OS updates)"),
+        ..action
+    })
+}
+
 fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     let status = &ctx.status;
     let Some(pool) = status.snapshot.fleet.pools.get(name) else {
@@ -327,6 +375,11 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         super::upgrades::action(ctx, pool),
         addons.key(Command::Addons),
     ]));
+    actions.extend(Group::Software.of(patch(
+        ctx,
+        name.as_str(),
+        &suggest!("pool reboot", "{name} --update-os --if-needed"),
+    )));
     actions.extend(pool.backups.as_ref().and_then(|backups| {
         let from = backups.target.destination.to_string();
         let fixed = [
@@ -374,7 +427,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
         ),
         super::logs::action(name),
     ]));
-    actions.extend(Group::Access.of(access::actions(name)));
+    actions.extend(Group::Access.of(access::actions(ctx, name)));
     let (verb, text) = if pool.protected {
         ("Unprotect", "")
     } else {
@@ -450,6 +503,15 @@ fn for_servers(
                 &[],
             )));
         }
+        upkeep.extend(patch(
+            ctx,
+            &subject,
+            &suggest!(
+                "pool reboot",
+                "{pool} --update-os --server {}",
+                names.join(" --server ")
+            ),
+        ));
         upkeep.extend(forms::named(
             ctx,
             format!("Reboot {subject}"),
@@ -601,7 +663,8 @@ fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
                 format!("Enable {}", names(&ready)),
                 EnableReview::new(ready, left_out),
             )
-            .key(Command::Enable),
+            .key(Command::Enable)
+            .needing_real_servers(ctx),
         );
     }
     if others.iter().any(|it| it.readiness.needs_setup()) {

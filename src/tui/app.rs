@@ -15,6 +15,7 @@ use super::{
     chrome::{self, TABS},
     context::{Context, Navigation, Pending},
     keymap::Command,
+    remedies,
     screens::{
         Screen, ScreenKind, alerts::AlertList, help, history::HistoryList, menu::Menu,
         overview::Overview, review::Review, run::RunPage, runs::RunList, servers::ServerList,
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::plan::format;
 use crate::{
-    model::{Diagnostic, ErrorKind, usage::HistoryRange},
+    model::{Diagnostic, ErrorKind, SuggestedCommand, usage::HistoryRange},
     status::{FleetStatus, Health},
     store::command::{COMMAND_RESULT_TIMEOUT, CommandResult},
 };
@@ -50,6 +51,8 @@ pub struct App {
     stack: Vec<Box<dyn Screen>>,
     subscription: Subscription,
     mouse: bool,
+    /// The columns of the tabs in the last frame.
+    tab_columns: Vec<std::ops::Range<usize>>,
     too_small: bool,
 }
 
@@ -68,6 +71,7 @@ impl App {
             stack: Vec::new(),
             subscription: Subscription::default(),
             mouse: false,
+            tab_columns: Vec::new(),
             too_small: false,
         };
         app.refresh();
@@ -89,7 +93,11 @@ impl App {
         match msg {
             Msg::Time(now) => ctx.now = now,
             Msg::Key(key) => self.on_key(key),
-            Msg::Paste(_) | Msg::Wheel(_) if self.too_small || ctx.pending.is_some() => (),
+            Msg::Paste(_) | Msg::Wheel(_) | Msg::Click(_)
+                if self.too_small || ctx.pending.is_some() =>
+            {
+                ()
+            }
             Msg::Paste(text) => {
                 if !self.on_text(&Event::Paste(text)) {
                     self.ctx.warn("Pasting is not possible here.");
@@ -100,6 +108,7 @@ impl App {
                     self.on_command(if rows < 0 { Command::Up } else { Command::Down });
                 }
             }
+            Msg::Click(position) => self.on_click(position),
             Msg::Status(status) => {
                 (ctx.status, ctx.read_error) = (status, None);
                 if !ctx.is_stale() {
@@ -130,7 +139,7 @@ impl App {
                 ctx.captain_started = None;
                 ctx.report(&error);
             }
-            Msg::Planned(..) | Msg::Predicted(..) | Msg::EnablePreviewed(..) => {
+            Msg::Planned(..) | Msg::Predicted(..) | Msg::LogRead(..) | Msg::EnablePreviewed(..) => {
                 for screen in &mut self.stack {
                     screen.on_result(ctx, &msg);
                 }
@@ -178,7 +187,11 @@ impl App {
             .iter()
             .filter(|it| it.kind() != ScreenKind::Popup);
         let path: Vec<String> = pages.map(|it| it.title()).collect();
-        let header = chrome::header(&self.ctx, self.tab, &path, area.width);
+        let chrome::Header {
+            lines: header,
+            tabs,
+        } = chrome::header(&self.ctx, self.tab, &path, area.width);
+        self.tab_columns = tabs;
         let is_tab = self.stack.is_empty();
         let (screen, ctx) = self.top();
         let footer = chrome::footer(ctx, screen, is_tab, area.width);
@@ -258,11 +271,42 @@ impl App {
         }
     }
 
+    fn on_click(&mut self, position: ratatui::layout::Position) {
+        self.ctx.clear_notice();
+        let tab = self
+            .tab_columns
+            .iter()
+            .position(|columns| position.y == 0 && columns.contains(&position.x.into()));
+        let (screen, ctx) = self.top();
+        let command = match tab {
+            Some(tab) => Some(TABS[tab].0),
+            None => screen.on_click(ctx, position),
+        };
+        if let Some(command) = command {
+            self.on_command(command);
+        }
+    }
+
+    /// Opens the first command that the notice or the screen suggests. Returns whether there is one.
+    fn open_remedy(&mut self, of_notice: Vec<SuggestedCommand>) -> bool {
+        let (screen, ctx) = self.top();
+        if ctx.settings.read_only || screen.filter().is_some_and(|filter| filter.editing) {
+            return false;
+        }
+        let mut suggested = of_notice.into_iter().chain(screen.remedies(ctx));
+        let action = suggested.find_map(|remedy| remedies::action(ctx, &remedy));
+        action.map(|action| action.activate(ctx)).is_some()
+    }
+
     fn on_key(&mut self, key: KeyEvent) {
-        self.ctx.notice = None;
+        let suggested = self.ctx.clear_notice();
         let command = self.ctx.settings.keys.command(key.into());
         let blocked = self.too_small || self.ctx.pending.is_some();
-        if !blocked && self.on_text(&Event::Key(key)) {
+        // A form's text field would take the key for a letter.
+        if !blocked
+            && (command == Some(Command::Fix) && self.open_remedy(suggested)
+                || self.on_text(&Event::Key(key)))
+        {
             return;
         }
         let effect = match (command, &self.ctx.pending) {
@@ -314,7 +358,7 @@ impl App {
             Command::Close if screen.kind() == ScreenKind::Page => _ = ctx.emit(Effect::Quit),
             Command::Back if is_tab => self.show_tab(0),
             Command::Back | Command::Close => ctx.pop(),
-            Command::Help => ctx.push(help::page()),
+            Command::Help => ctx.push(help::page(chrome::available_hints(ctx, screen))),
             // A stray key must not discard a form.
             _ if screen.kind() != ScreenKind::Page && command != Command::Range => (),
             Command::Next if is_tab => self.show_tab(self.tab + 1),
@@ -336,7 +380,7 @@ impl App {
                     "off"
                 };
                 self.ctx
-                    .notify(Health::Ok, &format!("Mouse wheel scrolling is {state}."));
+                    .notify(Health::Ok, &format!("The mouse is {state}."));
             }
             _ => match TABS.iter().position(|(tab, _)| *tab == command) {
                 Some(tab) => self.show_tab(tab),
@@ -486,7 +530,22 @@ fn act_on(target: &Target, ctx: &mut Context, command: Command) {
             .into_iter()
             .find(|it| it.shortcut == Some(command))
         {
-            Some(action) => ctx.open(action.screen),
+            Some(action) => action.activate(ctx),
+            None if matches!(command, Command::Log | Command::Shell | Command::Fix)
+                && ctx.settings.read_only =>
+            {
+                ctx.warn("This dashboard is read-only.")
+            }
+            None if command == Command::Shell && ctx.settings.remote => {
+                ctx.warn("An API token gives no access to a shell.")
+            }
+            None if matches!(command, Command::Log | Command::Shell) => {
+                ctx.warn("Select one server first.")
+            }
+            None if command == Command::Fix => ctx.warn(&format!(
+                "No command is suggested here. Press {} for the actions.",
+                ctx.key(Command::Actions)
+            )),
             None if matches!(command, Command::Resize | Command::Kubectl) => {
                 ctx.warn("Select a pool or one of its servers first.");
             }

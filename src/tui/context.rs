@@ -12,7 +12,7 @@ use super::{
 use crate::status::usage_totals::UsageTotals;
 use crate::{
     model::{
-        Diagnostic, RunId,
+        Diagnostic, RunId, SuggestedCommand,
         pool_usage::PoolUsage,
         usage::{HistoryRange, Resource, UsageHistory, UsageScope},
     },
@@ -33,6 +33,7 @@ const CAPTAIN_STARTUP: SignedDuration = SignedDuration::from_secs(20);
 
 /// Settings that do not change while the dashboard is open.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "independent modes")]
 pub struct Settings {
     pub appearance: Appearance,
     pub keys: KeyMap,
@@ -41,6 +42,8 @@ pub struct Settings {
     pub read_only: bool,
     /// Labels the fleet as simulated.
     pub demo: bool,
+    /// Whether the fleet is reached through the API, with a token.
+    pub remote: bool,
     /// Whether the API token in use can see only some pools.
     pub scoped: bool,
     /// Program name and fleet-selecting flags, used as the prefix of suggested commands.
@@ -58,6 +61,7 @@ impl Default for Settings {
             zone: TimeZone::UTC,
             read_only: false,
             demo: false,
+            remote: false,
             scoped: false,
             program: PROGRAM.to_owned(),
         }
@@ -95,6 +99,8 @@ pub struct Context {
     pub cursor: Option<Timestamp>,
     /// A message above the key hints, cleared by the next key press.
     pub notice: Option<(Health, String)>,
+    /// The commands that the notice suggests.
+    pub notice_remedies: Vec<SuggestedCommand>,
     pub pending: Option<Pending>,
     pub read_error: Option<Diagnostic>,
     pub write_error: Option<Diagnostic>,
@@ -123,6 +129,7 @@ impl Context {
             range: HistoryRange::default(),
             cursor: None,
             notice: None,
+            notice_remedies: Vec::new(),
             pending: None,
             read_error: None,
             write_error: None,
@@ -191,7 +198,14 @@ impl Context {
 
     pub fn notify(&mut self, health: Health, text: &str) {
         self.notice = Some((health, self.hint(text)));
+        self.notice_remedies.clear();
         self.urgent = true;
+    }
+
+    /// Removes the notice, and returns the commands that it suggested.
+    pub fn clear_notice(&mut self) -> Vec<SuggestedCommand> {
+        self.notice = None;
+        std::mem::take(&mut self.notice_remedies)
     }
 
     pub fn warn(&mut self, text: &str) {
@@ -200,6 +214,7 @@ impl Context {
 
     pub fn report(&mut self, error: &Diagnostic) {
         self.notify(Health::Down, &error.to_string());
+        self.notice_remedies = error.remedies().to_vec();
     }
 
     /// Returns a number that matches an effect to its result.

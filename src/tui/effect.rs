@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
+use crate::model::logs::LogQuery;
 use crate::{
     inventory::enable::EnableFile,
     model::{
@@ -32,6 +33,15 @@ pub enum Effect {
     Enable(BTreeSet<ServerName>, Box<EnableFile>),
     /// Writes the log archive with this store key to the working directory.
     SaveLogs(String),
+    /// Reads a server's log. It starts after `delay`.
+    ReadLog {
+        ticket: u64,
+        server: ServerName,
+        query: LogQuery,
+        delay: std::time::Duration,
+    },
+    /// Runs the operator's ssh in the foreground.
+    Shell(ServerName),
     /// Replaces the subscription.
     Subscribe(Subscription),
     /// Copies text to the terminal's clipboard.
@@ -65,6 +75,8 @@ impl Effect {
                 | Self::SaveLogs(_)
                 | Self::SupportBundle { .. }
                 | Self::LaunchTool(_)
+                | Self::ReadLog { .. }
+                | Self::Shell(_)
                 | Self::IssueKubeconfig(..)
                 | Self::RevokeAccess(..)
         )

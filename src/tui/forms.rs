@@ -22,8 +22,8 @@ use crate::model::note::parse_moment;
 use crate::{
     commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, find, registry},
     model::{
-        Diagnostic, Pool, name::natural_cmp, note::parse_expiry, patching::PatchingUpdate,
-        pool_update::AutomationUpdate, units::Interval,
+        Diagnostic, ErrorKind, Pool, SuggestedCommand, name::natural_cmp, note::parse_expiry,
+        patching::PatchingUpdate, pool_update::AutomationUpdate, units::Interval,
     },
     plan::control_planes::CONTROL_PLANES,
     status::{format, upgrades::AvailableUpgrades},
@@ -94,7 +94,42 @@ pub fn dialog(
     let spec = find(path)?;
     let mut fields = spec.fields();
     fields.retain(|field| fixed.iter().all(|(id, _)| field.id != *id));
-    Some(form(ctx, title, spec, fixed, &fields, &[]))
+    Some(form(ctx, title, spec, fixed_values(fixed), &fields, &[]))
+}
+
+/// Returns the action that opens the review of `command`. If the command lacks a value, it opens a form for that.
+pub fn suggested(ctx: &Context, command: &SuggestedCommand) -> Option<Action> {
+    let (spec, label) = (find(&command.command)?, command.to_string());
+    let (open, given): (Values, Values) = spec
+        .values(&command.arguments)
+        .ok()?
+        .into_iter()
+        .partition(|(_, words)| {
+            words
+                .iter()
+                .any(|word| SuggestedCommand::is_placeholder(word))
+        });
+    let mut fields = spec.fields();
+    fields.retain(|field| field.id != "list" && !given.contains_key(&field.id));
+    let is_missing = |field: &Field| field.required || open.contains_key(&field.id);
+    if fields.iter().any(is_missing) {
+        fields.retain(is_missing);
+    } else {
+        match resolve(ctx, spec, &given) {
+            Ok(Intent::Run(request)) => return Some(Action::new(label, Review::new(request))),
+            Ok(Intent::Command(kind)) => {
+                return Some(Action::command(ctx, label, spec.summary(), kind));
+            }
+            Err(InvalidField { error, .. })
+                if spec.parse(&given).is_ok() && error.kind != ErrorKind::InvalidInput =>
+            {
+                return Some(Action::dialog(Dialog::refusal(label, error)));
+            }
+            // The command needs one of its optional fields.
+            Err(_) => (),
+        }
+    }
+    Some(Action::dialog(form(ctx, label, spec, given, &fields, &[])))
 }
 
 /// Returns a menu of every command with all of its options, prefilled from the selection.
@@ -124,7 +159,7 @@ pub fn all_commands(ctx: &Context, target: &Target) -> Action {
                 ctx,
                 spec.path.to_owned(),
                 spec,
-                &[],
+                Values::new(),
                 &spec.fields(),
                 &initial,
             ))
@@ -153,26 +188,26 @@ fn action(
     {
         return Action::new(label, Review::new(request));
     }
-    Action::dialog(form(ctx, label, spec, fixed, &fields, &[]))
+    Action::dialog(form(ctx, label, spec, fixed_values(fixed), &fields, &[]))
 }
 
 fn form(
     ctx: &Context,
     title: String,
     spec: &'static Spec,
-    fixed: &[(&str, String)],
+    fixed: Values,
     fields: &[Field],
     initial: &[(&str, String)],
 ) -> Dialog {
-    let value_of =
-        |values: &[(&str, String)], id: &str| Some(values.iter().find(|it| it.0 == id)?.1.clone());
-    let pool = value_of(fixed, "pool").and_then(|it| ctx.status.snapshot.fleet.pools.get(&*it));
+    let pool = fixed
+        .get("pool")
+        .and_then(|names| ctx.status.snapshot.fleet.pools.get(names.first()?.as_str()));
     let now = spec
         .current
         .zip(pool)
         .map(|(describe, pool)| format!("\nNow: {}.", describe(pool)));
     let text = format!("{}.{}", spec.summary(), now.unwrap_or_default());
-    let (fixed, shown, next_title) = (fixed_values(fixed), fields.to_vec(), title.clone());
+    let (shown, next_title) = (fields.to_vec(), title.clone());
     let settings = pool.filter(|_| spec.path == "pool set");
     let settings = settings.map(current_settings).unwrap_or_default();
     let current = |field: &Field| settings.get(&field.id).cloned();
@@ -219,8 +254,8 @@ fn form(
         {
             input.help += ". No newer one is known; \"Available upgrades\" in the menu checks.";
         }
-        if let Some(value) = value_of(initial, &field.id) {
-            input = input.with_value(&value);
+        if let Some((_, value)) = initial.iter().find(|(id, _)| *id == field.id) {
+            input = input.with_value(value);
         }
         dialog = dialog.field(input);
     }

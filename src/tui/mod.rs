@@ -20,12 +20,14 @@ pub mod keymap;
 mod logs;
 mod msg;
 mod planning;
+mod remedies;
 pub mod runtime;
 mod screens;
 pub mod theme;
 mod tokens;
 mod upgrades;
 mod vms;
+mod vocabulary;
 pub mod widgets;
 
 pub use self::{

@@ -28,6 +28,8 @@ pub enum Msg {
     Paste(String),
     /// Mouse wheel movement in rows; negative is up.
     Wheel(isize),
+    /// A press of the left mouse button.
+    Click(ratatui::layout::Position),
     Status(Arc<FleetStatus>),
     /// The subscribed usage histories.
     History(BTreeMap<UsageScope, UsageHistory>),
@@ -48,6 +50,8 @@ pub enum Msg {
     Predicted(u64, Result<Arc<WhatIf>, Diagnostic>),
     /// The result of `Effect::PreviewEnable` with this ticket.
     EnablePreviewed(u64, Result<Box<EnableFile>, Diagnostic>),
+    /// The result of `Effect::ReadLog` with this ticket.
+    LogRead(u64, Result<crate::model::logs::LogTail, Diagnostic>),
     /// The store key of the queued command.
     Submitted(Result<String, Diagnostic>),
     /// `Ok(false)` if the captain had already processed the command.

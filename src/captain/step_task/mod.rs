@@ -904,7 +904,10 @@ impl StepTask {
                 unconfirmed.join(", ")
             ),
         )
-        .with_hint(hint!("run {} to review and confirm the cleanup", suggest!("server clean", "{server}")));
+        .with_hint(hint!(
+            "run {} to review and confirm the cleanup",
+            suggest!("server clean", "{server}")
+        ));
         Err(EventKind::Failed { step, reason })
     }
 

@@ -31,7 +31,8 @@ impl StepTask {
         if !self.resumed {
             if let Err(mut event) = self.require_accepted_workloads().await {
                 if let EventKind::Failed { reason, .. } = &mut event {
-                    reason.hint = Some(format!("see `pooldeck server show {}`", self.target.name));
+                    reason.hint =
+                        Some(format!("see `pooldeck server show {}`", self.target.name).into());
                 }
                 return self.reporter.record(vec![event]).await;
             }

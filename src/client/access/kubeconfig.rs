@@ -129,8 +129,8 @@ pub fn from_control_plane<T>(
         }
     }
     let run = pool.members.keys().find_map(|name| fleet.busy.get(name));
-    let hint = hint
-        .or(run.map(|run| format!("run {run} is changing this pool; retry when it has finished")));
+    let hint = hint.or(run
+        .map(|run| format!("run {run} is changing this pool; retry when it has finished").into()));
     let message = format!("failed to {action} pool \"{}\"", pool.name);
     Err(Diagnostic::new(ErrorKind::Unavailable, message)
         .with_cause(causes.join("; "))

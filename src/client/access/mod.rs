@@ -92,7 +92,10 @@ impl PoolAccess<'_> {
                 ErrorKind::FailedPrecondition,
                 format!("pool \"{name}\" has no single sign-on"),
             )
-            .with_hint(hint!("run {}", suggest!("pool reconfigure", "{name} --oidc-group GROUP=ROLE")))
+            .with_hint(hint!(
+                "run {}",
+                suggest!("pool reconfigure", "{name} --oidc-group GROUP=ROLE")
+            ))
         })?;
         let parse = |output: &str, pool: &Pool, member: &Member| {
             kubeconfig::with_kubelogin(

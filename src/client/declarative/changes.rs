@@ -304,6 +304,7 @@ impl Comparison<'_> {
             version: spec.version.clone(),
             servers: BTreeSet::new(),
             pod_cidr: spec.pod_cidr,
+            only: crate::model::labels::LabelSelector::default(),
             service_cidr: spec.service_cidr,
             cni: spec.cni.unwrap_or_default(),
             endpoint: spec.endpoint_request(),

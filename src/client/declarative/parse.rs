@@ -14,8 +14,8 @@ use crate::{
         nearest,
         yaml::{self, YamlKey, YamlNode, YamlValue},
     },
-    model::{Hint, 
-        AutomationSettings, Cni, Diagnostic, FileLocation, addon::AddonCatalog, gate::Gate,
+    model::{
+        AutomationSettings, Cni, Diagnostic, FileLocation, Hint, addon::AddonCatalog, gate::Gate,
         labels::LabelSelector, patching::PatchingUpdate, pool_update::AutomationUpdate, release,
         window::Window,
     },

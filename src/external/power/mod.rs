@@ -51,7 +51,7 @@ impl BmcSession {
             .await
             .unwrap_or_else(|_| Err(Diagnostic::new(ErrorKind::Timeout, "timed out")))
             .map_err(|mut error| {
-                error.hint.get_or_insert_with(|| "check the BMC's network, and its address, credentials and TLS settings in `pooldeck_bmc`".to_owned());
+                error.hint.get_or_insert_with(|| "check the BMC's network, and its address, credentials and TLS settings in `pooldeck_bmc`".into());
                 error.context(format!("cannot read BMC {}", bmc.address))
             })?;
         if bmc.ignore_uuid {

@@ -97,7 +97,7 @@ impl Api {
         let request = request.header(AUTHORIZATION, self.authorization.clone());
         let response = request.send().await.map_err(|error| Diagnostic {
             message: format!("cannot reach Proxmox at {}", self.url),
-            hint: Some("check `url` and `ca_file` in `pooldeck_proxmox`".to_owned()),
+            hint: Some("check `url` and `ca_file` in `pooldeck_proxmox`".into()),
             ..http::error(error)
         })?;
         let status = response.status();
@@ -127,7 +127,7 @@ impl Api {
                 status.as_u16()
             ),
             cause: body.ok().and_then(|body| self.explanation(&body)),
-            hint: hint.map(str::to_owned),
+            hint: hint.map(Into::into),
         })
     }
 

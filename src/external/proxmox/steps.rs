@@ -9,7 +9,7 @@ use super::{Change, Guest, ProxmoxApi};
 use crate::{
     external::ssh::Transport,
     model::{
-        Diagnostic, ErrorKind,
+        Diagnostic, ErrorKind, Hint,
         proxmox::ProxmoxSettings,
         vm::{Vm, VmConnection, VmPhase, parse_public_key},
     },
@@ -110,7 +110,7 @@ async fn occupant(api: &dyn ProxmoxApi, vm: &Vm) -> Result<Occupant, Diagnostic>
         }
         let message = format!("VMID {vmid} is in use, but the token cannot see that VM");
         return Err(Diagnostic::new(ErrorKind::InProgress, message)
-            .with_hint(format!("grant it VM.Audit; {}", forget_hint(vm))));
+            .with_hint(hint!("grant it VM.Audit; {}", forget_hint(vm))));
     };
     if let Some(lock) = &guest.lock {
         let message = format!("VM {vmid} is locked ({lock})");
@@ -192,7 +192,7 @@ async fn connect(
 ) -> Result<VmConnection, Diagnostic> {
     let no_answer = |mut error: Diagnostic| {
         let hint = "check that the template boots and has qemu-guest-agent enabled";
-        error.hint.get_or_insert_with(|| hint.to_owned());
+        error.hint.get_or_insert_with(|| hint.into());
         error.context("no answer from the guest agent")
     };
     let addresses = api.addresses(guest).await.map_err(no_answer)?;
@@ -228,14 +228,17 @@ fn missing(vm: &Vm) -> Diagnostic {
 
 fn unmarked(vm: &Vm) -> Diagnostic {
     let message = format!("VMID {} belongs to a VM without pooldeck's marker", vm.vmid);
-    Diagnostic::new(ErrorKind::Conflict, message).with_hint(format!(
+    Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint!(
         "if its notes were edited, add `{}` to them; {}",
-        vm.marker,
+        &vm.marker,
         forget_hint(vm)
     ))
 }
 
-fn forget_hint(vm: &Vm) -> String {
+fn forget_hint(vm: &Vm) -> Hint {
     let name = &vm.spec.name;
-    hint!("if it is another VM, run {}", suggest!("vm delete", "{name} --forget"))
+    hint!(
+        "if it is another VM, run {}",
+        suggest!("vm delete", "{name} --forget")
+    )
 }

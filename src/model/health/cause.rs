@@ -113,7 +113,7 @@ impl NodeCheck<'_> {
 
     /// Returns a remedy that starts with the operator's `action` on this server.
     fn fix_first(&self, action: &str, remedy: NodeRemedy) -> Remedy {
-        Remedy::After(format!("{action} on {}", self.name), remedy)
+        Remedy::After(format!("{action} on {}", self.name).into(), remedy)
     }
 
     /// Explains a failure of containerd or the kubelet. `None` if it was only stopped, which the
@@ -224,7 +224,7 @@ impl NodeCheck<'_> {
                 } else if failure.error.is_empty() && !failure.has_crashed() {
                     // Observed: while its API server hangs, a new kubelet takes that long.
                     let wait = "give its kubelet two minutes to start it".to_owned();
-                    Remedy::After(wait, NodeRemedy::Restart)
+                    Remedy::After(wait.into(), NodeRemedy::Restart)
                 } else {
                     self.fix_first("fix that error", NodeRemedy::Restart)
                 };
@@ -246,7 +246,10 @@ impl NodeCheck<'_> {
         if self.health.etcd_majority_without(self.name).is_some() {
             return Remedy::Node(NodeRemedy::RebuildEtcd);
         }
-        Remedy::Manual(hint!("only a majority in which all other members are healthy can rebuild it; fix that error, or run {}", suggest!("pool restore", "{} --from BACKUP", self.health.pool.name)))
+        Remedy::Manual(hint!(
+            "only a majority in which all other members are healthy can rebuild it; fix that error, or run {}",
+            suggest!("pool restore", "{} --from BACKUP", self.health.pool.name)
+        ))
     }
 
     /// Explains why a running kubelet does not report to the API server.
@@ -312,6 +315,6 @@ fn network<'e>(evidence: &Evidence) -> Option<Cause<'e>> {
         let remedy = Remedy::Node(NodeRemedy::RestoreConfiguration);
         return Some(Cause::new(format!("{failure}; {module}"), remedy));
     }
-    let remedy = Remedy::After("fix that error".to_owned(), NodeRemedy::RestartNetwork);
+    let remedy = Remedy::After("fix that error".into(), NodeRemedy::RestartNetwork);
     Some(Cause::new(failure, remedy))
 }

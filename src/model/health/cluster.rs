@@ -62,7 +62,10 @@ impl PoolHealth<'_> {
             ),
             EtcdAlarm::Corrupt => (
                 "etcd has raised its CORRUPT alarm: its members' data differs",
-                Remedy::Manual(hint!("run {}, or see \"Data Corruption\" in the etcd documentation", suggest!("pool restore", "{} --from BACKUP", self.pool.name))),
+                Remedy::Manual(hint!(
+                    "run {}, or see \"Data Corruption\" in the etcd documentation",
+                    suggest!("pool restore", "{} --from BACKUP", self.pool.name)
+                )),
             ),
         };
         Some((FaultKind::EtcdAlarm, cause.to_owned(), remedy))
@@ -89,7 +92,7 @@ impl PoolHealth<'_> {
             None => Remedy::Manual(format!(
                 "it is running; find out who added it, and remove it with `kubeadm reset` on {}",
                 first.host
-            )),
+            ).into()),
         };
         Some((FaultKind::EtcdExtraMember, cause, remedy))
     }
@@ -102,7 +105,7 @@ impl PoolHealth<'_> {
         let cause = format!("the {label} {endpoint} does not lead to an API server: {error}");
         let remedy = match self.pool.endpoint.vip() {
             Some(_) => Remedy::Pool("restore keepalived and HAProxy"),
-            None => Remedy::Manual("check the load balancer and its DNS name".to_owned()),
+            None => Remedy::Manual("check the load balancer and its DNS name".into()),
         };
         Some((FaultKind::ApiEndpoint, cause, remedy))
     }
@@ -140,11 +143,7 @@ impl PoolHealth<'_> {
                 holders.join(", ")
             );
             let hint = "allow VRRP (IP protocol 112 to 224.0.0.18) between the control planes";
-            (
-                FaultKind::VipConflict,
-                cause,
-                Remedy::Manual(hint.to_owned()),
-            )
+            (FaultKind::VipConflict, cause, Remedy::Manual(hint.into()))
         })
     }
 
@@ -167,7 +166,7 @@ impl PoolHealth<'_> {
             (
                 FaultKind::KubeProxyMissing,
                 cause.to_owned(),
-                Remedy::Manual(hint.to_owned()),
+                Remedy::Manual(hint.into()),
             )
         })
     }
@@ -189,34 +188,33 @@ impl PoolHealth<'_> {
                 "see `kubectl -n kube-system logs deployment/coredns`, and check its replicas and ConfigMap; `kubeadm upgrade node phase addon coredns` on a control plane recreates its Service",
             ),
         };
-        Some((FaultKind::CoreDns, cause, Remedy::Manual(hint.to_owned())))
+        Some((FaultKind::CoreDns, cause, Remedy::Manual(hint.into())))
     }
 
     /// An unreachable API server is reported separately, and explains every check that cannot run.
     fn unknown(&self) -> Option<Diagnosis> {
         let cluster = self.cluster()?;
-        let ssh = hint!("check SSH and sudo on the control planes with {}", suggest!("server check"));
+        let ssh = hint!(
+            "check SSH and sudo on the control planes with {}",
+            suggest!("server check")
+        );
         let etcd = "check the etcd pods, and /etc/kubernetes/pki/etcd/healthcheck-client.crt";
         let (cause, hint) = match (self.control_plane(), self.etcd()) {
             (Err(error), _) => (
                 format!("cannot check etcd and the API servers: {error}"),
                 ssh,
             ),
-            (_, Err(error)) => (format!("cannot check etcd: {error}"), etcd),
+            (_, Err(error)) => (format!("cannot check etcd: {error}"), etcd.into()),
             (_, Ok(Some(status))) if status.alarms.is_none() && status.voters().has_quorum() => {
-                ("cannot read etcd's alarms".to_owned(), etcd)
+                ("cannot read etcd's alarms".to_owned(), etcd.into())
             }
             _ if cluster.broken_webhooks.is_none() => (
                 "cannot check the admission webhooks".to_owned(),
-                "check that admin.conf may list webhook configurations and EndpointSlices",
+                "check that admin.conf may list webhook configurations and EndpointSlices".into(),
             ),
             _ => return None,
         };
-        Some((
-            FaultKind::HealthUnknown,
-            cause,
-            Remedy::Manual(hint.to_owned()),
-        ))
+        Some((FaultKind::HealthUnknown, cause, Remedy::Manual(hint)))
     }
 }
 
@@ -247,7 +245,7 @@ fn disruptions(cluster: &ClusterStatus) -> Option<Diagnosis> {
         count => format!(" (and {count} more)"),
     };
     let cause = format!("since run {}, {}{more}", first.run, first.workload);
-    let remedy = Remedy::Manual(first.workload.hint());
+    let remedy = Remedy::Manual(first.workload.hint().into());
     Some((FaultKind::Workload, cause, remedy))
 }
 
@@ -272,5 +270,5 @@ fn webhooks(cluster: &ClusterStatus) -> Option<Diagnosis> {
         "repair its backend, or run `kubectl delete {}` if it is no longer used",
         webhook.configuration
     );
-    Some((FaultKind::Webhook, cause, Remedy::Manual(hint)))
+    Some((FaultKind::Webhook, cause, Remedy::Manual(hint.into())))
 }

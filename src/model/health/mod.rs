@@ -236,7 +236,7 @@ pub enum Remedy {
     /// `server repair` fixes it.
     Node(NodeRemedy),
     /// `server repair` fixes it once the operator has done what the text says.
-    After(String, NodeRemedy),
+    After(Hint, NodeRemedy),
     /// `pool repair` fixes it, by doing what the text says.
     Pool(&'static str),
     /// The operator must do what the text says.
@@ -288,23 +288,37 @@ impl Fault {
     pub fn hint(&self) -> Hint {
         match (&self.remedy, &self.server) {
             (Remedy::Node(_), Some(server)) if self.explanation == Explanation::Unknown => {
-                format!(
-                    "see the evidence in `pooldeck server show {server}`, and `pooldeck pool logs {}`",
-                    self.pool
+                hint!(
+                    "see the evidence in `pooldeck server show {server}` and `pooldeck server logs {server}`, or try {}",
+                    suggest!("server repair", "{server}")
                 )
             }
-            (Remedy::Node(_), Some(server)) if self.kind == FaultKind::NodeAddress => hint!("give it its address back, or run {} to join it again with the one that it has now", suggest!("server repair", "{server}")),
+            (Remedy::Node(_), Some(server)) if self.kind == FaultKind::NodeAddress => hint!(
+                "give it its address back, or run {} to join it again with the one that it has now",
+                suggest!("server repair", "{server}")
+            ),
             (Remedy::After(text, _), Some(server)) => {
-                hint!("{text}, then run {} unless it recovers", suggest!("server repair", "{server}"))
+                hint!(
+                    "{}, then run {} unless it recovers",
+                    text,
+                    suggest!("server repair", "{server}")
+                )
             }
             (Remedy::Node(remedy), Some(server)) => {
-                hint!("run {} to {}", suggest!("server repair", "{server}"), remedy.label().to_string())
+                hint!(
+                    "run {} to {}",
+                    suggest!("server repair", "{server}"),
+                    remedy.label().to_string()
+                )
             }
             (Remedy::Pool(effect), _) => {
-                hint!("run {} to {effect}", suggest!("pool repair", "{}", self.pool))
+                hint!(
+                    "run {} to {effect}",
+                    suggest!("pool repair", "{}", self.pool)
+                )
             }
             (Remedy::Manual(text) | Remedy::After(text, _), _) => text.clone(),
-            (Remedy::Node(remedy), None) => remedy.label().to_owned(),
+            (Remedy::Node(remedy), None) => remedy.label().into(),
         }
     }
 

@@ -65,7 +65,11 @@ impl NodeCheck<'_> {
 
     fn hardware(&self) -> Option<Diagnosis> {
         let fault = self.facts?.devices.serious_fault()?;
-        let hint = hint!("{}, or run {}", fault.remedy.to_string(), suggest!("server replace", "{}", self.name));
+        let hint = hint!(
+            "{}, or run {}",
+            fault.remedy.to_string(),
+            suggest!("server replace", "{}", self.name)
+        );
         Some((
             FaultKind::Hardware,
             fault.message.clone(),
@@ -85,14 +89,15 @@ impl NodeCheck<'_> {
             (
                 FaultKind::Gpu,
                 format!("has {gpus}, but its Node advertises none"),
-                Remedy::Manual(hint.to_owned()),
+                Remedy::Manual(hint.into()),
             )
         })
     }
 
     fn not_joined(&self) -> Option<Diagnosis> {
         (self.facts?.kubelet_certificate == Some(KubeletCertificate::NoKubeconfig)).then(|| {
-            let replace = || Remedy::Manual(hint!("run {}", suggest!("server replace", "{}", self.name)));
+            let replace =
+                || Remedy::Manual(hint!("run {}", suggest!("server replace", "{}", self.name)));
             let remedy = self.rejoin().unwrap_or_else(replace);
             let cause = "/etc/kubernetes/kubelet.conf is missing, as after `kubeadm reset`";
             (FaultKind::NotJoined, cause.to_owned(), remedy)
@@ -138,7 +143,10 @@ impl NodeCheck<'_> {
             .keys()
             .filter_map(|it| observed.renewal_deadline(pool, it));
         deadlines.any(|at| at <= now).then(|| {
-            Remedy::Manual(hint!("the control plane's certificates have expired; run {}", suggest!("pool renew-certs", "{}", pool.name)))
+            Remedy::Manual(hint!(
+                "the control plane's certificates have expired; run {}",
+                suggest!("pool renew-certs", "{}", pool.name)
+            ))
         })
     }
 
@@ -180,13 +188,13 @@ impl NodeCheck<'_> {
         let name = self.name;
         let restart = Remedy::Node(NodeRemedy::Restart);
         let (symptom, remedy) = match self.facts {
-            None => (
-                "and SSH fails",
-                Remedy::Manual("restore SSH access".to_owned()),
-            ),
+            None => ("and SSH fails", Remedy::Manual("restore SSH access".into())),
             Some(facts) if facts.disk_total.0 > 0 && facts.disk_free < FULL_DISK => (
                 "and its disk is full",
-                Remedy::Manual(hint!("free space in /var/lib, then run {}", suggest!("server repair", "{name}"))),
+                Remedy::Manual(hint!(
+                    "free space in /var/lib, then run {}",
+                    suggest!("server repair", "{name}")
+                )),
             ),
             Some(facts)
                 if facts.restart_failed.is_some()
@@ -232,7 +240,9 @@ impl NodeCheck<'_> {
                     && self.is_control_plane()
                     && self.health.pool.endpoint.vip().is_none())
         })?;
-        Some(Remedy::Manual(format!("{}; {}", fault.cause, fault.hint())))
+        Some(Remedy::Manual(
+            hint!("{}; {}", &fault.cause, fault.hint()).into(),
+        ))
     }
 
     /// Reports a running member without a leader. Its node then becomes NotReady too, because its
@@ -248,7 +258,7 @@ impl NodeCheck<'_> {
             (
                 FaultKind::EtcdMember,
                 cause.to_owned(),
-                Remedy::Manual(hint.to_owned()),
+                Remedy::Manual(hint.into()),
             )
         })
     }
@@ -256,15 +266,19 @@ impl NodeCheck<'_> {
     fn etcd_member(&self) -> Option<Diagnosis> {
         let (pool, name) = (self.health.pool, self.name);
         let etcd = self.etcd()?;
-        let replace = hint!("stop its kubelet, then run {}", suggest!("server replace", "{name}"));
+        let replace = hint!(
+            "stop its kubelet, then run {}",
+            suggest!("server replace", "{name}")
+        );
         let (cause, remedy) = match etcd.member_on(pool, name).map(|it| (it, &it.status)) {
             None => ("it is not a member of etcd".to_owned(), self.etcd_remedy()),
             Some((_, Err(error))) => (format!("etcd is down: {error}"), self.component_remedy()),
             Some((member, _)) if member.is_learner => (
                 "its etcd member is a learner, which does not vote".to_owned(),
-                Remedy::Manual(format!(
-                    "run `etcdctl member promote {:x}`, or {replace}",
-                    member.id
+                Remedy::Manual(hint!(
+                    "run `etcdctl member promote {}`, or {}",
+                    format!("{:x}", member.id),
+                    replace
                 )),
             ),
             Some(_) => return None,
@@ -406,15 +420,19 @@ impl NodeCheck<'_> {
         let (cause, hint) = match rule {
             Some((server, rule)) => (
                 format!("{symptom}; the firewall of {server} has the rule `{rule}`"),
-                hint!("allow UDP port {port}{direct} between the nodes; {} restores the rules of ufw and firewalld", suggest!("pool set-sources", "{}", pool.name)),
+                hint!(
+                    "allow UDP port {port}{direct} between the nodes; {} restores the rules of ufw and firewalld",
+                    suggest!("pool set-sources", "{}", pool.name)
+                ),
             ),
             None if is_inspected => (
                 format!(
                     "{symptom}; the cause is unknown: its routes exist, and its firewall drops nothing"
                 ),
-                format!("{check}, for example with `tcpdump -ni any udp port {port}` on both"),
+                format!("{check}, for example with `tcpdump -ni any udp port {port}` on both")
+                    .into(),
             ),
-            None => (symptom, check),
+            None => (symptom, check.into()),
         };
         // Flannel also writes its neighbour and forwarding entries again when it starts.
         (

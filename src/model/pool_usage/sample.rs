@@ -192,7 +192,10 @@ pub fn metrics_not_installed(pool: &PoolName) -> Diagnostic {
         ErrorKind::NotFound,
         "used CPU and memory are unknown without metrics-server",
     )
-    .with_hint(hint!("run {}", suggest!("addon enable", "{pool} metrics-server")))
+    .with_hint(hint!(
+        "run {}",
+        suggest!("addon enable", "{pool} metrics-server")
+    ))
 }
 
 fn namespace<'a>(pod: &PodRecord<'a>) -> &'a str {

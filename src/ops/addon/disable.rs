@@ -41,7 +41,10 @@ impl Operation for DisableAddons {
             require_removable(&after, name, addon)?;
         }
 
-        let hint = hint!("run {} first", suggest!("pool reconfigure", "{} --hardened=false", self.pool));
+        let hint = hint!(
+            "run {} first",
+            suggest!("pool reconfigure", "{} --hardened=false", self.pool)
+        );
         crate::plan::security::require_network_policy(&after, hint)?;
 
         let mut needs = Vec::new();
@@ -149,7 +152,10 @@ fn require_removable(
         if requirements.any(|it| addon.meets(name, it) && !is_met(it)) {
             return Err(PlanError::precondition(
                 format!("add-on {other} requires {name}"),
-                hint!("disable both with {}", suggest!("addon disable", "{} {other} {name}", after.name)),
+                hint!(
+                    "disable both with {}",
+                    suggest!("addon disable", "{} {other} {name}", after.name)
+                ),
             ));
         }
     }

@@ -100,7 +100,12 @@ impl<'a> AddonChange<'a> {
             needs = self.prepare_nodes(&pool, names, &needs, &checks);
         }
         installations.add_steps(&mut self.builder, &pool, (self.coordinator, &needs), None);
-        let retry = suggest!("addon enable", "{} {} --reinstall", pool.name, env::space_separated(installations.0.iter().map(Installation::name)));
+        let retry = suggest!(
+            "addon enable",
+            "{} {} --reinstall",
+            pool.name,
+            env::space_separated(installations.0.iter().map(Installation::name))
+        );
         let restarts = self.changes_certificates(&pool);
         let mut draft = self.finish(request, pool, restarts, &format!("run {retry} later"));
         installations.describe(&mut draft, context);

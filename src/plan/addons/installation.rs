@@ -225,7 +225,10 @@ fn check_immutable(
     let name = &definition.name;
     Err(PlanError::precondition(
         format!("`{key}` cannot be changed while {name} is enabled"),
-        hint!("run {} first", suggest!("addon disable", "{} {name}", pool.name)),
+        hint!(
+            "run {} first",
+            suggest!("addon disable", "{} {name}", pool.name)
+        ),
     ))
 }
 

@@ -43,7 +43,10 @@ impl AddonSelection {
         if pool.cni == Cni::None && !self.addons.is_empty() {
             return Err(PlanError::invalid(
                 "add-ons cannot start in a pool without a CNI",
-                hint!("install your CNI first, then run {}", suggest!("addon enable")),
+                hint!(
+                    "install your CNI first, then run {}",
+                    suggest!("addon enable")
+                ),
             ));
         }
         let catalog = &context.fleet.addons;
@@ -69,7 +72,7 @@ impl AddonSelection {
         Installations::resolve(context, pool, &names, &set).map_err(|error| {
             let mut error = Diagnostic::from(error);
             if let Some(hint) = error.hint.as_mut().filter(|_| !defaults.is_empty()) {
-                *hint = format!("{hint}; `--no-default-addons` omits {defaults}");
+                *hint = hint!("{}; `--no-default-addons` omits {defaults}", &*hint).into();
             }
             error.into()
         })

@@ -351,8 +351,9 @@ impl PodImpact {
             "become"
         };
         Some(format!(
-            "{prefix}{} {verb} unschedulable",
-            count(found.pending as usize, "pod")
+            "{prefix}{} {verb} unschedulable{}",
+            count(found.pending as usize, "pod"),
+            found.capacity_bound()
         ))
     }
 

@@ -27,6 +27,20 @@ pub struct Rescheduling {
 }
 
 impl Rescheduling {
+    /// Returns a remark for a count of pending pods that exceeds the sum of the workloads' own, or else nothing.
+    pub fn capacity_bound(&self) -> &'static str {
+        let named: u32 = self
+            .workloads
+            .iter()
+            .map(|workload| workload.unschedulable)
+            .sum();
+        if named < self.pending {
+            " (too little capacity in total; which ones is uncertain)"
+        } else {
+            ""
+        }
+    }
+
     /// Simulates each batch from the current placement. Returns `None` if a node's pods or
     /// allocatable resources are unknown.
     pub(super) fn simulate(

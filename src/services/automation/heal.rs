@@ -76,8 +76,10 @@ pub(super) fn decide<'a>(
     }
     // This also resets the timers, so the last servers to boot after an outage get a full grace period.
     if let Some(outage) = scan.mass_failure(pool, cluster, &failed) {
-        let hint =
-            hint!("check power and network, or replace workers with {}", suggest!("server replace", "NAME"));
+        let hint = hint!(
+            "check power and network, or replace workers with {}",
+            suggest!("server replace", "NAME")
+        );
         return vec![(
             None,
             Verdict::blocked(format!("stopped because {outage}"), hint),
@@ -389,7 +391,10 @@ impl<'a> Failure<'_, 'a> {
         let Some(vm) = NewVm::allowed(scan, pool).filter(|_| is_allowed) else {
             return Verdict::blocked(
                 shortage,
-                hint!("enable another server, or choose one with {}", suggest!("server replace", "{name} --with SERVER")),
+                hint!(
+                    "enable another server, or choose one with {}",
+                    suggest!("server replace", "{name} --with SERVER")
+                ),
             );
         };
         let spares = scan.spares(pool, Automation::AutoHeal);
@@ -570,7 +575,10 @@ impl<'a> Failure<'_, 'a> {
         };
         Verdict {
             state: DecisionState::Blocked,
-            hint: Some(hint!("make sure that it is powered off, then run {}", suggest!("server replace", "{name}"))),
+            hint: Some(hint!(
+                "make sure that it is powered off, then run {}",
+                suggest!("server replace", "{name}")
+            )),
             ..Verdict::run(
                 false,
                 format!("{name} was replaced, but keeps its pods because {obstacle}"),

@@ -379,7 +379,7 @@ impl<'a> Scan<'a> {
                 format!("{}; failed to start: {}", verdict.reason, error.summary()),
                 error
                     .hint
-                    .unwrap_or_else(|| "fix the cause; it is retried automatically".to_owned()),
+                    .unwrap_or_else(|| "fix the cause; it is retried automatically".into()),
             ),
         }
     }

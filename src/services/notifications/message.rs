@@ -31,7 +31,7 @@ impl Notice {
             target: alert.target.clone(),
             severity: alert.severity(),
             message: alert.message.clone(),
-            hint: alert.hint.clone(),
+            hint: alert.hint.as_str().to_owned(),
             started_at,
         }
     }

@@ -52,6 +52,9 @@ pub struct Demo {
     pub store: Arc<dyn Store>,
     /// The `--store` value for other processes.
     pub location: String,
+    /// Reaches the simulated servers. Its calls must run on `handle`.
+    pub transport: Arc<super::Simulator>,
+    pub handle: tokio::runtime::Handle,
     runtime: Option<Runtime>,
     captain: JoinHandle<Result<ExitReason, StoreError>>,
     _temporary: Option<TempDir>,
@@ -81,7 +84,7 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
         .enable_all()
         .build()
         .map_err(store_error)?;
-    let captain = {
+    let (transport, captain) = {
         let _guard = runtime.enter();
         let clock = Clock::starting(Timestamp::now(), 1);
         let fleet = site::build(options, clock, store.as_ref())?;
@@ -91,7 +94,10 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
             Arc::clone(&store),
             options.seed,
         ));
-        runtime.spawn(run_captain(fleet, Arc::clone(&store)))
+        (
+            Arc::new(fleet.sim.clone()),
+            runtime.spawn(run_captain(fleet, Arc::clone(&store))),
+        )
     };
     // Without a heartbeat, the first frame would mark everything as stale.
     while !captain.is_finished() && store.read_cache(cache_key::CAPTAIN)?.is_empty() {
@@ -100,6 +106,8 @@ pub fn demo(options: DemoOptions, store: Option<&str>) -> Result<Demo, StoreErro
     Ok(Demo {
         store,
         location,
+        transport,
+        handle: runtime.handle().clone(),
         runtime: Some(runtime),
         captain,
         _temporary: temporary,

@@ -68,6 +68,7 @@ fn remove_and_add(
             add,
             remove,
             shrink: true,
+            only: crate::model::labels::LabelSelector::default(),
             accept_less: false,
             if_blocked: IfBlocked::default(),
         })

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
-        Cni, Pool,
+        Cni, Hint, Pool,
         addon::{AddonObservations, Capability},
     },
     status::{
@@ -43,7 +43,7 @@ pub(super) fn detect(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Al
     alerts
 }
 
-fn alert(pool: &Pool, kind: AlertKind, message: String, hint: String) -> Alert {
+fn alert(pool: &Pool, kind: AlertKind, message: String, hint: Hint) -> Alert {
     Alert::new(AlertTarget::Pool(pool.name.clone()), kind, message, hint)
 }
 
@@ -51,10 +51,16 @@ fn unhealthy(pool: &Pool, row: &AddonRow<'_>, now: Timestamp) -> Option<Alert> {
     let (pool_name, name) = (&pool.name, row.name);
     let reinstall = suggest!("addon enable", "{pool_name} {name} --reinstall");
     let hint = match row.state {
-        AddonState::Incomplete => hint!("run {} to finish the change, with `--set` to take it back, or disable the add-on", suggest!("addon enable", "{pool_name} {name}")),
+        AddonState::Incomplete => hint!(
+            "run {} to finish the change, with `--set` to take it back, or disable the add-on",
+            suggest!("addon enable", "{pool_name} {name}")
+        ),
         AddonState::Missing | AddonState::Drifted => hint!("run {}", reinstall),
         AddonState::Degraded if row.since.is_none_or(|it| now.duration_since(it) >= GRACE) => {
-            hint!("check its pods with kubectl; {} restores its objects", reinstall)
+            hint!(
+                "check its pods with kubectl; {} restores its objects",
+                reinstall
+            )
         }
         _ => return None,
     };
@@ -87,7 +93,10 @@ fn unenforced_policies(
                 format::count(more, "other")
             ),
         };
-        let hint = hint!("run {}", suggest!("addon enable", "{} network-policy", pool.name));
+        let hint = hint!(
+            "run {}",
+            suggest!("addon enable", "{} network-policy", pool.name)
+        );
         alert(pool, AlertKind::NetworkPolicy, message, hint)
     })
 }
@@ -114,12 +123,7 @@ fn unapproved_certificate(
             "see the captain's log, and `kubectl get csr`",
         ),
     };
-    let alert = alert(
-        pool,
-        AlertKind::ServingCertificate,
-        message,
-        hint.to_owned(),
-    );
+    let alert = alert(pool, AlertKind::ServingCertificate, message, hint.into());
     let is_needed = pool.node_requirements().serving_certificates;
     is_needed.then(|| alert.since(Some(request.created)))
 }

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
-    model::{Facts, Pool, RunId, ServerName},
+    model::{Facts, Hint, Pool, RunId, ServerName},
     plan::format::list,
     run::Run,
     status::{ServerCondition, ServerRow},
@@ -67,7 +67,7 @@ pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp)
     alerts
 }
 
-fn on_server(name: &ServerName, kind: AlertKind, message: String, hint: &str) -> Alert {
+fn on_server(name: &ServerName, kind: AlertKind, message: String, hint: impl Into<Hint>) -> Alert {
     Alert::new(AlertTarget::Server(name.clone()), kind, message, hint)
 }
 
@@ -122,7 +122,10 @@ fn unmanaged_nodes(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
 
 fn duplicate_host((name, original): (&ServerName, &ServerName)) -> Alert {
     let message = format!("has the same machine ID as {original} and is ignored");
-    let hint = hint!("remove one of them from the inventory; for a cloned machine, regenerate /etc/machine-id and run {}", suggest!("server forget", "{name}"));
+    let hint = hint!(
+        "remove one of them from the inventory; for a cloned machine, regenerate /etc/machine-id and run {}",
+        suggest!("server forget", "{name}")
+    );
     on_server(name, AlertKind::DuplicateHost, message, &hint)
 }
 

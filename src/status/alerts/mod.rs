@@ -272,6 +272,19 @@ impl Alert {
         Self { since, ..self }
     }
 
+    /// Returns whether the alert describes a consequence, whose cause usually has an alert of its own.
+    pub const fn follows_from_another(&self) -> bool {
+        matches!(
+            self.kind,
+            AlertKind::Quorum
+                | AlertKind::ApiUnreachable
+                | AlertKind::HealBlocked
+                | AlertKind::Failed
+                | AlertKind::Stuck
+                | AlertKind::Server(_)
+        )
+    }
+
     /// Returns the severity reported to monitoring checks.
     pub fn severity(&self) -> Severity {
         if self.health == Health::Down {

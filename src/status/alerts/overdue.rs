@@ -90,7 +90,10 @@ fn probes(
             limit.as_mins(),
             list(&overdue, 3)
         );
-        let hint = hint!("run {}; if it hangs, {CHECK_CAPTAIN_LOG}", suggest!("server check"));
+        let hint = hint!(
+            "run {}; if it hangs, {CHECK_CAPTAIN_LOG}",
+            suggest!("server check")
+        );
         Alert::new(AlertTarget::Fleet, AlertKind::ProbeOverdue, message, hint)
     })
 }
@@ -133,6 +136,10 @@ pub fn stalled_run(run: &Run, now: Timestamp) -> Alert {
     let (id, title) = (run.id(), &run.plan().summary.title);
     let minutes = now.duration_since(run.last_event_at).as_mins().max(0);
     let message = format!("{title}: no progress for {minutes} min");
-    let hint = hint!("see `pooldeck run show {id}`; with a captain running, use {} or {}", suggest!("run resume", "{id}"), suggest!("run cancel", "{id}"));
+    let hint = hint!(
+        "see `pooldeck run show {id}`; with a captain running, use {} or {}",
+        suggest!("run resume", "{id}"),
+        suggest!("run cancel", "{id}")
+    );
     Alert::new(AlertTarget::Run(id), AlertKind::Stalled, message, hint).critical()
 }

@@ -5,7 +5,8 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
-        AutomationMode, BackupStatus, Bytes, ClusterStatus, NodeStatus, Pool, Role, ServerStatus,
+        AutomationMode, BackupStatus, Bytes, ClusterStatus, Hint, NodeStatus, Pool, Role,
+        ServerStatus,
         gate::Gate,
         health::{Explanation, FaultKind, PoolHealth},
         preflight::pool_keys,
@@ -88,13 +89,20 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
         alerts
             .extend(problem.map(|(message, hint)| alert(pool, AlertKind::Backup, message, &hint)));
     } else if let Some(message) = backup_overdue(&row.backup, now) {
-        let hint = hint!("run {}", suggest!("pool set", "{} --backup-to DIR --backup-recipient KEY", pool.name));
+        let hint = hint!(
+            "run {}",
+            suggest!(
+                "pool set",
+                "{} --backup-to DIR --backup-recipient KEY",
+                pool.name
+            )
+        );
         alerts.push(alert(pool, AlertKind::Backup, message, &hint));
     }
     alerts
 }
 
-fn alert(pool: &Pool, kind: AlertKind, message: String, hint: &str) -> Alert {
+fn alert(pool: &Pool, kind: AlertKind, message: String, hint: impl Into<Hint>) -> Alert {
     Alert::new(AlertTarget::Pool(pool.name.clone()), kind, message, hint)
 }
 
@@ -111,8 +119,11 @@ fn not_started(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
             && status.is_some_and(|status| status.error.is_none() && Some(since) < status.last_seen)
     });
     let names = crate::plan::format::list(running, 3);
-    let hint =
-        hint!("run {}, or {} again", suggest!("pool start", "{name}"), suggest!("pool shutdown", "{name}"));
+    let hint = hint!(
+        "run {}, or {} again",
+        suggest!("pool start", "{name}"),
+        suggest!("pool shutdown", "{name}")
+    );
     (!names.is_empty()).then(|| {
         alert(
             pool,
@@ -186,7 +197,10 @@ fn incomplete_control_planes(pool: &Pool, row: &PoolRow) -> Option<Alert> {
             "{} instead of {wanted}",
             format::count(present, "control plane")
         );
-        let hint = hint!("run {}", suggest!("pool resize", "{} --control-planes {wanted}", pool.name));
+        let hint = hint!(
+            "run {}",
+            suggest!("pool resize", "{} --control-planes {wanted}", pool.name)
+        );
         alert(pool, AlertKind::Quorum, message, &hint)
     })
 }
@@ -196,7 +210,24 @@ fn zone_risk(snapshot: &Snapshot, pool: &Pool) -> Option<Alert> {
     let message = pool
         .is_production()
         .then(|| resilience::fatal_zone(&snapshot.fleet, pool))??;
-    let hint = hint!("spread the workers and at least 3 control planes over 3 zones with {}", suggest!("pool resize", "{}", pool.name));
+    let enabled = snapshot
+        .fleet
+        .servers
+        .values()
+        .filter(|server| server.enabled);
+    let zones: std::collections::BTreeSet<_> =
+        enabled.filter_map(|server| server.zone.as_ref()).collect();
+    let hint = if zones.len() < 3 && !pool.external_etcd {
+        format!(
+            "etcd needs 3 zones to survive the loss of any one, but the fleet has {}; add servers in another zone, or keep backups off-site and acknowledge this alert",
+            zones.len()
+        ).into()
+    } else {
+        hint!(
+            "spread the workers and at least 3 control planes over 3 zones with {}",
+            suggest!("pool resize", "{}", pool.name)
+        )
+    };
     Some(alert(pool, AlertKind::ZoneRisk, message, &hint))
 }
 
@@ -263,7 +294,10 @@ fn version_skew(pool: &Pool, row: &PoolRow) -> Option<Alert> {
         return None;
     };
     let message = format!("nodes run both v{oldest} and v{newest}");
-    let hint = hint!("finish the upgrade with {}", suggest!("pool upgrade", "{} --version {newest}", pool.name));
+    let hint = hint!(
+        "finish the upgrade with {}",
+        suggest!("pool upgrade", "{} --version {newest}", pool.name)
+    );
     Some(alert(pool, AlertKind::VersionSkew, message, &hint))
 }
 
@@ -323,11 +357,17 @@ fn overdue_patches(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<A
         let also = failure.map(|it| format!("; {it}")).unwrap_or_default();
         let message =
             format!("OS updates or a reboot have been due for over {limit} on {names}{also}");
-        let hint = hint!("run {}", suggest!("pool reboot", "{name} --update-os --if-needed"));
+        let hint = hint!(
+            "run {}",
+            suggest!("pool reboot", "{name} --update-os --if-needed")
+        );
         return Some(alert(pool, AlertKind::PatchOverdue, message, &hint));
     }
     let message = failure?;
-    let hint = hint!("fix its package sources, then run {}", suggest!("pool upgrade", "{name} --list"));
+    let hint = hint!(
+        "fix its package sources, then run {}",
+        suggest!("pool upgrade", "{name} --list")
+    );
     Some(alert(pool, AlertKind::PatchOverdue, message, &hint))
 }
 

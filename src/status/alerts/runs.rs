@@ -59,7 +59,10 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     }
     let id = run.id();
     let message = format!("{kind}: {}", error.summary());
-    let hint = hint!("see `pooldeck run show {id}`; once fixed, run {}", suggest!("alert ack", "run-{id}/{kind} --until 7d --reason TEXT"));
+    let hint = hint!(
+        "see `pooldeck run show {id}`; once fixed, run {}",
+        suggest!("alert ack", "run-{id}/{kind} --until 7d --reason TEXT")
+    );
     let alert = Alert::new(AlertTarget::Run(id), kind, message, hint)
         .with_health(outcome_health(outcome))
         .since(Some(run.last_event_at));
@@ -75,12 +78,28 @@ pub(super) fn left_cordoned(snapshot: &Snapshot, run: &Run) -> Vec<Alert> {
     let alerts = failed.filter_map(|(step, _)| {
         let name = &step.target;
         let pool = &fleet.pool_of(name)?.name;
-        let node = snapshot.observed.pools.get(pool)?.nodes.get(name.as_str())?;
-        let is_explained = fleet.maintenance_windows.contains_key(name) || fleet.busy.contains_key(name);
+        let node = snapshot
+            .observed
+            .pools
+            .get(pool)?
+            .nodes
+            .get(name.as_str())?;
+        let is_explained =
+            fleet.maintenance_windows.contains_key(name) || fleet.busy.contains_key(name);
         (node.cordoned && !is_explained && run.cordoned().contains(name)).then(|| {
-            let message = format!("{name} is still cordoned, because it failed its test in run {id}");
-            let hint = hint!("once {} passes, run `kubectl uncordon {name}`", suggest!("pool test", "{pool} --server {name}"));
-            Alert::new(AlertTarget::Run(id), AlertKind::LeftCordoned(name.clone()), message, hint).since(Some(run.last_event_at))
+            let message =
+                format!("{name} is still cordoned, because it failed its test in run {id}");
+            let hint = hint!(
+                "once {} passes, run `kubectl uncordon {name}`",
+                suggest!("pool test", "{pool} --server {name}")
+            );
+            Alert::new(
+                AlertTarget::Run(id),
+                AlertKind::LeftCordoned(name.clone()),
+                message,
+                hint,
+            )
+            .since(Some(run.last_event_at))
         })
     });
     alerts.collect()
@@ -127,7 +146,7 @@ fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
     let mut later = snapshot.runs.range(id..).skip(1);
     (!later.any(|(_, it)| supersedes(it))).then(|| {
         let message = format!("cancelled partway: {}", run.plan().summary.title);
-        let hint = hint!("to finish it, run {}", &request);
+        let hint = hint!("to finish it, run {}", request);
         Alert::new(AlertTarget::Run(id), AlertKind::Incomplete, message, hint)
             .since(Some(run.last_event_at))
     })
@@ -182,9 +201,9 @@ fn blockers(run: &Run) -> Vec<Alert> {
         let next = if run.awaiting_operator.contains(server) {
             hint!("fix the cause, then run {}", suggest!("run resume", "{id}"))
         } else {
-            "the run continues once this clears".to_owned()
+            "the run continues once this clears".into()
         };
-        let hint = hint!("{next}; {} cancels it", suggest!("run cancel", "{id}"));
+        let hint = hint!("{}; {} cancels it", next, suggest!("run cancel", "{id}"));
         alerts.push(alert(AlertKind::Waiting(server.clone()), message, hint));
     }
     if let Some((by, reason)) = run.paused.as_ref().filter(|_| run.yielded_to.is_none()) {

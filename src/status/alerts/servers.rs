@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use super::{Alert, AlertKind, AlertTarget};
 use crate::{
     model::{
-        ConnectErrorKind, ErrorKind, PoolName, Role, ServerName, ServerState,
+        ConnectErrorKind, ErrorKind, Hint, PoolName, Role, ServerName, ServerState,
         hardware_id::Ownership,
         health::{Fault, FaultKind},
         power::{BmcStatus, PowerAction},
@@ -27,7 +27,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Ve
     alerts.into_iter().flatten().collect()
 }
 
-fn alert(row: &ServerRow, kind: AlertKind, message: &str, hint: &str) -> Alert {
+fn alert(row: &ServerRow, kind: AlertKind, message: &str, hint: impl Into<Hint>) -> Alert {
     Alert::new(AlertTarget::Server(row.name.clone()), kind, message, hint)
 }
 
@@ -82,8 +82,15 @@ fn quarantined(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
         .get(name)
         .filter(|_| row.state != ServerState::Disabled)?;
     let hint = match row.pool {
-        Some(_) => hint!("remove it with {}, or keep it with {}", suggest!("server replace", "{name}"), suggest!("server return", "{name}")),
-        None => hint!("repair it, then run {}", suggest!("server return", "{name}")),
+        Some(_) => hint!(
+            "remove it with {}, or keep it with {}",
+            suggest!("server replace", "{name}"),
+            suggest!("server return", "{name}")
+        ),
+        None => hint!(
+            "repair it, then run {}",
+            suggest!("server return", "{name}")
+        ),
     };
     let (kind, message) = (
         AlertKind::Server(ServerCondition::Quarantined),
@@ -93,7 +100,7 @@ fn quarantined(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
 }
 
 /// Returns what auto-heal does about a failed worker, or asks the operator to do.
-fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<String> {
+fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Hint> {
     let decision = automation::decisions(snapshot, now)
         .iter()
         .find(|it| it.server.as_ref() == Some(&row.name))?;
@@ -102,11 +109,11 @@ fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<S
     let hint = decision.verdict.hint.clone();
     if let Some(fault) = &row.fault {
         let status = hint.is_none().then(|| format!("; {}", explain()));
-        return Some(fault.hint() + &status.unwrap_or_default());
+        return Some(hint!("{}{}", fault.hint(), status.unwrap_or_default()));
     }
     Some(match hint {
         Some(hint) => runbook::power_on(snapshot, &row.name).unwrap_or(hint),
-        None => format!("{}; {}", repair_hint(snapshot, row), explain()),
+        None => hint!("{}; {}", repair_hint(snapshot, row), explain()).into(),
     })
 }
 
@@ -134,7 +141,7 @@ fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a Poo
     removable.then_some(&pool.name)
 }
 
-fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> String {
+fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> Hint {
     let name = &row.name;
     if let Some(hint) = runbook::power_on(snapshot, name).or(row.fault.as_ref().map(Fault::hint)) {
         return hint;
@@ -143,7 +150,10 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> String {
         && row.active_run().is_none()
         && snapshot.observed.is_lost(pool, name)
     {
-        return hint!("restore it, or run {}", suggest!("pool resize", "{pool} --remove {name}"));
+        return hint!(
+            "restore it, or run {}",
+            suggest!("pool resize", "{pool} --remove {name}")
+        );
     }
     let observed = snapshot.observed.servers.get(name);
     let error = observed.and_then(|it| it.error.as_ref());
@@ -157,19 +167,24 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> String {
         .unwrap_or_else(|| runbook::for_condition(row.condition, name))
 }
 
-fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> String {
+fn cleanup_hint(snapshot: &Snapshot, name: &ServerName) -> Hint {
     let observed = snapshot.observed.servers.get(name);
     let facts = observed.and_then(|it| it.facts.as_ref());
     let cleanup = snapshot.fleet.pending_cleanups.get(name).zip(facts);
     if !snapshot.is_enabled(name) {
-        "enable the server so that it can be cleaned".to_owned()
+        "enable the server so that it can be cleaned".into()
     } else if observed.is_none_or(|it| it.error.is_some()) {
         runbook::replaced_control_plane(snapshot, name)
             .unwrap_or_else(|| "restore SSH access so that it can be cleaned".to_owned())
+            .into()
     } else if cleanup.is_some_and(|(cleanup, facts)| cleanup.may_be_obsolete(facts)) {
         format!("a later run has claimed it; check `kubectl get node {name}` before cleaning")
+            .into()
     } else if facts.is_some_and(|it| it.devices.local_volumes.is_some()) {
-        hint!("copy what you need from its /var/lib/pooldeck-volumes; {} then deletes those volumes", suggest!("server clean", "{name}"))
+        hint!(
+            "copy what you need from its /var/lib/pooldeck-volumes; {} then deletes those volumes",
+            suggest!("server clean", "{name}")
+        )
     } else {
         hint!("run {}", suggest!("server clean", "{name}"))
     }

@@ -37,11 +37,14 @@ fn problem(snapshot: &Snapshot, vm: &Vm) -> Option<Alert> {
         ),
         (VmPhase::Deleting, Some(error)) => (
             format!("failed to delete the VM: {}", error.summary()),
-            (error.hint.clone()).unwrap_or_else(|| "fix the cause; it is retried".to_owned()),
+            (error.hint.clone()).unwrap_or_else(|| "fix the cause; it is retried".into()),
         ),
         (VmPhase::Ready, _) if snapshot.inventory.servers.contains_key(name) => (
             "the inventory lists a server with this VM's name, which takes precedence".to_owned(),
-            hint!("remove it from the inventory, or run {}", suggest!("vm delete", "{name} --forget")),
+            hint!(
+                "remove it from the inventory, or run {}",
+                suggest!("vm delete", "{name} --forget")
+            ),
         ),
         _ => return None,
     };

@@ -84,6 +84,10 @@ pub struct DashboardOptions {
     pub now: fn() -> Timestamp,
     /// `pooldeck pool` for this fleet, without a subcommand. Empty for simulated pools.
     pub pool_command: Vec<OsString>,
+    /// `pooldeck server` for this fleet, without a subcommand. Empty for simulated servers.
+    pub server_command: Vec<OsString>,
+    /// `None` if the servers are simulated by another process.
+    pub logs: Option<Arc<dyn client::LogReader>>,
     /// `pooldeck support-bundle` for this fleet.
     pub bundle_command: Vec<OsString>,
     /// Called after the first frame; `None` if no captain should be started.
@@ -105,6 +109,8 @@ impl DashboardOptions {
             slow_link: false,
             now: Timestamp::now,
             pool_command: Vec::new(),
+            server_command: Vec::new(),
+            logs: None,
             bundle_command: Vec::new(),
             inventory: None,
             autostart: None,
@@ -286,9 +292,10 @@ impl EventLoop {
         match event {
             // While an external tool has the terminal, queued input is obsolete and SIGCONT must
             // not reclaim the terminal.
-            UiEvent::Msg(Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_)) | UiEvent::Continued
+            UiEvent::Msg(Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_) | Msg::Click(_))
+            | UiEvent::Continued
                 if external_tool::is_running() => {}
-            UiEvent::Msg(msg @ (Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_))) => {
+            UiEvent::Msg(msg @ (Msg::Key(_) | Msg::Paste(_) | Msg::Wheel(_) | Msg::Click(_))) => {
                 self.check_lag()?;
                 self.pacer.request(RedrawCause::Input);
                 self.dispatch(msg)?;
@@ -365,6 +372,38 @@ impl EventLoop {
                     terminal::MOUSE
                 } else {
                     terminal::NO_MOUSE
+                })?;
+            }
+            Effect::ReadLog {
+                ticket,
+                server,
+                query,
+                delay,
+            } => {
+                let (reader, events) = (self.options.logs.clone(), self.sender.clone());
+                // An unreachable server must not hold up planning, or the read of another log.
+                thread::Builder::new()
+                    .name("tui-log".to_owned())
+                    .spawn(move || {
+                        thread::sleep(delay);
+                        let unavailable = || {
+                            Diagnostic::new(
+                                ErrorKind::Unavailable,
+                                "only the demo's own dashboard can read its simulated logs",
+                            )
+                        };
+                        let result = reader
+                            .ok_or_else(unavailable)
+                            .and_then(|reader| reader.read(&status.snapshot, &server, &query));
+                        drop(events.send(UiEvent::Msg(Msg::LogRead(ticket, result))));
+                    })?;
+            }
+            Effect::Shell(server) => {
+                let command = self.options.server_command.clone();
+                self.run_in_foreground(move || {
+                    Some(Msg::Notice(Err(
+                        external_tool::shell(&command, &server).err()?
+                    )))
                 })?;
             }
             Effect::LaunchTool(pool) => self.launch_tool(pool)?,

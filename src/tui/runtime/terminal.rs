@@ -60,6 +60,33 @@ pub fn restore() {
     }
 }
 
+/// The terminal's modes before another program used it.
+pub struct SavedModes(Option<rustix::termios::Termios>);
+
+impl SavedModes {
+    /// Undoes what a full-screen program may have set: synchronized output, colours, mouse and focus
+    /// reports, the scroll region, origin and insert mode, autowrap, the character set and application keys.
+    const RESET: &[u8] =
+        b"\x18\x1b[?2026l\x1b[0m\x1b[?1000l\x1b[?1002l\x1b[?1003l\x1b[?1004l\x1b[?1006l\
+        \x1b7\x1b[?6l\x1b[r\x1b8\x1b[4l\x1b[?7h\x1b(B\x0f\x1b[?1l\x1b>";
+
+    pub fn save() -> Self {
+        Self(rustix::termios::tcgetattr(io::stdin()).ok())
+    }
+
+    /// Restores the modes, which a program cannot do if it is killed or its connection drops.
+    pub fn restore(self) {
+        if let Some(modes) = &self.0 {
+            _ = rustix::termios::tcsetattr(
+                io::stdin(),
+                rustix::termios::OptionalActions::Flush,
+                modes,
+            );
+        }
+        drop(open().and_then(|mut tty| tty.write_all(Self::RESET)));
+    }
+}
+
 /// Ensures that the terminal is restored even if the process is killed.
 pub fn restore_on_kill() {
     spawn_guard(&ACQUIRED, LEAVE);

@@ -1,6 +1,11 @@
 //! A pool's add-ons: the enabled ones with their health, and those that can be enabled.
 
-use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Line};
+use ratatui::{
+    buffer::Buffer,
+    layout::{Position, Rect},
+    style::Style,
+    text::Line,
+};
 
 use super::{KeyHint, Screen, menu::Menu, or_dash};
 use crate::{
@@ -76,6 +81,10 @@ impl Screen for AddonsPage {
         }
         ctx.push(Menu::actions(ctx, &self.target(ctx)));
         true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {

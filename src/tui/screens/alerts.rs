@@ -1,6 +1,11 @@
 //! The alerts tab: conditions that need attention, with the next action for the selected one.
 
-use ratatui::{buffer::Buffer, layout::Rect, style::Style, text::Span};
+use ratatui::{
+    buffer::Buffer,
+    layout::{Position, Rect},
+    style::Style,
+    text::Span,
+};
 
 use super::{
     KeyHint, Screen, or_dash,
@@ -41,17 +46,25 @@ impl AlertList {
 }
 
 impl Screen for AlertList {
-    fn hints(&self, _: &Context) -> Vec<KeyHint> {
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         if self.table.selected().is_none() {
             return vec![(Command::Filter, "filter")];
         }
-        vec![
+        let has_server = self.selected(ctx).is_some_and(|alert| {
+            crate::tui::logs::subject(ctx, &Target::Alert(alert.id.clone())).is_some()
+        });
+        let mut hints = vec![
             (Command::Open, "details"),
             (Command::Acknowledge, "acknowledge"),
             (Command::Actions, "actions"),
             (Command::Filter, "filter"),
             (Command::Copy, "copy"),
-        ]
+        ];
+        if has_server {
+            hints.insert(0, (Command::Log, "logs"));
+            hints.insert(4, (Command::Shell, "shell"));
+        }
+        hints
     }
 
     fn target(&self, _: &Context) -> Target {
@@ -99,12 +112,24 @@ impl Screen for AlertList {
         true
     }
 
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
+    }
+
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         if let Some(alert) = self.selected(ctx) {
             let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
             text.finding(alert.health, &format::sentence(&alert.message));
             text.hanging(theme.muted("→ "), &ctx.hint(&alert.hint), Style::new());
+            if let Some(remedy) = self
+                .remedies(ctx)
+                .first()
+                .filter(|_| !ctx.settings.read_only)
+            {
+                let key = Span::styled(ctx.key(Command::Fix) + " ", theme.accent);
+                text.hanging(key, &format!("reviews {remedy}"), theme.strong);
+            }
             if let Some(note) = &alert.acknowledged {
                 text.styled(
                     &format!(

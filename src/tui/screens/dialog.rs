@@ -10,7 +10,7 @@ use ratatui::{
 use super::{KeyHint, Screen, ScreenKind, review::Review};
 use crate::{
     commands::preview,
-    model::Diagnostic,
+    model::{Diagnostic, SuggestedCommand},
     ops::Request,
     status::{Health, format},
     store::command::CommandKind,
@@ -53,6 +53,8 @@ pub struct Dialog {
     pub title: String,
     text: String,
     describe: Option<Box<Describe>>,
+    /// The command whose preview the text shows.
+    command: Option<CommandKind>,
     fields: Vec<Field>,
     names: FieldNames,
     /// Text that must be typed, not pasted, into the only field to confirm.
@@ -76,6 +78,7 @@ impl Dialog {
             title,
             text: text.to_owned(),
             describe: None,
+            command: None,
             fields: Vec::new(),
             names: FieldNames::default(),
             typed: None,
@@ -92,7 +95,7 @@ impl Dialog {
     pub fn command(ctx: &Context, title: String, text: &'static str, command: CommandKind) -> Self {
         let current = preview(&ctx.status.snapshot, &command, ctx.now).unwrap_or_default();
         let typed = current.required_name().map(|(name, _)| name.to_owned());
-        let submission = command.clone().typed(typed.clone());
+        let (submission, previewed) = (command.clone().typed(typed.clone()), command.clone());
         let submit =
             move |_: &Context, _: &[&str]| Ok(Outcome::Apply(Effect::Submit(submission.clone())));
         let dialog = Self::new(title, "", submit).describe(move |ctx| {
@@ -103,16 +106,29 @@ impl Dialog {
                     .map(|it| format!("Warning: {it}"))
                     .chain(it.details)
                     .collect(),
-                Err(error) => vec![format!("Warning: {}", error.summary())],
+                Err(error) => vec![format!("Warning: {error}")],
             };
             format!("{text}\n{}", lines.join("\n")).trim().to_owned()
         });
+        let dialog = Self {
+            command: Some(previewed),
+            ..dialog
+        };
         match typed {
             Some(name) => Self {
                 typed: Some(name),
                 ..dialog.field(Field::text("", ""))
             },
             None => dialog,
+        }
+    }
+
+    /// Returns a dialog that only shows why a command is not possible.
+    pub fn refusal(title: String, error: Diagnostic) -> Self {
+        let errors = vec![(None, error.clone())];
+        Self {
+            errors,
+            ..Self::new(title, "", move |_, _| Err(error.clone()))
         }
     }
 
@@ -181,7 +197,7 @@ impl Dialog {
             text.line(field.line(theme, label_width, form.width.into(), index == self.focus));
             for (_, error) in self.errors.iter().filter(|it| it.0 == Some(index)) {
                 let error = self.names.error(error);
-                let hint = error.hint.as_ref().map(|it| format!("; {it}"));
+                let hint = error.hint.as_deref().map(|hint| format!("; {hint}"));
                 let message = error.summary() + &hint.unwrap_or_default();
                 text.hanging(Span::styled("  ✕ ", theme.down), &message, theme.down);
             }
@@ -230,6 +246,15 @@ impl Screen for Dialog {
         hints
     }
 
+    fn remedies(&self, ctx: &Context) -> Vec<SuggestedCommand> {
+        let refusal = self
+            .command
+            .as_ref()
+            .and_then(|command| preview(&ctx.status.snapshot, command, ctx.now).err());
+        let errors = self.errors.iter().map(|(_, error)| error).chain(&refusal);
+        errors.flat_map(Diagnostic::remedies).cloned().collect()
+    }
+
     fn refresh(&mut self, ctx: &mut Context) {
         if let Some(text) = self
             .describe
@@ -247,7 +272,8 @@ impl Screen for Dialog {
         let field = self.fields.get_mut(self.focus);
         let edited = is_allowed && field.is_some_and(|it| it.edit(event));
         if edited {
-            self.errors.retain(|it| it.0 != Some(self.focus));
+            self.errors
+                .retain(|(field, _)| field.is_some_and(|field| field != self.focus));
         }
         edited
     }
@@ -302,7 +328,7 @@ impl Screen for Dialog {
             form.lines
                 .resize(end.max(form.lines.len()), Line::default());
         }
-        if self.fields.is_empty() {
+        if self.fields.is_empty() && self.errors.is_empty() {
             form.line(vec![
                 "Press ".into(),
                 Span::styled(ctx.key(Command::Confirm), theme.accent),

@@ -56,9 +56,20 @@ const TERMS: [(&str, &str); 14] = [
     ),
 ];
 
-pub fn page() -> TextPage {
-    TextPage::new(TITLE, |ctx, text, filter| {
+/// Returns the page. `current` holds the keys of the screen from which it is opened.
+pub fn page(current: Vec<super::KeyHint>) -> TextPage {
+    TextPage::new(TITLE, move |ctx, text, filter| {
         let theme = ctx.theme();
+        for (command, _) in current
+            .iter()
+            .filter(|(command, _)| filter.matches(&[command.name(), command.help()]))
+        {
+            text.line(vec![
+                Span::styled(format!("{:11} ", ctx.key(*command)), theme.accent),
+                command.help().into(),
+            ]);
+        }
+        let here = text.section("Keys on this page");
         for (term, meaning) in TERMS
             .into_iter()
             .filter(|(term, meaning)| filter.matches(&[term, meaning]))
@@ -91,6 +102,6 @@ pub fn page() -> TextPage {
                 (text.width >= COLUMN_WIDTH).then(|| theme.muted(format!("{:20}", command.name()))),
             );
         }
-        vec![terms, text.section("Keys")]
+        vec![here, terms, text.section("All keys")]
     })
 }

@@ -1,6 +1,9 @@
 //! The history tab: the timeline of runs, commands, decisions, outages, reboots and alerts.
 
-use ratatui::{buffer::Buffer, layout::Rect};
+use ratatui::{
+    buffer::Buffer,
+    layout::{Position, Rect},
+};
 
 use super::{KeyHint, Screen, run::RunPage, text_page::TextPage};
 use crate::{
@@ -75,6 +78,10 @@ impl Screen for HistoryList {
             ctx.push(details(entries));
         }
         true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {

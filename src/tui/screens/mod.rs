@@ -7,6 +7,7 @@ pub mod dialog;
 pub mod enable;
 pub mod help;
 pub mod history;
+pub mod log;
 pub mod menu;
 pub mod overview;
 pub mod picker;
@@ -24,12 +25,15 @@ mod usage;
 pub mod what_if;
 
 use crossterm::event::Event;
-use ratatui::{buffer::Buffer, layout::Rect};
+use ratatui::{
+    buffer::Buffer,
+    layout::{Position, Rect},
+};
 
 use super::{
     Msg, Subscription, actions::Target, context::Context, keymap::Command, widgets::input::Filter,
 };
-use crate::model::Diagnostic;
+use crate::model::{Diagnostic, SuggestedCommand};
 
 /// A command and its label in the footer.
 pub type KeyHint = (Command, &'static str);
@@ -67,6 +71,14 @@ pub trait Screen {
         Target::Fleet
     }
 
+    /// Returns the commands that would fix what the screen shows, best first.
+    fn remedies(&self, ctx: &Context) -> Vec<SuggestedCommand> {
+        match self.kind() {
+            ScreenKind::Page => super::remedies::of(ctx, &self.target(ctx)),
+            ScreenKind::Form | ScreenKind::Popup => Vec::new(),
+        }
+    }
+
     fn subscription(&self, _ctx: &Context) -> Subscription {
         Subscription::default()
     }
@@ -86,6 +98,11 @@ pub trait Screen {
 
     /// Returns false to leave the command to the global handler.
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool;
+
+    /// Moves the cursor to the row at `position`. Returns the command that the click also stands for.
+    fn on_click(&mut self, _ctx: &mut Context, _position: Position) -> Option<Command> {
+        None
+    }
 
     /// Receives every result that has a ticket, even while the screen is covered.
     fn on_result(&mut self, _ctx: &mut Context, _msg: &Msg) {}

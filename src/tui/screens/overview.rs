@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use ratatui::{
     buffer::Buffer,
-    layout::{Constraint, Layout, Rect},
+    layout::{Constraint, Layout, Position, Rect},
     text::{Line, Span},
     widgets::Widget,
 };
@@ -146,6 +146,10 @@ impl Screen for Overview {
             _ => return self.pools.on_command(command),
         }
         true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.pools.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {

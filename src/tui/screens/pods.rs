@@ -2,7 +2,10 @@
 
 use std::cmp::Reverse;
 
-use ratatui::{buffer::Buffer, layout::Rect};
+use ratatui::{
+    buffer::Buffer,
+    layout::{Position, Rect},
+};
 
 use super::{KeyHint, Screen};
 use crate::{
@@ -103,6 +106,11 @@ impl PodsPage {
         }
     }
 
+    fn node_of(&self, name: &str) -> Option<crate::model::ServerName> {
+        let pods = &self.report.as_ref()?.sample.as_ref()?.pods;
+        pods.iter().find(|pod| pod.name == name)?.node.parse().ok()
+    }
+
     fn lists(&self, pod: &PodUsage, label: &str) -> bool {
         let is_in_scope = match &self.scope {
             PodScope::All => true,
@@ -138,6 +146,7 @@ impl Screen for PodsPage {
 
     fn hints(&self, _: &Context) -> Vec<KeyHint> {
         vec![
+            (Command::Log, "logs"),
             (Command::Sort, "sort"),
             (Command::Filter, "filter"),
             (Command::Copy, "copy name"),
@@ -184,10 +193,19 @@ impl Screen for PodsPage {
                 self.refresh(ctx);
                 self.table.on_command(Command::Top);
             }
+            (Command::Log | Command::Open, Some(name)) => match self.node_of(name) {
+                _ if ctx.settings.read_only => ctx.warn("This dashboard is read-only."),
+                Some(server) => ctx.push(super::log::LogPage::of_pod(server, name.clone())),
+                None => ctx.warn(&format!("{name} has no log, because it is not scheduled.")),
+            },
             (Command::Copy, Some(name)) => _ = ctx.emit(Effect::Copy(name.clone())),
             _ => return self.table.on_command(command),
         }
         true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {

@@ -2,7 +2,7 @@
 
 use ratatui::{
     buffer::Buffer,
-    layout::Rect,
+    layout::{Position, Rect},
     style::Style,
     text::{Line, Span},
     widgets::Widget,
@@ -182,6 +182,10 @@ impl Screen for PoolUsagePage {
             _ => return self.table.on_command(command),
         }
         true
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {

@@ -12,7 +12,7 @@ use ratatui::{
 
 use super::{KeyHint, Screen, ScreenKind, WIDE, or_dash, pool, servers};
 use crate::{
-    model::{Diagnostic, ErrorKind, usage::UsageScope},
+    model::{Diagnostic, ErrorKind, Hint, SuggestedCommand, usage::UsageScope},
     ops::{Plan, Request},
     plan::{Confirmation, IfBlocked, command::with_program, compare},
     status::{
@@ -74,18 +74,32 @@ impl Screen for Review {
                     (Command::Next, "type the name")
                 });
             hints.extend((!ctx.settings.read_only).then_some(apply));
+            hints.extend(self.hold(ctx).map(|_| (Command::Fix, "keep until")));
             hints.push((Command::Copy, "copy as command"));
             hints.extend(
                 self.drain_policy()
                     .map(|_| (Command::DrainPolicy, "if blocked")),
             );
-        } else {
+        } else if self.may_succeed_later() {
             hints.push((Command::Retry, "plan again"));
         }
         if self.scroll.iter().any(ScrollView::can_scroll) {
             hints.push((Command::Down, "scroll"));
         }
         hints
+    }
+
+    fn remedies(&self, ctx: &Context) -> Vec<SuggestedCommand> {
+        let cannot_shrink = self
+            .plan
+            .as_ref()
+            .and_then(|(plan, _)| plan.summary.cannot_shrink.as_ref());
+        let errors = self.error.iter().chain(cannot_shrink);
+        errors
+            .flat_map(Diagnostic::remedies)
+            .cloned()
+            .chain(self.hold(ctx))
+            .collect()
     }
 
     fn subscription(&self, _: &Context) -> Subscription {
@@ -275,6 +289,37 @@ impl Review {
         self.refresh(ctx);
     }
 
+    /// Returns whether the same request can get a plan once the fleet has changed.
+    fn may_succeed_later(&self) -> bool {
+        let kind = self.error.as_ref().map(|error| error.kind);
+        !matches!(
+            kind,
+            Some(ErrorKind::InvalidInput | ErrorKind::NotFound | ErrorKind::PermissionDenied)
+        )
+    }
+
+    /// Returns the same request with an end time to fill in, if autoscaling could reverse it.
+    fn hold(&self, ctx: &Context) -> Option<SuggestedCommand> {
+        let (pool, option) = match &self.applicable()?.request {
+            Request::Resize(resize) if resize.keep_until.is_none() => {
+                (&resize.pool, "--keep-until")
+            }
+            Request::Move(request) if request.until.is_none() => (&request.to, "--until"),
+            _ => return None,
+        };
+        ctx.status
+            .snapshot
+            .fleet
+            .pools
+            .get(pool)
+            .filter(|pool| pool.automation.autoscale == crate::model::AutomationMode::Auto)?;
+        let mut command = Hint::from(&self.request).remedies().first()?.clone();
+        command
+            .arguments
+            .extend([option, "TIME"].map(str::to_owned));
+        Some(command)
+    }
+
     /// An error is final, unless the result of an inspection may still replace it.
     fn keeps_planning(&self) -> bool {
         self.error.is_none() || self.plan.is_none() && self.inspection_requested
@@ -317,6 +362,26 @@ impl Review {
             ])
         };
         let line = match self.applicable().map(|plan| &plan.summary.confirm) {
+            None if !ctx.settings.read_only
+                && let Some(remedy) = self.remedies(ctx).first() =>
+            {
+                let mut line = press(Command::Fix, " to review ");
+                line.push_span(theme.bold(remedy.to_string()));
+                line
+            }
+            None if !self.may_succeed_later() => press(Command::Back, " to change the request."),
+            None if self
+                .error
+                .as_ref()
+                .is_some_and(|error| error.kind == ErrorKind::FailedPrecondition) =>
+            {
+                let mut line = press(Command::Back, " to change the request, or ");
+                line.extend([
+                    Span::styled(ctx.key(Command::Retry), theme.accent),
+                    " once the cause is fixed.".into(),
+                ]);
+                line
+            }
             None if self.error.is_some() => press(Command::Retry, " to plan again."),
             None if self.plan.is_none() => theme.muted("Planning…").into(),
             None => "There is nothing to change.".into(),

@@ -2,7 +2,7 @@
 
 use ratatui::{
     buffer::Buffer,
-    layout::Rect,
+    layout::{Position, Rect},
     style::Style,
     text::{Line, Span},
 };
@@ -154,6 +154,12 @@ impl Screen for RunPage {
         moved
     }
 
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        let was_selected = self.servers.click(position)?;
+        self.follow = false;
+        was_selected.then_some(Command::Open)
+    }
+
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
         let theme = ctx.theme();
         let Some(run) = ctx.status.run(self.id) else {
@@ -207,7 +213,7 @@ impl Screen for RunPage {
         render_drill(ctx, run, &mut area, buf);
 
         let mut text = Paragraphs::new(theme, area.width - PANEL_MARGIN);
-        workload_table(theme, &WorkloadTable::compared(run), &mut text);
+        workload_table(theme, &WorkloadTable::compared(run, ctx.now), &mut text);
         if !text.lines.is_empty() && area.height >= 5 {
             let lines = text.limit(usize::from(area.height - 5).max(3));
             let top = take_top(&mut area, cells(lines.len()) + 2);
@@ -354,7 +360,7 @@ fn explain(ctx: &Context, run: &Run, selected: Option<&ServerProgress>, text: &m
         blocked_drain(ctx, run, drain, text);
     } else if let Some((name, error)) = error {
         let mut error = error.clone().context(name);
-        error.hint = error.hint.map(|hint| ctx.hint(&hint));
+        error.hint = error.hint.map(|hint| hint.map_text(|text| ctx.hint(text)));
         text.error(Health::Down, &error);
     }
     for (name, error) in ctx.status.unreachable_in(run) {

@@ -2,7 +2,7 @@
 
 use ratatui::{
     buffer::Buffer,
-    layout::Rect,
+    layout::{Position, Rect},
     text::{Line, Span},
 };
 
@@ -84,6 +84,10 @@ impl Screen for RunList {
         let moved = self.table.on_command(command);
         self.refresh(ctx);
         moved
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {

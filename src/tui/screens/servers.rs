@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use ratatui::{
     buffer::Buffer,
-    layout::Rect,
+    layout::{Position, Rect},
     text::{Line, Span},
 };
 
@@ -80,6 +80,8 @@ impl Screen for ServerList {
         hints.extend([
             (Command::Actions, "actions"),
             (Command::Filter, "filter"),
+            (Command::Log, "logs"),
+            (Command::Shell, "shell"),
             (Command::Sort, "sort"),
             (Command::MarkAll, "select all"),
         ]);
@@ -158,6 +160,10 @@ impl Screen for ServerList {
 
     fn on_applied(&mut self) {
         self.marks.clear();
+    }
+
+    fn on_click(&mut self, _: &mut Context, position: Position) -> Option<Command> {
+        self.table.click(position)?.then_some(Command::Open)
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {
@@ -379,23 +385,4 @@ pub fn size_cells(row: &ServerRow) -> [Line<'static>; 3] {
             .unwrap_or_default()
             .into(),
     ]
-}
-
-/// Formats how servers are spread: `3 in r1, 2 in r2`.
-pub fn zone_counts<'a>(
-    status: &FleetStatus,
-    names: impl IntoIterator<Item = &'a ServerName>,
-) -> String {
-    let mut zones = Vec::from_iter(status.zones(names));
-    zones.sort_by(|a, b| natural_cmp(&a.0, &b.0));
-    let zones: Vec<_> = zones
-        .into_iter()
-        .map(|(zone, count)| {
-            format!(
-                "{count} in {}",
-                if zone.is_empty() { "no zone" } else { &zone }
-            )
-        })
-        .collect();
-    format::listed(&zones[..zones.len().min(12)], zones.len(), 100)
 }

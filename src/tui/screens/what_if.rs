@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ratatui::{
     buffer::Buffer,
-    layout::{Constraint, Layout, Rect},
+    layout::{Constraint, Layout, Position, Rect},
     text::{Line, Span},
 };
 
@@ -277,6 +277,16 @@ impl Screen for WhatIfPage {
             ctx.urgent |= self.result.as_ref().is_none_or(|(it, _)| *it != self.shown);
             self.result = Some((self.shown.clone(), result));
         }
+    }
+
+    fn on_click(&mut self, ctx: &mut Context, position: Position) -> Option<Command> {
+        let was_selected;
+        (self.focus, was_selected) = match self.zones.click(position) {
+            Some(was_selected) => (Focus::Zones, was_selected),
+            None => (Focus::Servers, self.servers.click(position)?),
+        };
+        self.predict(ctx);
+        was_selected.then_some(Command::Mark)
     }
 
     fn view(&mut self, ctx: &Context, mut area: Rect, buf: &mut Buffer) {

@@ -195,7 +195,10 @@ impl FieldNames {
     pub fn error(&self, error: &Diagnostic) -> Diagnostic {
         Diagnostic {
             message: self.text(&error.message),
-            hint: error.hint.as_ref().map(|it| self.text(it)),
+            hint: error
+                .hint
+                .as_ref()
+                .map(|hint| hint.map_text(|text| self.text(text))),
             ..error.clone()
         }
     }

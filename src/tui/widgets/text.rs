@@ -105,7 +105,7 @@ impl<'a> Paragraphs<'a> {
     pub fn field(&mut self, label: &str, value: &str) {
         if !value.is_empty() {
             self.hanging(
-                self.theme.muted(format!("{label:<12}")),
+                self.theme.muted(format!("{label:<12} ")),
                 value,
                 Style::new(),
             );
@@ -119,7 +119,10 @@ impl<'a> Paragraphs<'a> {
             &error.message,
             self.theme.health(health),
         );
-        for (label, text) in [("  cause: ", &error.cause), ("  hint: ", &error.hint)] {
+        for (label, text) in [
+            ("  cause: ", error.cause.as_deref()),
+            ("  hint: ", error.hint.as_deref()),
+        ] {
             if let Some(text) = text {
                 self.hanging(self.theme.muted(label), text, Style::new());
             }

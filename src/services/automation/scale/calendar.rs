@@ -147,7 +147,7 @@ impl<'a> Scaler<'_, 'a> {
                 format!("{reason}, but {}", error.summary()),
                 error
                     .hint
-                    .unwrap_or_else(|| format!("see `pooldeck pool show {}`", lender.name)),
+                    .unwrap_or_else(|| format!("see `pooldeck pool show {}`", lender.name).into()),
             ),
         })
     }
@@ -302,6 +302,9 @@ impl<'a> Scaler<'_, 'a> {
 fn blocked(reason: &str) -> Verdict {
     Verdict::blocked(
         reason,
-        hint!("this is never forced; move the pods, or drain the worker yourself with {}", suggest!("pool resize")),
+        hint!(
+            "this is never forced; move the pods, or drain the worker yourself with {}",
+            suggest!("pool resize")
+        ),
     )
 }

@@ -347,58 +347,63 @@ impl<'a> Scaler<'_, 'a> {
         }
         let unlimited = self.demand(spares, 1, Capacity::UNLIMITED);
         let awaits_gpus = pods::awaits_gpus(self.cluster);
-        let (obstacle, hint) = if awaits_gpus
-            && !self.scan.snapshot.observed.has_device_plugin(self.pool)
-        {
-            (
-                "the pool has no GPU device plugin".to_owned(),
-                hint!("run {}", suggest!("addon enable", "{} {NVIDIA_ADDON}", self.pool.name)),
-            )
-        } else if awaits_gpus && spares.iter().all(|(_, it)| it.gpus == 0) {
-            (
-                "no GPU server is available".to_owned(),
-                "free a GPU server, or check that the pool's nodes advertise their GPUs".to_owned(),
-            )
-        } else if spares.is_empty() {
-            (
-                "no spare is available".to_owned(),
-                "enable more servers, or raise the pool's priority".to_owned(),
-            )
-        } else if self.demand(spares, 1, room).as_ref().is_some_and(helps) {
-            (
-                "the remaining spares are reserved for auto-heal".to_owned(),
-                hint!("enable more servers, or run {}", suggest!("fleet set", "--reserve-spares 0")),
-            )
-        } else if unlimited.as_ref().is_some_and(helps)
-            && let Some((token, _)) = self
-                .quotas()
-                .find(|(_, left)| !self.demand(spares, 1, *left).as_ref().is_some_and(helps))
-        {
-            (
-                format!(
-                    "another server would exceed the quota of token \"{}\" ({})",
-                    token.name,
-                    token.limit()
-                ),
-                "shrink another pool in its scope, or replace the token".to_owned(),
-            )
-        } else if unlimited.as_ref().is_some_and(helps) {
-            (
-                format!(
-                    "another server would exceed the maximum of {}",
-                    format::amount(self.pool.automation.max)
-                ),
-                "raise the pool's `--max-cores`, `--max-memory` or `--max-gpus`".to_owned(),
-            )
-        } else {
-            let misfit = unlimited
-                .and_then(|it| it.misfit)
-                .map(|it| format!(" ({it})"));
-            (
-                format!("no spare fits{}", misfit.unwrap_or_default()),
-                "change the pods, or enable a server that suits them".to_owned(),
-            )
-        };
+        let (obstacle, hint) =
+            if awaits_gpus && !self.scan.snapshot.observed.has_device_plugin(self.pool) {
+                (
+                    "the pool has no GPU device plugin".to_owned(),
+                    hint!(
+                        "run {}",
+                        suggest!("addon enable", "{} {NVIDIA_ADDON}", self.pool.name)
+                    ),
+                )
+            } else if awaits_gpus && spares.iter().all(|(_, it)| it.gpus == 0) {
+                (
+                    "no GPU server is available".to_owned(),
+                    "free a GPU server, or check that the pool's nodes advertise their GPUs".into(),
+                )
+            } else if spares.is_empty() {
+                (
+                    "no spare is available".to_owned(),
+                    "enable more servers, or raise the pool's priority".into(),
+                )
+            } else if self.demand(spares, 1, room).as_ref().is_some_and(helps) {
+                (
+                    "the remaining spares are reserved for auto-heal".to_owned(),
+                    hint!(
+                        "enable more servers, or run {}",
+                        suggest!("fleet set", "--reserve-spares 0")
+                    ),
+                )
+            } else if unlimited.as_ref().is_some_and(helps)
+                && let Some((token, _)) = self
+                    .quotas()
+                    .find(|(_, left)| !self.demand(spares, 1, *left).as_ref().is_some_and(helps))
+            {
+                (
+                    format!(
+                        "another server would exceed the quota of token \"{}\" ({})",
+                        token.name,
+                        token.limit()
+                    ),
+                    "shrink another pool in its scope, or replace the token".into(),
+                )
+            } else if unlimited.as_ref().is_some_and(helps) {
+                (
+                    format!(
+                        "another server would exceed the maximum of {}",
+                        format::amount(self.pool.automation.max)
+                    ),
+                    "raise the pool's `--max-cores`, `--max-memory` or `--max-gpus`".into(),
+                )
+            } else {
+                let misfit = unlimited
+                    .and_then(|it| it.misfit)
+                    .map(|it| format!(" ({it})"));
+                (
+                    format!("no spare fits{}", misfit.unwrap_or_default()),
+                    "change the pods, or enable a server that suits them".into(),
+                )
+            };
         Verdict::blocked(format!("{reason}, but {obstacle}"), hint)
     }
 
