@@ -85,6 +85,7 @@ fn plan_create(fleet: &Fleet, observed: &Observed, cores: u32, gib: u64) -> Plan
         unreachable!("it is a label")
     };
     let request = Request::Create(Create {
+        only: pooldeck::model::labels::LabelSelector::default(),
         fit: None,
         pool,
         desired: Capacity::new(cores, Bytes::gib(gib)),

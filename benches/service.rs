@@ -61,7 +61,15 @@ fn main() -> ExitCode {
     let _runtime = start_captain(&store);
     let _wall = publish::start(&store, &location, PublishOptions::default()).unwrap();
     let address = ([127, 0, 0, 1], 0).into();
-    let api = ApiServer::start(Arc::clone(&store), ServerOptions { address, tls: None }).unwrap();
+    let api = ApiServer::start(
+        Arc::clone(&store),
+        ServerOptions {
+            address,
+            tls: None,
+            logs: None,
+        },
+    )
+    .unwrap();
 
     println!("{:>61} {:>7}", "measured", "budget");
     let (started, before) = (Instant::now(), cpu_time());

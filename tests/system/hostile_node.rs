@@ -436,7 +436,15 @@ async fn start_hostile_token(
     )
     .unwrap();
     let address = ([127, 0, 0, 1], 0).into();
-    let server = ApiServer::start(Arc::clone(store), ServerOptions { address, tls: None }).unwrap();
+    let server = ApiServer::start(
+        Arc::clone(store),
+        ServerOptions {
+            address,
+            tls: None,
+            logs: None,
+        },
+    )
+    .unwrap();
 
     drop(rustls::crypto::ring::default_provider().install_default());
     let http = reqwest::Client::builder().no_proxy().tls_certs_only([]);
@@ -500,6 +508,7 @@ async fn attack() {
     let (server, clients) = start_hostile_token(shared, rack.hostile.first().unwrap(), &stop).await;
 
     let resize = Request::Resize(Resize {
+        only: pooldeck::model::labels::LabelSelector::default(),
         fit: None,
         keep_until: None,
         scheduled: false,

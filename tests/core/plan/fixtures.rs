@@ -303,6 +303,7 @@ pub fn resources(millicores: u64, gib: u64) -> Resources {
 
 pub fn create(text: &str, cores: u32, gib: u64) -> Create {
     Create {
+        only: pooldeck::model::labels::LabelSelector::default(),
         fit: None,
         pool: pool(text),
         desired: Capacity::new(cores, Bytes::gib(gib)),
@@ -324,6 +325,7 @@ pub fn create(text: &str, cores: u32, gib: u64) -> Create {
 
 pub fn resize(text: &str, cores: &str, memory: &str) -> Resize {
     Resize {
+        only: pooldeck::model::labels::LabelSelector::default(),
         fit: None,
         keep_until: None,
         scheduled: false,

@@ -2,6 +2,7 @@
 
 mod rules;
 mod shell;
+mod suggestions;
 
 use pooldeck::{external::ssh::scripts, plan::Action};
 

@@ -37,7 +37,7 @@ class SshSessions:
             )
         eventually("sshd listens", lambda: "listening" in (self.dir / "log").read_text(), 20)
 
-    def log_in(self, name: str, *args):
+    def log_in(self, name: str, *args, size=(110, 32)):
         """Opens a session that runs `pooldeck ARGS`, if given, and then the dashboard."""
         line = lambda *more: " ".join(
             str(arg)
@@ -85,9 +85,9 @@ class SshSessions:
             "-s",
             name,
             "-x",
-            110,
+            size[0],
             "-y",
-            32,
+            size[1],
             f"env {' '.join(f'{key}={value}' for key, value in self.lab.env.items())} {LAB_SOURCE}/lab inside {' '.join(map(str, ssh))}; sleep 600",
         )
 
@@ -97,10 +97,10 @@ class SshSessions:
     def press(self, name: str, key: str):
         run("tmux", "-L", self.socket, "send-keys", "-t", name, key)
 
-    def shows(self, name: str, text: str) -> bool:
-        """For use with `eventually`: raises with the screen's contents unless it shows `text`."""
+    def shows(self, name: str, *texts: str) -> bool:
+        """For use with `eventually`: raises with the screen's contents unless it shows one of `texts`."""
         screen = self.screen(name)
-        if text not in screen:
+        if not any(text in screen for text in texts):
             raise CheckFailed(screen)
         return True
 

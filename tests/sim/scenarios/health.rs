@@ -5,7 +5,10 @@ use std::{num::NonZeroUsize, time::Duration};
 use pooldeck::{
     model::{
         Automation, AutomationMode, Bytes, ConnectErrorKind, Diagnostic, ServerName,
-        cluster_health::BrokenWebhook, etcd::EtcdAlarm, power::PowerAction,
+        cluster_health::BrokenWebhook,
+        etcd::EtcdAlarm,
+        logs::{LogQuery, LogSource},
+        power::PowerAction,
     },
     ops::{Reboot, Repair, RepairPool, Request, TestPool},
     plan::{Action, Confirmation},
@@ -466,6 +469,21 @@ async fn crashing_api_server_is_explained_by_its_edited_manifest() {
     assert!(
         alert.hint.contains("restore its configuration"),
         "{alert:?}"
+    );
+    let query = LogQuery {
+        source: LogSource::KubeApiserver,
+        ..LogQuery::default()
+    };
+    let log = pooldeck::services::logs::tail(&site.sim, &site.snapshot(), &planes[2], &query)
+        .await
+        .unwrap();
+    assert_eq!(
+        log.lines.last().unwrap().text,
+        "Error: unknown flag: --verbose"
+    );
+    assert_eq!(
+        alert.hint.remedies()[0].to_string(),
+        format!("server repair {}", planes[2])
     );
     let refusal = refusal(&site, reboot(&planes[0])).await;
     assert!(refusal.contains("kube-apiserver exits"), "{refusal}");

@@ -37,7 +37,7 @@ async fn remove_database_host(site: &TestSite) -> RunId {
 }
 
 fn result(site: &TestSite, run: RunId, workload: &str) -> String {
-    let rows = WorkloadTable::compared(&site.run(run)).rows;
+    let rows = WorkloadTable::compared(&site.run(run), site.sim.clock.now()).rows;
     let row = rows.iter().find(|it| it.name == workload).unwrap();
     row.result.split_whitespace().collect::<Vec<_>>().join(" ")
 }

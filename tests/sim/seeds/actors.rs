@@ -359,6 +359,7 @@ fn restart(pool: PoolName) -> Request {
 
 fn random_create(prng: &mut Prng) -> Request {
     Request::Create(Create {
+        only: pooldeck::model::labels::LabelSelector::default(),
         fit: None,
         pool: ["fast", "tmp"][random_index(prng, 2)].parse().unwrap(),
         desired: Capacity::new(u32::try_from(prng.between(1, 40)).unwrap(), Bytes::gib(4)),
@@ -380,6 +381,7 @@ fn random_create(prng: &mut Prng) -> Request {
 
 fn resize(pool: PoolName, change: impl FnOnce(&mut Resize)) -> Request {
     let mut params = Resize {
+        only: pooldeck::model::labels::LabelSelector::default(),
         fit: None,
         keep_until: None,
         scheduled: false,

@@ -145,7 +145,7 @@ impl TestSite {
 
     /// Returns the IDs of the current alerts, except those that every new pool has.
     pub fn alerts(&self) -> Vec<String> {
-        let alerts = FleetStatus::new(self.snapshot(), self.sim.clock.now()).alerts;
+        let alerts = self.checked_alerts();
         alerts
             .iter()
             .map(|alert| alert.id.to_string())
@@ -230,8 +230,40 @@ impl TestSite {
     }
 
     pub fn has_alert(&self, id: &str) -> bool {
-        FleetStatus::new(self.snapshot(), self.sim.clock.now())
-            .alert(&id.parse().unwrap())
-            .is_some()
+        self.checked_alerts()
+            .iter()
+            .any(|alert| alert.id.as_str() == id)
+    }
+
+    /// Returns the alerts, after checking that each command in their hints is a remedy that the registry accepts.
+    fn checked_alerts(&self) -> Vec<pooldeck::status::Alert> {
+        let alerts = FleetStatus::new(self.snapshot(), self.sim.clock.now()).alerts;
+        for hint in alerts.iter().map(|alert| &alert.hint) {
+            for spec in pooldeck::commands::registry() {
+                let quoted = [" ", "`"].map(|end| {
+                    hint.matches(&format!("`pooldeck {}{end}", spec.path))
+                        .count()
+                });
+                let remedies = hint
+                    .remedies()
+                    .iter()
+                    .filter(|remedy| remedy.command == spec.path);
+                assert_eq!(
+                    remedies.clone().count(),
+                    quoted.iter().sum::<usize>(),
+                    "{hint}"
+                );
+                for remedy in remedies {
+                    let values = spec.values(&remedy.arguments).unwrap();
+                    let is_complete = remedy.arguments.len() > 1
+                        && !remedy
+                            .arguments
+                            .iter()
+                            .any(|word| pooldeck::model::SuggestedCommand::is_placeholder(word));
+                    assert!(!is_complete || spec.parse(&values).is_ok(), "{hint}");
+                }
+            }
+        }
+        alerts
     }
 }

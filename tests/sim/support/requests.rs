@@ -10,6 +10,7 @@ use pooldeck::{
 
 pub fn create(pool: &str, cores: u32, gib: u64) -> Request {
     Request::Create(Create {
+        only: pooldeck::model::labels::LabelSelector::default(),
         pool: pool.parse().unwrap(),
         desired: Capacity::new(cores, Bytes::gib(gib)),
         fit: None,

@@ -4,7 +4,11 @@ use std::{process::Command, sync::Arc};
 
 use pooldeck::{
     api::{ApiServer, ServerOptions},
-    model::{AutomationMode, PoolUpdate, token::Token},
+    model::{
+        AutomationMode, Diagnostic, PoolUpdate, ServerName,
+        logs::{LogLine, LogQuery, LogTail},
+        token::Token,
+    },
     store::{Store, command::CommandKind, snapshot::Snapshot, sqlite::SqliteStore},
 };
 use reqwest::Method;
@@ -116,7 +120,67 @@ impl Api {
 
 fn serve(store: Arc<dyn Store>) -> ApiServer {
     let address = ([127, 0, 0, 1], 0).into();
-    ApiServer::start(store, ServerOptions { address, tls: None }).unwrap()
+    ApiServer::start(
+        store,
+        ServerOptions {
+            address,
+            tls: None,
+            logs: Some(Arc::new(EchoLogReader)),
+        },
+    )
+    .unwrap()
+}
+
+/// Answers with the name of the log, in place of a server.
+struct EchoLogReader;
+
+impl pooldeck::client::LogReader for EchoLogReader {
+    fn read(
+        &self,
+        _: &Snapshot,
+        server: &ServerName,
+        query: &LogQuery,
+    ) -> Result<LogTail, Diagnostic> {
+        let line = LogLine {
+            at: None,
+            text: format!("{} on {server}", query.source),
+        };
+        Ok(LogTail {
+            lines: vec![line],
+            ..LogTail::default()
+        })
+    }
+}
+
+#[test]
+fn logs_follow_the_role_and_scope_and_no_token_gets_a_shell() {
+    let api = Api::new();
+    api.create_other_pool();
+    let tokens = [
+        "admin --role admin",
+        "owner --role operator --pool other",
+        "viewer --role viewer",
+        "shop --role operator --pool shop",
+    ]
+    .map(|arguments| api.token(arguments));
+    let allowed = |server| {
+        tokens.each_ref().map(|token| {
+            api.post(token, &format!("/v1/servers/{server}/logs"), &json!({}))
+                .0
+                == 200
+        })
+    };
+    assert_eq!(allowed("s03"), [true, true, false, false]);
+    assert_eq!(allowed("s04"), [true, false, false, false]);
+    assert_eq!(
+        api.cli(&tokens[1], "server logs s01 etcd").stdout,
+        "etcd on s01\n"
+    );
+    let shell = api.cli(&tokens[0], "server ssh s01");
+    assert!(
+        shell.code == 255 && shell.stderr.contains("does not work through the API"),
+        "{shell:?}"
+    );
 }
 
 #[test]
@@ -412,6 +476,7 @@ fn bad_requests_change_nothing() {
     let exposed = ServerOptions {
         address: ([0, 0, 0, 0], 0).into(),
         tls: None,
+        logs: None,
     };
     assert!(ApiServer::start(Arc::clone(&api.store), exposed).is_err());
 }

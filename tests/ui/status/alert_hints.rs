@@ -167,7 +167,7 @@ fn hint(snapshot: Snapshot, id: &str) -> String {
     let found = world.alerts.iter().find(|it| it.id.as_str() == id);
     let all: Vec<&str> = world.alerts.iter().map(|it| it.id.as_str()).collect();
     let found = found.unwrap_or_else(|| panic!("no {id} in {all:?}"));
-    found.hint.clone()
+    found.hint.to_string()
 }
 
 fn assert_actionable(id: &str, hint: &str) {

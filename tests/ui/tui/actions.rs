@@ -481,7 +481,7 @@ fn proposal_is_reviewed_from_its_alert() {
                 state: DecisionState::Proposed,
                 reason: "add s24".to_owned(),
                 due: None,
-                hint: Some("review it".to_owned()),
+                hint: Some("review it".into()),
                 action: Some(AutomaticChange::Run(Box::new(request.clone()))),
             },
         });

@@ -89,6 +89,7 @@ fn resizes() -> impl Strategy<Value = Request> {
                 SizeChange::Less(n) => SizeChange::Less(mib(n)),
             });
             Request::Resize(Resize {
+                only: pooldeck::model::labels::LabelSelector::default(),
                 fit: None,
                 keep_until: None,
                 scheduled: false,
@@ -110,6 +111,7 @@ fn requests() -> impl Strategy<Value = Request> {
     let creates = (0..60_u32, 0..200_u64, servers(20..30), any::<bool>());
     let creates = creates.prop_map(|(cores, gib, servers, accept_less)| {
         Request::Create(Create {
+            only: pooldeck::model::labels::LabelSelector::default(),
             fit: None,
             endpoint: pooldeck::plan::endpoint::EndpointRequest {
                 vip: Some([10, 0, 0, 9].into()),

@@ -6,7 +6,7 @@ use super::{driver::Driver, fixture};
 
 #[test]
 fn selection_follows_the_name_and_never_moves_to_a_neighbour() {
-    let mut ui = Driver::at("2 s jjjj");
+    let mut ui = Driver::at("2 >  jjjj");
     assert_eq!(ui.copy(), "s05");
     assert_eq!(ui.status(fixture::without("s02")).copy(), "s05");
     ui.status(fixture::without("s05")).press("A").lacks("Probe");
@@ -14,9 +14,9 @@ fn selection_follows_the_name_and_never_moves_to_a_neighbour() {
 
 #[test]
 fn marked_servers_stay_listed_until_they_are_removed() {
-    let mut ui = Driver::at("2 s Space Space /s23 Enter");
+    let mut ui = Driver::at("2 >  Space Space /s23 Enter");
     ui.shows("✓ s01")
-        .shows("2 selected: 8 cores, 32 GiB")
+        .shows("2 > elected: 8 cores, 32 GiB")
         .lacks("s03");
     assert_eq!(ui.copy(), "s01 s02");
     assert_eq!(ui.status(fixture::without("s01")).copy(), "s02");
@@ -24,7 +24,7 @@ fn marked_servers_stay_listed_until_they_are_removed() {
 
 #[test]
 fn sorting_by_cpu_puts_the_busiest_first() {
-    assert_eq!(Driver::at("2 ss").shows("by CPU").copy(), "s04");
+    assert_eq!(Driver::at("2 > s").shows("by CPU").copy(), "s04");
 }
 
 #[test]

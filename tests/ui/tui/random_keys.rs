@@ -11,7 +11,7 @@ use proptest::{collection::vec, prelude::*, sample::select};
 use super::{driver::Driver, fixture, screens::every_screen};
 
 /// Single keys, and sequences that reach a confirmation.
-const INPUT: &str = "j,k,G,Tab,Enter,Esc,Esc Esc Esc,Space,*,+,-,=,C,b,r,s,t,l,?,/,:,1,2,3,4,5,o,Y,\
+const INPUT: &str = "j,k,G,Tab,Enter,Esc,Esc Esc Esc,Space,*,+,-,=,C,b,r,s,>,F,P,e,t,l,?,/,:,1,2,3,4,5,o,Y,\
     R + Enter Y,R - Enter web Y,N db Tab 16 Enter Y,A Enter Y,A j Enter . Enter,A G k Enter Y,\
     p Y,X Y,w Y,u Y,f web Space db/pg Enter,E Y";
 

@@ -23,7 +23,7 @@ const SCREENS: &[Route] = &[
     ("overview", world, "jj"),
     ("overview_new_fleet", new_fleet, ""),
     ("pool", world, "j Enter"),
-    ("events", world, "j Enter l"),
+    ("events", world, "j Enter e"),
     ("pool_usage", world, "jj u"),
     ("pool_usage_without_metrics", world, "j u Tab"),
     ("pool_usage_startup", world, "jj u Shift-Tab"),

@@ -1,0 +1,89 @@
+//! Opening the command that an alert or a refusal suggests.
+
+use pooldeck::{
+    model::{AutomationMode, Diagnostic, ErrorKind, Hint},
+    ops::Request,
+    store::command::{CommandKind, CommandResult},
+    tui::Msg,
+};
+
+use super::{
+    driver::{Driver, GROW},
+    fixture,
+};
+
+fn refusal(hint: impl Into<Hint>) -> Diagnostic {
+    Diagnostic::new(ErrorKind::FailedPrecondition, "refused").with_hint(hint)
+}
+
+#[test]
+fn alert_opens_the_review_of_its_remedy() {
+    let mut ui = Driver::on(fixture::in_maintenance("s05", -5), "4 /expired Enter");
+    ui.shows("F reviews server return s05")
+        .press("F")
+        .shows("Review")
+        .wrote_nothing();
+    assert!(matches!(
+        ui.press("Y").submitted_plan().request,
+        Request::Return(_)
+    ));
+}
+
+#[test]
+fn rejected_plan_offers_its_remedy_instead_of_planning_again() {
+    let mut ui = Driver::at(&format!("{GROW} Y"));
+    ui.answer(CommandResult::Rejected(refusal(Hint::command(
+        "run cancel",
+        "12",
+    ))));
+    ui.effects.clear();
+    ui.shows("Press F to review run cancel 12").press("F Y");
+    assert!(matches!(ui.submitted(), CommandKind::Cancel(_)));
+}
+
+#[test]
+fn form_asks_only_for_what_the_command_lacks() {
+    let mut ui = Driver::at("");
+    ui.send(Msg::Notice(Err(refusal(Hint::command(
+        "server maintain",
+        "s24 --until TIME --reason 'new disk'",
+    )))));
+    ui.press("F")
+        .shows("Until")
+        .lacks("Reason")
+        .press("2h Enter");
+    assert!(format!("{:?}", ui.submitted()).contains("new disk"));
+}
+
+#[test]
+fn command_in_plain_text_is_never_opened() {
+    let mut ui = Driver::at("5");
+    ui.send(Msg::Notice(Err(refusal(
+        "from s03: run `pooldeck pool destroy web`",
+    ))));
+    ui.lacks("F fix")
+        .press("F")
+        .shows("No command is suggested");
+}
+
+#[test]
+fn resize_under_autoscaling_is_a_risk_that_can_be_held() {
+    let autoscaled = fixture::changed(|snapshot| {
+        snapshot
+            .fleet
+            .pools
+            .get_mut("web")
+            .unwrap()
+            .automation
+            .autoscale = AutomationMode::Auto
+    });
+    let mut ui = Driver::on(autoscaled, GROW);
+    ui.shows("Risks")
+        .shows("may reverse this")
+        .press("F 3d Enter")
+        .lacks("may reverse this");
+    let Request::Resize(resize) = ui.press("Y").submitted_plan().request else {
+        panic!("not a resize")
+    };
+    assert!(resize.keep_until.is_some());
+}
