@@ -16,6 +16,7 @@
 )]
 
 use std::{
+    collections::BTreeSet,
     error::Error,
     fs,
     path::{Path, PathBuf},
@@ -31,9 +32,10 @@ use pooldeck::{
     model::{AutomationMode, BootId, Bytes, Capacity, FleetId, FleetSettings, units::Interval},
     sim::{
         Clock,
-        cluster::PodController,
+        cluster::{PodController, SimCluster},
         fleet::{self, Anomalies, SimFleet},
         populate::{self, PoolTemplate},
+        simulator::SimState,
     },
     store::{
         Commit, Store, host::BootTime, json, memory::MemoryStore, record::key, snapshot::Snapshot,
@@ -274,6 +276,29 @@ fn options(site: &SimFleet) -> ControllerOptions {
     }
 }
 
+fn cluster_of<'a>(world: &'a mut SimState, team: &Team) -> &'a mut SimCluster {
+    let mut clusters = world.clusters.values_mut();
+    clusters
+        .find(|cluster| cluster.pool == team.name)
+        .unwrap_or_else(|| unreachable!("every team has a pool"))
+}
+
+/// Adds or removes pods until there is one for each of `gpus`. The queue shrinks before any running pod ends.
+fn set_demand(cluster: &mut SimCluster, gpus: usize) {
+    cluster.pods.sort_by_key(|pod| pod.node.is_none());
+    let mut count = 0;
+    cluster.pods.retain(|pod| {
+        let is_wanted = pod.workload == WORKLOAD && pod.terminates_at.is_none();
+        count += usize::from(is_wanted);
+        !is_wanted || count <= gpus
+    });
+    for _ in count..gpus {
+        cluster
+            .add_pod(WORKLOAD, PodController::Deployment, 7000, Bytes::gib(40))
+            .gpus = 1;
+    }
+}
+
 async fn replay(
     teams: &[Team],
     minutes: usize,
@@ -301,39 +326,31 @@ async fn replay(
         )))
     });
     let (controller, mut totals) = (controller.transpose()?, Totals::default());
-    let mut nodes: Vec<_> = teams
-        .iter()
-        .map(|team| sim.nodes(team.name).unwrap_or_default())
-        .collect();
+    let mut nodes: Vec<BTreeSet<_>> = sim.with(|world| {
+        teams
+            .iter()
+            .map(|team| cluster_of(world, team).nodes.keys().cloned().collect())
+            .collect()
+    });
     for minute in 0..minutes {
-        for team in teams {
-            sim.cluster(team.name, |cluster| {
-                // The queue shrinks before any running pod ends.
-                cluster.pods.sort_by_key(|pod| pod.node.is_none());
-                let mut count = 0;
-                cluster.pods.retain(|pod| {
-                    let is_wanted = pod.workload == WORKLOAD && pod.terminates_at.is_none();
-                    count += usize::from(is_wanted);
-                    !is_wanted || count <= team.demand[minute]
-                });
-                for _ in count..team.demand[minute] {
-                    cluster
-                        .add_pod(WORKLOAD, PodController::Deployment, 7000, Bytes::gib(40))
-                        .gpus = 1;
-                }
-            });
-        }
-        sim.with(pooldeck::sim::simulator::SimState::advance);
+        sim.with(|world| {
+            for team in teams {
+                set_demand(cluster_of(world, team), team.demand[minute]);
+            }
+            world.advance();
+        });
         tokio::time::sleep(Duration::from_mins(1)).await;
-        for (team, known) in teams.iter().zip(&mut nodes) {
-            let served = sim.cluster(team.name, |cluster| {
-                cluster.ready_count(WORKLOAD, clock.now()).0
-            });
-            totals.unserved_gpu_minutes += team.demand[minute].saturating_sub(served.unwrap_or(0));
-            let current = sim.nodes(team.name).unwrap_or_default();
-            totals.joins += current.difference(known).count();
-            *known = current;
-        }
+        sim.with(|world| {
+            world.advance();
+            for (team, known) in teams.iter().zip(&mut nodes) {
+                let cluster = cluster_of(world, team);
+                let served = cluster.ready_count(WORKLOAD, clock.now()).0;
+                totals.unserved_gpu_minutes += team.demand[minute].saturating_sub(served);
+                let current: BTreeSet<_> = cluster.nodes.keys().cloned().collect();
+                totals.joins += current.difference(known).count();
+                *known = current;
+            }
+        });
         totals.standby_minutes += sim.powered_off().len();
         sim.take_started();
         if controller
@@ -342,7 +359,7 @@ async fn replay(
         {
             return Err(format!("the captain exited in minute {minute}").into());
         }
-        if autoscales && (minute + 1) % 360 == 0 {
+        if autoscales && (minute + 1) % 60 == 0 {
             eprintln!(
                 "hour {}: {} unserved GPU-hours, {} moves",
                 (minute + 1) / 60,

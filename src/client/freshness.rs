@@ -134,7 +134,13 @@ impl Freshness {
             .keys()
             .filter(|it| !probed(*it))
             .collect();
-        let pools: Vec<_> = fleet.pools.keys().filter(|it| !contacted(*it)).collect();
+        let pools: Vec<_> = fleet
+            .pools
+            .values()
+            .filter(|pool| !fleet.is_shut_down(pool))
+            .map(|pool| &pool.name)
+            .filter(|name| !contacted(*name))
+            .collect();
         Self {
             servers: if inventory_loaded {
                 (!servers.is_empty()).then(|| format!("SSH probes of {}", list(&servers, 3)))

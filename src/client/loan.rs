@@ -34,7 +34,10 @@ fn offers(
 
 /// Returns the move that takes up `offers`, if the request resizes a pool.
 fn move_for(request: &Request, offers: &[Offer]) -> Option<Move> {
-    let Request::Resize(Resize { pool, .. }) = request else {
+    let Request::Resize(Resize {
+        pool, keep_until, ..
+    }) = request
+    else {
         return None;
     };
     let servers = offers.iter().flat_map(|offer| {
@@ -46,7 +49,7 @@ fn move_for(request: &Request, offers: &[Offer]) -> Option<Move> {
     (!offers.is_empty()).then(|| Move {
         servers: servers.collect(),
         to: pool.clone(),
-        until: None,
+        until: *keep_until,
     })
 }
 
@@ -59,6 +62,13 @@ pub(super) fn explain(
     is_visible: &dyn Fn(&PoolName) -> bool,
 ) -> Diagnostic {
     let offers = offers(snapshot, request, &error, now, is_visible);
+    let offered = offers.iter().map(|offer| offer.capacity).sum();
+    let rest = match &error {
+        PlanError::Shortage(shortage) => {
+            shortage.missing().saturating_sub(offered).format_nonzero()
+        }
+        PlanError::Rejected(_) => None,
+    };
     let mut error = Diagnostic::from(error);
     let Some(first) = offers.first() else {
         return error;
@@ -67,6 +77,7 @@ pub(super) fn explain(
     let causes: Vec<_> = offers
         .iter()
         .map(Offer::describe)
+        .chain(rest.map(|rest| format!("even with those, the request is {rest} short")))
         .chain(error.cause.take())
         .collect();
     let release = || {
@@ -76,13 +87,16 @@ pub(super) fn explain(
         })
     };
     let advice = match move_for(request, &offers) {
-        Some(request) => hint!(
-            "or first borrow workers with {}",
-            Request::from(request)
-                .operation()
-                .command()
-                .option("until", ["3d"])
-        ),
+        Some(request) => {
+            let placeholder = request.until.is_none().then_some("TIME");
+            hint!(
+                "or first borrow workers with {}",
+                Request::from(request)
+                    .operation()
+                    .command()
+                    .option("until", placeholder)
+            )
+        }
         None => hint!("or first free workers, as with {}", &release()),
     };
     error

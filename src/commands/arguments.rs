@@ -129,7 +129,7 @@ impl FitArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("pods").arg("fit").conflicts_with_all(["cores", "memory", "gpus", "accept_less"]))]
+#[command(group = ArgGroup::new("pods").args(["fit", "survive"]).multiple(true).conflicts_with_all(["cores", "memory", "gpus", "accept_less"]))]
 pub struct Create {
     /// Pool name
     #[arg(value_name = "NAME")]
@@ -211,7 +211,7 @@ impl Arguments for Create {
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("change").required(true).multiple(true).args(["cores", "memory", "gpus", "fit", "control_planes", "add", "remove"]))]
-#[command(group = ArgGroup::new("pods").arg("fit").conflicts_with_all(["cores", "memory", "gpus", "accept_less"]))]
+#[command(group = ArgGroup::new("pods").args(["fit", "survive"]).multiple(true).conflicts_with_all(["cores", "memory", "gpus", "accept_less"]))]
 pub struct Resize {
     /// Pool name
     #[arg(value_name = "NAME")]
@@ -228,7 +228,7 @@ pub struct Resize {
     #[command(flatten)]
     fit: FitArgs,
     /// Number of control planes: 1, 3 or 5; --add and --remove then name control planes
-    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "gpus", "fit", "shrink", "accept_less", "if_blocked", "keep_until", "only"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["cores", "memory", "gpus", "fit", "survive", "shrink", "accept_less", "if_blocked", "keep_until", "only"])]
     control_planes: Option<u8>,
     /// Servers to add
     #[arg(long, value_name = "SERVER", num_args = 1..)]

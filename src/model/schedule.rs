@@ -55,6 +55,16 @@ impl Schedule {
     /// The name of the schedule that `pool resize --keep-until` records.
     pub const KEPT_RESIZE: &str = "kept-resize";
 
+    /// Returns whether `name` is that of a schedule that `--keep-until` has added.
+    pub fn is_kept_resize(name: &str) -> bool {
+        name.strip_prefix(Self::KEPT_RESIZE).is_some_and(|suffix| {
+            suffix.is_empty()
+                || suffix
+                    .strip_prefix('-')
+                    .is_some_and(|number| number.parse::<u8>().is_ok())
+        })
+    }
+
     /// Returns the schedule that keeps automation from reversing a resize from `before` to `after`.
     pub fn for_resize(before: Capacity, after: Capacity, until: Timestamp) -> Self {
         // Servers of one model differ by a few MiB, and a worker may be replaced meanwhile.

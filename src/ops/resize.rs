@@ -3,7 +3,7 @@
 //! Workers are removed only if the request names them or lowers a total. Control planes have their own
 //! operation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,7 @@ use crate::{
         Bytes, Capacity, Hint, Pool, PoolName, Role, ServerName, SizeChange,
         error::{Diagnostic, ErrorKind},
         labels::LabelSelector,
+        name::ScheduleName,
     },
     plan::{
         IfBlocked, PlanError, Step, builder,
@@ -452,7 +453,7 @@ impl Resolution<'_> {
         context: &PlanContext<'_>,
         steps: &mut [Step],
     ) -> Result<Option<String>, PlanError> {
-        let (Some(until), Some(last)) = (self.request.keep_until, steps.last_mut()) else {
+        let Some(until) = self.request.keep_until else {
             return Ok(None);
         };
         if until <= context.now {
@@ -461,21 +462,70 @@ impl Resolution<'_> {
                 "give a later time",
             ));
         }
+        let Some(last) = steps.last_mut() else {
+            let (name, cores) = (&self.pool.name, self.pool.capacity().cores);
+            return Err(PlanError::precondition(
+                format!(
+                    "`--keep-until` has no resize to keep, because {name} already has that size"
+                ),
+                hint!(
+                    "to keep its size, run {}",
+                    suggest!(
+                        "pool schedule",
+                        "{name} keep --min-cores {cores} --until {until:.0}"
+                    )
+                ),
+            ));
+        };
         let schedule =
             Schedule::for_resize(self.pool.capacity(), select::total(&self.workers), until);
-        let effect = format!(
-            "adds the schedule {}: {}",
-            Schedule::KEPT_RESIZE,
-            schedule.describe()
-        );
-        let (name, mut pool): (crate::model::name::ScheduleName, _) =
-            (Schedule::KEPT_RESIZE.parse()?, self.pool.clone());
+        let (name, mut pool) = (self.name_for(&schedule, context.now)?, self.pool.clone());
+        let effect = match pool
+            .schedules
+            .get(&name)
+            .filter(|old| old.next(context.now).is_some())
+        {
+            Some(old) => format!(
+                "replaces the schedule {name} ({}) with: {}",
+                old.describe(),
+                schedule.describe()
+            ),
+            None => format!("adds the schedule {name}: {}", schedule.describe()),
+        };
         pool.schedules.insert(name.clone(), schedule.clone());
         pool.validate_schedules(context.now)?;
         last.policy
             .on_success
             .push(StateChange::KeepSize(name, Box::new(schedule)));
         Ok(Some(effect))
+    }
+
+    /// Returns the name for the schedule of `--keep-until`: that of an earlier one which it contradicts, or else an
+    /// unused one, so that both apply.
+    fn name_for(&self, schedule: &Schedule, now: Timestamp) -> Result<ScheduleName, Diagnostic> {
+        let open: BTreeMap<_, _> = self
+            .pool
+            .schedules
+            .iter()
+            .filter(|(_, other)| other.next(now).is_some())
+            .collect();
+        let contradicted = open.iter().find(|(name, other)| {
+            Schedule::is_kept_resize(name.as_str())
+                && !(schedule.max.or_unlimited().covers(other.min)
+                    && other.max.or_unlimited().covers(schedule.min))
+        });
+        if let Some((name, _)) = contradicted {
+            return Ok((*name).clone());
+        }
+        let numbered =
+            (2..=open.len() + 1).map(|number| format!("{}-{number}", Schedule::KEPT_RESIZE));
+        let mut names = [Schedule::KEPT_RESIZE.to_owned()]
+            .into_iter()
+            .chain(numbered);
+        names
+            .find(|name| open.keys().all(|used| used.as_str() != name))
+            .unwrap_or_default()
+            .parse()
     }
 
     /// Describes the automation that may reverse a manual change, and a request for more that adds nothing.
@@ -498,7 +548,10 @@ impl Resolution<'_> {
             .iter()
             .filter(|_| grows_past)
             .chain(limits.raised_by.iter().filter(|_| shrinks_below));
-        summary.cautions.extend(opposed.map(|name| {
+        let is_replaced = |name: &ScheduleName| {
+            self.request.keep_until.is_some() && Schedule::is_kept_resize(name.as_str())
+        };
+        summary.cautions.extend(opposed.filter(|name| !is_replaced(name)).map(|name| {
         format!("schedule {name} will reverse this; remove it with `pooldeck pool schedule {} {name} --remove`", pool.name)
     }));
     }

@@ -139,7 +139,9 @@ pub(crate) fn offers(
         }
         simulations += 1;
         let impact = PodImpact::of(context, pool, &servers, &[], &[]);
+        let mut workloads = impact.workloads().iter();
         if impact.unschedulable().is_none()
+            && workloads.all(|workload| workload.uncertain == 0)
             && pods::scale_down_blocker(context, pool, server, Eviction::MustReschedule).is_none()
         {
             let requested = impact

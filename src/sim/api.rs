@@ -77,8 +77,11 @@ fn snapshot(
     server: &ServerName,
     kubeconfig: &SecretString,
 ) -> Option<ClusterStatus> {
-    world.advance();
-    let id = world.api_on(server)?;
+    let (id, now) = (world.api_on(server)?, world.now());
+    world
+        .clusters
+        .get_mut(&id)?
+        .advance(id, &world.machines, now);
     if !kubeconfig
         .expose_secret()
         .contains(&format!("cluster-{id}"))

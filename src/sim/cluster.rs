@@ -380,6 +380,7 @@ impl SimCluster {
         {
             let next = self.add_pod(&pod.workload, pod.owner, pod.millicores, pod.memory);
             next.local = pod.local;
+            next.gpus = pod.gpus;
             next.node_selector = pod.node_selector;
         }
     }
@@ -408,8 +409,14 @@ impl SimCluster {
                 *free = free.saturating_sub(pod.gpus);
             }
         }
+        // The nodes only get fuller, so a pod like the one that just failed would fail too.
+        let mut unschedulable: Option<SimPod> = None;
         for pod in self.pods.iter_mut().filter(|pod| pod.node.is_none()) {
-            if self.awaiting_volume.contains(&pod.workload.as_str()) {
+            if self.awaiting_volume.contains(&pod.workload.as_str())
+                || unschedulable
+                    .as_ref()
+                    .is_some_and(|other| other.has_same_template(pod))
+            {
                 continue;
             }
             let fits = |(name, node): &(&String, &SimNode)| {
@@ -443,6 +450,8 @@ impl SimCluster {
                     .and_modify(|it| *it -= pod.gpus);
                 pod.node = Some(name.clone());
                 pod.ready_at = now.checked_add(POD_STARTUP).unwrap_or(now);
+            } else {
+                unschedulable = Some(pod.clone());
             }
         }
     }

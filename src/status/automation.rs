@@ -32,6 +32,33 @@ pub fn explain(verdict: &Verdict, now: Timestamp) -> String {
     }
 }
 
+/// Returns labelled lines with the schedules and the borrowed workers of a pool.
+pub fn calendar_fields(pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
+    let mut fields = Vec::new();
+    for (name, schedule) in &pool.schedules {
+        let state = if schedule.until.is_some_and(|until| until <= now) {
+            " (ended)"
+        } else {
+            ""
+        };
+        fields.push((
+            "Schedule",
+            format!("{name}{state}: {}", schedule.describe()),
+        ));
+    }
+    for (name, loan) in &pool.loans {
+        fields.push((
+            "Borrowed",
+            format!(
+                "{name} from {} until {}",
+                loan.lender,
+                format::local_time(loan.until)
+            ),
+        ));
+    }
+    fields
+}
+
 /// Returns labelled lines with the settings and decisions of a pool.
 pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static str, String)> {
     let mut fields = Vec::new();
@@ -68,27 +95,6 @@ pub fn fields(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<(&'static
                     .map(|hint| ("  Next step", hint.to_string())),
             );
         }
-    }
-    for (name, schedule) in &pool.schedules {
-        let state = if schedule.until.is_some_and(|until| until <= now) {
-            " (ended)"
-        } else {
-            ""
-        };
-        fields.push((
-            "Schedule",
-            format!("{name}{state}: {}", schedule.describe()),
-        ));
-    }
-    for (name, loan) in &pool.loans {
-        fields.push((
-            "Borrowed",
-            format!(
-                "{name} from {} until {}",
-                loan.lender,
-                format::local_time(loan.until)
-            ),
-        ));
     }
     fields.push((
         "OS updates",

@@ -105,10 +105,13 @@ impl CapacityWeek {
             .collect();
         for period in &periods {
             for (pool, size) in &period.pools {
-                let text = size
-                    .shortfall
-                    .as_ref()
-                    .map(|shortfall| format!("overbooked: {shortfall}"));
+                let text = size.shortfall.as_ref().map(|shortfall| {
+                    if snapshot.fleet.is_shut_down(&snapshot.fleet.pools[pool]) {
+                        format!("misses its schedule: {shortfall}")
+                    } else {
+                        format!("overbooked: {shortfall}")
+                    }
+                });
                 entries.extend(text.map(|text| Entry {
                     time: period.time.clone(),
                     pool: pool.clone(),

@@ -260,6 +260,7 @@ pub fn pool_state(
             Some(status.describe_zones(pool.with_role(Role::Worker).map(|(name, _)| name))),
         ),
     ]);
+    fields.extend(automation::calendar_fields(pool, now));
     for row in addons::rows(&status.snapshot, pool, now) {
         fields.push((
             "Add-on",

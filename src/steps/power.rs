@@ -46,7 +46,7 @@ pub(super) const POWER_OFF: StepSpec = StepSpec {
 pub(super) const POWER_ON: StepSpec = StepSpec {
     description: "Power the server on, and wait for SSH and, in a pool, for its node to be Ready",
     label: "powering on",
-    hint: "check the server's power supply and console",
+    hint: "check that the server has power and has booted, and allow more time with `--boot-timeout`",
     effect: NodeEffect::PowersOn,
     // Memory tests make some servers take ten minutes to boot.
     timeout_s: 900,

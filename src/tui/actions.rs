@@ -663,8 +663,7 @@ fn onboarding(ctx: &Context, rows: &[&ServerRow]) -> Vec<Action> {
                 format!("Enable {}", names(&ready)),
                 EnableReview::new(ready, left_out),
             )
-            .key(Command::Enable)
-            .needing_real_servers(ctx),
+            .key(Command::Enable),
         );
     }
     if others.iter().any(|it| it.readiness.needs_setup()) {

@@ -21,7 +21,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Without a BMC, a server counts as off once it has not responded for this long after the request.
+/// Without a BMC that responds, a server counts as off once it has been silent for this long after the request. A
+/// deadline can shorten it.
 const OFFLINE_TIME: Duration = Duration::from_secs(20);
 /// How long one attempt waits for a boot. The run can be paused or cancelled between attempts.
 const BOOT_ATTEMPT: Duration = Duration::from_mins(1);
@@ -57,6 +58,7 @@ impl StepTask {
         let (mut is_requested, mut last_response) = (self.resumed, Instant::now());
         // BMCs lock an account after repeated login failures. One that is only unreachable is tried again.
         let mut uses_bmc = bmc.is_configured();
+        let (offline_time, mut last_bmc_response) = (OFFLINE_TIME.min(self.time_left() / 2), None);
         loop {
             match self.transport.check(&self.target, &self.check).await {
                 Ok(_) => {
@@ -71,10 +73,15 @@ impl StepTask {
                 }
                 Err(error) => {
                     let session = if uses_bmc {
-                        Some(bmc.open(PowerAction::Off).await)
+                        tokio::time::timeout(offline_time, bmc.open(PowerAction::Off))
+                            .await
+                            .ok()
                     } else {
                         None
                     };
+                    if matches!(session, Some(Ok(_))) {
+                        last_bmc_response = Some(Instant::now());
+                    }
                     uses_bmc &= !matches!(
                         &session,
                         Some(Err(Diagnostic {
@@ -90,13 +97,14 @@ impl StepTask {
                                 .line(&format!("the BMC reports that {name} is off"));
                             return Ok(EventKind::Verified { step });
                         }
-                        _ if last_response.elapsed() < OFFLINE_TIME => (),
+                        _ if last_response.elapsed() < offline_time => (),
                         _ if !is_requested => {
                             let reason =
                                 Diagnostic::from(error).context("the server may still be running");
                             return Ok(EventKind::Failed { step, reason });
                         }
-                        _ if uses_bmc => (),
+                        // The BMC has just reported the power on.
+                        _ if last_bmc_response.is_some_and(|at| at.elapsed() < offline_time) => (),
                         _ => {
                             self.reporter.line(&format!(
                                 "{name} no longer responds; no BMC can confirm that it is off"

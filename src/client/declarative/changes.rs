@@ -727,7 +727,7 @@ impl Comparison<'_> {
             return;
         };
         let mut current = pool.map(|pool| pool.schedules.clone()).unwrap_or_default();
-        current.remove(Schedule::KEPT_RESIZE);
+        current.retain(|name, _| !Schedule::is_kept_resize(name.as_str()));
         let desired = specs
             .iter()
             .map(|(name, spec)| Ok((name.clone(), Schedule::try_from(spec)?)));

@@ -81,7 +81,7 @@ fn describe(pool: &Pool, fleet: &Fleet, observed: &Observed) -> PoolSpec {
     let schedules = pool
         .schedules
         .iter()
-        .filter(|(name, _)| name.as_str() != Schedule::KEPT_RESIZE);
+        .filter(|(name, _)| !Schedule::is_kept_resize(name.as_str()));
     let schedules: BTreeMap<_, _> = schedules
         .map(|(name, schedule)| (name.clone(), schedule.into()))
         .collect();

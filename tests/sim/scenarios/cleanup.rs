@@ -74,7 +74,9 @@ fn alerts(site: &TestSite, server: &ServerName) -> Vec<(String, String)> {
     let world = FleetStatus::new(site.snapshot(), site.sim.clock.now());
     let alerts = world.alerts.into_iter();
     let for_server = alerts.filter(|it| it.subject == server.as_str());
-    for_server.map(|it| (it.message, it.hint)).collect()
+    for_server
+        .map(|it| (it.message, it.hint.to_string()))
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]

@@ -75,7 +75,7 @@ async fn error_after_confirmation_fails_the_step_with_its_remedy() {
     break_server(&site, &server);
     assert_ne!(site.wait_for_outcome(run).await, Outcome::Succeeded);
     assert_eq!(
-        site.run(run).failure.unwrap().hint.unwrap(),
+        site.run(run).failure.unwrap().hint.unwrap().as_str(),
         format!("from {server}: remount /opt")
     );
     site.assert_consistent();

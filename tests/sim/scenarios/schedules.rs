@@ -518,3 +518,45 @@ async fn preview_warns_of_other_workloads_and_refuses_a_distant_date() {
     let distant = [("from", "9999-12-25"), ("until", "9999-12-26"), class[1]];
     assert!(schedule(&site, "web", "class", &distant).is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn second_kept_resize_keeps_the_first_unless_it_contradicts_it() {
+    let site = TestSite::uniform(&[("web", 1)], 3);
+    site.captain();
+    let resize = |cores, until| {
+        site.request(
+            "pool resize",
+            &[("pool", "web"), ("cores", cores), ("keep_until", until)],
+        )
+    };
+    let minimums = || {
+        site.pool("web")
+            .unwrap()
+            .schedules
+            .values()
+            .map(|schedule| schedule.min.cores)
+            .collect::<Vec<_>>()
+    };
+    for until in ["3d", "1h"] {
+        site.expect_success(site.start(resize("+16", until)).await)
+            .await;
+    }
+    assert_eq!(minimums(), [32, 48]);
+    let unchanged = site.plan(&resize("48", "6d")).await.unwrap_err();
+    assert!(
+        unchanged
+            .to_string()
+            .contains("pool schedule web keep --min-cores 48"),
+        "{unchanged}"
+    );
+    site.expect_success(site.start(resize("-16", "2h")).await)
+        .await;
+    assert_eq!(minimums(), [32, 0]);
+    assert!(
+        site.resolve(
+            "pool resize",
+            &[("pool", "web"), ("cores", "+8"), ("survive", "1")]
+        )
+        .is_err()
+    );
+}

@@ -303,27 +303,18 @@ async fn fleet_start_does_not_trust_a_probe_from_before_the_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_does_not_count_a_server_as_off_while_its_bmc_is_unreachable() {
-    let site = site(&[("web", 1)], 0);
-    let worker = site.workers("web")[0].clone();
+async fn unreachable_bmcs_do_not_use_up_the_deadline() {
+    let site = site(&[("web", 1)], 1);
     site.captain();
     sleep_minutes(2).await;
-    let run = switch(&site, "shutdown", &[]).await;
-    site.sim
-        .machine(&worker, |host| host.faults.bmc_unreachable = true);
-    site.wait_until("the worker is off", |_| {
-        site.sim.powered_off().contains(&worker).then_some(())
-    })
-    .await;
-    sleep_minutes(1).await;
-    assert_eq!(
-        site.sim.powered_off(),
-        [worker.clone()],
-        "the control plane waits for the worker"
-    );
-    site.sim
-        .machine(&worker, |host| host.faults.bmc_unreachable = false);
-    site.expect_success(run).await;
+    for name in site.fleet.inventory.keys() {
+        site.sim
+            .machine(name, |host| host.faults.bmc_unreachable = true);
+    }
+    let started = site.sim.clock.now();
+    let outcomes = switch_fleet(&site, "shutdown", &[("deadline", "2m"), ("no_backup", "")]).await;
+    assert_eq!(outcomes, vec![Outcome::Succeeded; 2]);
+    assert!(site.sim.clock.now().duration_since(started).as_secs() < 90);
 }
 
 #[tokio::test(start_paused = true)]
