@@ -76,7 +76,7 @@ tail_container() {
         *" $container "*) ;;
         *) say "the pod has logs only of these containers: $containers" >&2; return 1 ;;
     esac
-    file=$(say "$files" | grep -F "/$container/" | sed -n "${POOLDECK_INSTANCE}p")
+    file=$(say "$files" | awk -F / -v name="$container" '$(NF - 1) == name' | sed -n "${POOLDECK_INSTANCE}p")
     [ -n "$file" ] || { say "the kubelet has kept no log of a previous container" >&2; return 1; }
     position=$(find "$file" -printf '%i-%f:%s') || return
     size=${position##*:} offset=0

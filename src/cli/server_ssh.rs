@@ -1,6 +1,4 @@
-//! `pooldeck server ssh`: replaces this process with the operator's own ssh.
-
-use std::os::unix::process::CommandExt;
+//! `pooldeck server ssh`: runs the operator's own ssh.
 
 use clap::Args;
 
@@ -22,22 +20,28 @@ pub struct ServerSshArgs {
 /// The status with which ssh reports its own errors. Any other could come from the remote command.
 const SSH_ERROR: u8 = 255;
 
-/// Returns only if ssh cannot be started.
 pub fn ssh(ctx: &mut CliContext<'_>, args: &ServerSshArgs) -> CliExit {
-    let Err(error) = exec(ctx, args);
-    ctx.report(error);
-    CliExit::Check(SSH_ERROR)
+    CliExit::Check(run(ctx, args).unwrap_or_else(|error| {
+        ctx.report(error);
+        SSH_ERROR
+    }))
 }
 
-fn exec(ctx: &mut CliContext<'_>, args: &ServerSshArgs) -> CliResult<std::convert::Infallible> {
+/// Waits for ssh and returns its status. This process must outlive it, because it holds the file of a pinned host key.
+fn run(ctx: &mut CliContext<'_>, args: &ServerSshArgs) -> CliResult<u8> {
     let snapshot = session::open_for_ssh(ctx)?.snapshot()?;
     let server = snapshot.fleet.servers.get(&args.name);
     let server = server.ok_or_else(|| CliError::not_found("server", &args.name))?;
-    let error = ssh::interactive_command(&server.access)?
+    let status = ssh::interactive_command(&server.access)?
         .args(&args.command)
-        .exec();
-    Err(Diagnostic::new(ErrorKind::Io, "failed to start ssh")
-        .with_cause(error)
-        .with_hint("install the OpenSSH client")
-        .into())
+        .status()
+        .map_err(|error| {
+            Diagnostic::new(ErrorKind::Io, "failed to start ssh")
+                .with_cause(error)
+                .with_hint("install the OpenSSH client")
+        })?;
+    Ok(status
+        .code()
+        .and_then(|code| code.try_into().ok())
+        .unwrap_or(SSH_ERROR))
 }

@@ -29,7 +29,13 @@ fn offers(
         now,
         site: &Site::default(),
     };
-    lending::offers(&context, pool, shortage.missing(), is_visible)
+    let only = match request {
+        Request::Resize(Resize { only, .. }) | Request::Create(crate::ops::Create { only, .. }) => {
+            only.clone()
+        }
+        _ => crate::model::labels::LabelSelector::default(),
+    };
+    lending::offers(&context, pool, shortage.missing(), &only, is_visible)
 }
 
 /// Returns the move that takes up `offers`, if the request resizes a pool.

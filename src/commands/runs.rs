@@ -200,7 +200,7 @@ fn continuation(
     // A rollback may always resume; otherwise it could never finish.
     if run.rollback.is_none() && !rest.blockers.is_empty() {
         let message = format!("cannot resume run {id}: {}", rest.blockers.join("; "));
-        let hint = hint!("fix this, or run {}", suggest!("run cancel", "{id}"));
+        let hint = format!("fix this, or run `pooldeck run cancel {id}`");
         preview.blocker = Some(Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint));
     }
     let changes = rest.blockers.iter().chain(&regressions);

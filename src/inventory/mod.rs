@@ -100,11 +100,7 @@ impl InventoryError {
     }
 
     fn from_diagnostic(at: &Position, error: Diagnostic) -> Self {
-        Self::new(
-            at,
-            error.summary(),
-            error.hint.as_deref().unwrap_or_default(),
-        )
+        Self::new(at, error.summary(), error.hint.unwrap_or_default().as_str())
     }
 }
 

@@ -14,7 +14,8 @@ pub const PROGRAM: &str = "pooldeck";
 /// Returns a [`Hint`] that consists of one command of the registry. The arguments are a format string.
 ///
 /// `suggest!("server return", "{name}")` reads `` `pooldeck server return s03` ``. A word in capitals, such as
-/// `BACKUP`, is a placeholder for a value that the operator must supply.
+/// `BACKUP`, is a placeholder for a value that the operator must supply. One key opens a hint's first suggestion,
+/// so write a last resort, such as cancelling a run that only waits, as plain text.
 macro_rules! suggest {
     ($command:literal) => {
         $crate::model::Hint::command($command, "")
@@ -69,10 +70,11 @@ impl fmt::Display for SuggestedCommand {
 pub struct Hint {
     /// The operator's next action.
     #[serde(rename = "hint")]
-    text: String,
+    // Boxed, to keep errors small.
+    text: Box<str>,
     /// The commands that `hint` suggests, in its order. Omitted if there are none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    remedies: Vec<SuggestedCommand>,
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    remedies: Box<[SuggestedCommand]>,
 }
 
 impl Hint {
@@ -84,7 +86,7 @@ impl Hint {
             arguments,
         });
         Self {
-            text: format!("`{}`", line.trim_end()),
+            text: format!("`{}`", line.trim_end()).into(),
             remedies: remedy.into_iter().collect(),
         }
     }
@@ -93,13 +95,16 @@ impl Hint {
     pub(crate) fn compose(write: impl FnOnce(&mut Vec<SuggestedCommand>) -> String) -> Self {
         let mut remedies = Vec::new();
         let text = write(&mut remedies);
-        Self { text, remedies }
+        Self {
+            text: text.into(),
+            remedies: remedies.into(),
+        }
     }
 
     /// Appends the suggested commands to `remedies`, and returns the text.
     pub(crate) fn split_into(self, remedies: &mut Vec<SuggestedCommand>) -> String {
         remedies.extend(self.remedies);
-        self.text
+        self.text.into()
     }
 
     pub fn as_str(&self) -> &str {
@@ -114,14 +119,16 @@ impl Hint {
     #[must_use]
     pub fn map_text(&self, rewrite: impl FnOnce(&str) -> String) -> Self {
         Self {
-            text: rewrite(&self.text),
+            text: rewrite(&self.text).into(),
             remedies: self.remedies.clone(),
         }
     }
 
     /// Shortens the text to at most `max_bytes`.
     pub(super) fn truncate(&mut self, max_bytes: usize) {
-        super::error::truncate(&mut self.text, max_bytes);
+        let mut text = std::mem::take(&mut self.text).into_string();
+        super::error::truncate(&mut text, max_bytes);
+        self.text = text.into();
     }
 }
 
@@ -136,8 +143,8 @@ impl Deref for Hint {
 impl From<String> for Hint {
     fn from(text: String) -> Self {
         Self {
-            text,
-            remedies: Vec::new(),
+            text: text.into(),
+            remedies: Box::default(),
         }
     }
 }
@@ -162,7 +169,7 @@ impl From<&Self> for Hint {
 
 impl PartialEq<&str> for Hint {
     fn eq(&self, text: &&str) -> bool {
-        self.text == *text
+        self.as_str() == *text
     }
 }
 

@@ -74,8 +74,9 @@ impl LabelSelector {
         self.is_empty() || self.selector.matches(&server.all_labels(facts))
     }
 
-    /// Returns why `--only` with this selector leaves out a server. Like the dashboard's filter, it also knows `zone`.
-    pub fn objection(&self, server: &Server, facts: Option<&Facts>) -> Option<String> {
+    /// Returns why `--only` with this selector leaves out a server. If the server has no label `zone`, that key
+    /// stands for its zone in the inventory.
+    pub fn mismatch_reason(&self, server: &Server, facts: Option<&Facts>) -> Option<String> {
         if self.is_empty() {
             return None;
         }

@@ -157,7 +157,7 @@ impl LogQuery {
     pub const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);
 
     /// Returns whether the log is that of a container, and not in the journal.
-    pub fn is_of_container(&self) -> bool {
+    pub fn is_container_log(&self) -> bool {
         self.pod.is_some() || LogSource::COMPONENTS.contains(&self.source)
     }
 
@@ -182,7 +182,7 @@ impl LogQuery {
                         .parse::<u32>()
                         .is_ok_and(|number| number.to_string() == offset)
             }
-            None => consists_of(cursor, "=;") && !self.is_of_container(),
+            None => consists_of(cursor, "=;") && !self.is_container_log(),
         };
         let (message, hint) = if !self.pod.iter().all(is_pod) {
             ("invalid pod", "give it as NAMESPACE/NAME")
@@ -195,12 +195,12 @@ impl LogQuery {
             )
         } else if !(1..=Self::MAX_LINES).contains(&self.tail) {
             ("invalid number of lines", "use 1 to 2000")
-        } else if !self.is_of_container() && !LogSource::JOURNALS.contains(&self.source) {
+        } else if !self.is_container_log() && !LogSource::JOURNALS.contains(&self.source) {
             (
                 "this log cannot be followed",
                 "collect it with `pooldeck pool logs`",
             )
-        } else if self.previous && !self.is_of_container() {
+        } else if self.previous && !self.is_container_log() {
             (
                 "only a container has a previous log",
                 "name a control-plane component or a pod",

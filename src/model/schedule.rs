@@ -418,6 +418,16 @@ impl Pool {
         })
     }
 
+    /// Removes and returns the schedules of earlier kept resizes whose limits contradict those of `schedule`.
+    pub fn remove_contradicted(&mut self, schedule: &Schedule) -> Vec<(ScheduleName, Schedule)> {
+        let is_contradicted = |name: &ScheduleName, other: &mut Schedule| {
+            Schedule::is_kept_resize(name.as_str())
+                && !(schedule.max.or_unlimited().covers(other.min)
+                    && other.max.or_unlimited().covers(schedule.min))
+        };
+        self.schedules.extract_if(.., is_contradicted).collect()
+    }
+
     /// Checks that no minimum is above a maximum at any time after `now`.
     ///
     /// # Errors

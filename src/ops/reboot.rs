@@ -181,7 +181,10 @@ impl Reboot {
         let Some(window) = &pool.patching.window else {
             return Err(PlanError::precondition(
                 format!("pool \"{name}\" has no maintenance window"),
-                hint!("set one with {}", suggest!("pool set", "{name} --window")),
+                hint!(
+                    "set one with {}",
+                    suggest!("pool set", "{name} --window WINDOW")
+                ),
             ));
         };
         let next = window.next(context.now)?;

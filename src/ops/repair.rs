@@ -205,7 +205,7 @@ impl Repair {
             .and_then(|it| it.error.as_ref());
         if !pool.members.contains_key(name) {
             let reason = format!("it is not a member of pool \"{}\"", pool.name);
-            Err(self.reject(&reason, &format!("see `pooldeck pool show {}`", pool.name)))
+            Err(self.reject(&reason, format!("see `pooldeck pool show {}`", pool.name)))
         } else if !is_enabled {
             Err(self.reject(
                 "it is not enabled in the inventory",
@@ -249,10 +249,10 @@ impl Repair {
                     "a reboot without a drain is not the remedy: {}",
                     fault.cause
                 ),
-                &fault.hint(),
+                fault.hint(),
             )),
             Some(remedy) => Ok((fault, remedy)),
-            None => Err(self.reject(&fault.cause, &fault.hint())),
+            None => Err(self.reject(&fault.cause, fault.hint())),
         }
     }
 

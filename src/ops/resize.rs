@@ -3,7 +3,7 @@
 //! Workers are removed only if the request names them or lowers a total. Control planes have their own
 //! operation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -215,27 +215,7 @@ struct Resolution<'a> {
 pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draft, PlanError> {
     let pool = context.pool(&request.pool)?;
     let pod_capacity = PodCapacity::of(context, pool, context.cluster(pool)?);
-    let mut survey = context.survey();
-    placement::retain_compatible(context, pool, &mut survey);
-    let staying = pool
-        .workload_nodes()
-        .filter(|(name, _)| !request.remove.contains(*name));
-    let gpus = staying.map(|(_, capacity)| capacity).sum::<Capacity>().gpus;
-    let needs_gpus = ResizeTotals::of(pool, request).is_some_and(|it| gpus < it.desired.gpus)
-        || request.fit.is_some_and(|fit| fit.gpus > 0);
-    survey.exclude(|it| {
-        placement::worker_objection(
-            &pool.scheduling,
-            it,
-            needs_gpus || request.add.contains(it.name()),
-        )
-    });
-    survey.exclude(|spare| {
-        request
-            .only
-            .objection(spare.server, Some(spare.facts))
-            .filter(|_| !request.add.contains(spare.name()))
-    });
+    let survey = survey(context, pool, request);
     check_names(context, pool, request, &survey)?;
     let WorkerSelection {
         workers,
@@ -338,6 +318,32 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
         removal::summarize(&mut draft, context, pool, request.if_blocked, &lost);
     }
     Ok(draft)
+}
+
+/// Classifies the servers outside pools, and excludes those that this resize may not add.
+fn survey<'a>(context: &PlanContext<'a>, pool: &Pool, request: &Resize) -> Survey<'a> {
+    let mut survey = context.survey();
+    placement::retain_compatible(context, pool, &mut survey);
+    let staying = pool
+        .workload_nodes()
+        .filter(|(name, _)| !request.remove.contains(*name));
+    let gpus = staying.map(|(_, capacity)| capacity).sum::<Capacity>().gpus;
+    let needs_gpus = ResizeTotals::of(pool, request).is_some_and(|it| gpus < it.desired.gpus)
+        || request.fit.is_some_and(|fit| fit.gpus > 0);
+    survey.exclude(|it| {
+        placement::worker_objection(
+            &pool.scheduling,
+            it,
+            needs_gpus || request.add.contains(it.name()),
+        )
+    });
+    survey.exclude(|spare| {
+        request
+            .only
+            .mismatch_reason(spare.server, Some(spare.facts))
+            .filter(|_| !request.add.contains(spare.name()))
+    });
+    survey
 }
 
 /// Derives the joining and leaving servers. Rejects an absolute size that removes workers without
@@ -479,53 +485,26 @@ impl Resolution<'_> {
         };
         let schedule =
             Schedule::for_resize(self.pool.capacity(), select::total(&self.workers), until);
-        let (name, mut pool) = (self.name_for(&schedule, context.now)?, self.pool.clone());
-        let effect = match pool
-            .schedules
-            .get(&name)
-            .filter(|old| old.next(context.now).is_some())
-        {
-            Some(old) => format!(
-                "replaces the schedule {name} ({}) with: {}",
-                old.describe(),
-                schedule.describe()
-            ),
-            None => format!("adds the schedule {name}: {}", schedule.describe()),
-        };
+        let mut pool = self.pool.clone();
+        let replaced = pool
+            .remove_contradicted(&schedule)
+            .into_iter()
+            .filter(|(_, old)| old.next(context.now).is_some());
+        let replaced: Vec<_> = replaced
+            .map(|(name, old)| format!("; it replaces {name} ({})", old.describe()))
+            .collect();
+        let name = unused_kept_name(&pool, context.now)?;
+        let effect = format!(
+            "adds the schedule {name}: {}{}",
+            schedule.describe(),
+            replaced.concat()
+        );
         pool.schedules.insert(name.clone(), schedule.clone());
         pool.validate_schedules(context.now)?;
         last.policy
             .on_success
             .push(StateChange::KeepSize(name, Box::new(schedule)));
         Ok(Some(effect))
-    }
-
-    /// Returns the name for the schedule of `--keep-until`: that of an earlier one which it contradicts, or else an
-    /// unused one, so that both apply.
-    fn name_for(&self, schedule: &Schedule, now: Timestamp) -> Result<ScheduleName, Diagnostic> {
-        let open: BTreeMap<_, _> = self
-            .pool
-            .schedules
-            .iter()
-            .filter(|(_, other)| other.next(now).is_some())
-            .collect();
-        let contradicted = open.iter().find(|(name, other)| {
-            Schedule::is_kept_resize(name.as_str())
-                && !(schedule.max.or_unlimited().covers(other.min)
-                    && other.max.or_unlimited().covers(schedule.min))
-        });
-        if let Some((name, _)) = contradicted {
-            return Ok((*name).clone());
-        }
-        let numbered =
-            (2..=open.len() + 1).map(|number| format!("{}-{number}", Schedule::KEPT_RESIZE));
-        let mut names = [Schedule::KEPT_RESIZE.to_owned()]
-            .into_iter()
-            .chain(numbered);
-        names
-            .find(|name| open.keys().all(|used| used.as_str() != name))
-            .unwrap_or_default()
-            .parse()
     }
 
     /// Describes the automation that may reverse a manual change, and a request for more that adds nothing.
@@ -654,6 +633,24 @@ impl Resolution<'_> {
     }
 }
 
+/// Returns a name for the schedule of `--keep-until` that no current schedule has, so that earlier ones still apply.
+fn unused_kept_name(pool: &Pool, now: Timestamp) -> Result<ScheduleName, Diagnostic> {
+    let numbered =
+        (2..=pool.schedules.len() + 1).map(|number| format!("{}-{number}", Schedule::KEPT_RESIZE));
+    let mut names = [Schedule::KEPT_RESIZE.to_owned()]
+        .into_iter()
+        .chain(numbered);
+    let is_used = |name: &String| {
+        pool.schedules
+            .iter()
+            .any(|(used, schedule)| used.as_str() == name && schedule.next(now).is_some())
+    };
+    names
+        .find(|name| !is_used(name))
+        .unwrap_or_default()
+        .parse()
+}
+
 /// Warns that autoscaling may reverse a manual change of the pool's size, if it is on.
 pub(super) fn autoscale_caution(pool: &Pool) -> Option<String> {
     (pool.automation.autoscale == AutomationMode::Auto).then(|| {
@@ -677,9 +674,8 @@ fn last_worker_hint(pool: &Pool) -> Hint {
         _ => "remove fewer workers".into(),
     };
     hint!(
-        "{}, or delete the pool with {}",
-        alternative,
-        suggest!("pool destroy", "{name}")
+        "{}, or delete the pool with `pooldeck pool destroy {name}`",
+        alternative
     )
 }
 
@@ -784,7 +780,7 @@ fn select_workers<'a>(
         server.is_some_and(|server| {
             request
                 .only
-                .objection(server, context.observed.facts(name))
+                .mismatch_reason(server, context.observed.facts(name))
                 .is_some()
         })
     };

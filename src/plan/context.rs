@@ -134,9 +134,8 @@ impl<'a> PlanContext<'a> {
             Err(PlanError::new(
                 ErrorKind::Conflict,
                 format!("run {run} is {state} on pool \"{name}\""),
-                hint!(
-                    "{action} (`pooldeck run show {run}`) or cancel it ({})",
-                    suggest!("run cancel", "{run}")
+                format!(
+                    "{action} (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
                 ),
             ))
         };

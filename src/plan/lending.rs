@@ -72,6 +72,7 @@ pub(crate) fn offers(
     context: &PlanContext<'_>,
     to: &PoolName,
     missing: Capacity,
+    only: &crate::model::labels::LabelSelector,
     is_visible: &dyn Fn(&PoolName) -> bool,
 ) -> Vec<Offer> {
     let fleet = context.fleet;
@@ -101,7 +102,12 @@ pub(crate) fn offers(
                 .nodes
                 .get(server.as_str())
                 .is_some_and(NodeStatus::is_schedulable);
+            let is_selected = context.server(server).is_ok_and(|listed| {
+                only.mismatch_reason(listed, context.facts(server))
+                    .is_none()
+            });
             if is_allowed
+                && is_selected
                 && is_working
                 && (member.capacity.gpus > 0) == (missing.gpus > 0)
                 && !pool.loans.contains_key(server)

@@ -302,6 +302,7 @@ impl StateChange {
             }
             Self::SetAddon(name, None) => drop(pool.addons.remove(name)),
             Self::KeepSize(name, schedule) => {
+                pool.remove_contradicted(schedule);
                 let schedule = schedule.relaxed_to(pool.capacity());
                 pool.schedules.insert(name.clone(), schedule);
             }

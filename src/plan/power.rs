@@ -39,9 +39,8 @@ pub(crate) fn conflict(pool: &Pool, run: impl std::fmt::Display, activity: &str)
     PlanError::new(
         ErrorKind::Conflict,
         format!("run {run} is {activity} pool \"{}\"", pool.name),
-        hint!(
-            "wait for it (`pooldeck run show {run}`) or cancel it ({})",
-            suggest!("run cancel", "{run}")
+        format!(
+            "wait for it (`pooldeck run show {run}`) or cancel it (`pooldeck run cancel {run}`)"
         ),
     )
 }

@@ -36,9 +36,8 @@ pub fn require_turn(snapshot: &Snapshot, run: &Run) -> Result<(), Diagnostic> {
     };
     let message = format!("run {} cannot continue while run {other} is open", run.id());
     Err(
-        Diagnostic::new(ErrorKind::Conflict, message).with_hint(hint!(
-            "wait for it (`pooldeck run show {other}`) or cancel it ({})",
-            suggest!("run cancel", "{other}")
+        Diagnostic::new(ErrorKind::Conflict, message).with_hint(format!(
+            "wait for it (`pooldeck run show {other}`) or cancel it (`pooldeck run cancel {other}`)"
         )),
     )
 }

@@ -66,9 +66,8 @@ impl Run {
     /// Returns a diagnostic that says what the step waits for, with the command that skips it as the hint.
     pub fn explain_hold(&self, held: &HeldStep<'_>) -> Diagnostic {
         let (id, server, effect) = (self.id(), &held.step.target, held.describe_force());
-        Diagnostic::new(ErrorKind::InProgress, held.reason).with_hint(hint!(
-            "to {effect}, run {}",
-            suggest!("run resolve", "{id} {server} force")
+        Diagnostic::new(ErrorKind::InProgress, held.reason).with_hint(format!(
+            "to {effect}, run `pooldeck run resolve {id} {server} force`"
         ))
     }
 

@@ -6,8 +6,6 @@ use crate::model::{Facts, Pool, Server};
 
 const NO_SMART_DATA: &str = "unknown: no SMART data; install smartmontools 7 or newer";
 
-/// A label and its text.
-
 /// Describes a server's devices, labels and taints. Omits what it does not have.
 pub fn server_fields(server: Option<&Server>, facts: &Facts) -> Vec<Field> {
     let devices = &facts.devices;

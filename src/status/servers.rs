@@ -475,11 +475,12 @@ fn without_failed_remedy(
         return fault;
     };
     let first = match &fault.remedy {
-        Remedy::After(action, _) => format!("{action}; "),
-        _ => String::new(),
+        Remedy::After(action, _) => hint!("{}; ", action),
+        _ => crate::model::Hint::default(),
     };
     let text = hint!(
-        "{first}run {id} has already tried to {}; see `pooldeck run show {id}` and `pooldeck pool logs {}`, or run {}",
+        "{}run {id} has already tried to {}; see `pooldeck run show {id}` and `pooldeck pool logs {}`, or run {}",
+        first,
         remedy.label().to_string(),
         fault.pool.to_string(),
         suggest!("server replace", "{name}")

@@ -94,10 +94,7 @@ impl App {
             Msg::Time(now) => ctx.now = now,
             Msg::Key(key) => self.on_key(key),
             Msg::Paste(_) | Msg::Wheel(_) | Msg::Click(_)
-                if self.too_small || ctx.pending.is_some() =>
-            {
-                ()
-            }
+                if self.too_small || ctx.pending.is_some() => {}
             Msg::Paste(text) => {
                 if !self.on_text(&Event::Paste(text)) {
                     self.ctx.warn("Pasting is not possible here.");
@@ -534,13 +531,13 @@ fn act_on(target: &Target, ctx: &mut Context, command: Command) {
             None if matches!(command, Command::Log | Command::Shell | Command::Fix)
                 && ctx.settings.read_only =>
             {
-                ctx.warn("This dashboard is read-only.")
+                ctx.warn("This dashboard is read-only.");
             }
             None if command == Command::Shell && ctx.settings.remote => {
-                ctx.warn("An API token gives no access to a shell.")
+                ctx.warn("An API token gives no access to a shell.");
             }
             None if matches!(command, Command::Log | Command::Shell) => {
-                ctx.warn("Select one server first.")
+                ctx.warn("Select one server first.");
             }
             None if command == Command::Fix => ctx.warn(&format!(
                 "No command is suggested here. Press {} for the actions.",

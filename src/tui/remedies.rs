@@ -17,7 +17,7 @@ use crate::{
 const MAX_LISTED: usize = 4;
 
 /// Returns the commands that the alerts and errors of `target` suggest, most urgent first and each once.
-pub fn of(ctx: &Context, target: &Target) -> Vec<SuggestedCommand> {
+pub fn for_target(ctx: &Context, target: &Target) -> Vec<SuggestedCommand> {
     let mut remedies = Vec::new();
     for remedy in hints(ctx, target).iter().flat_map(Hint::remedies) {
         // Silencing an alert fixes nothing, and has a key of its own.
@@ -32,7 +32,7 @@ fn hints(ctx: &Context, target: &Target) -> Vec<Hint> {
     match target {
         Target::Alert(id) => match ctx.status.alert(id) {
             // An alert about a symptom, such as a weak quorum, leaves the remedy to the alert about its cause.
-            Some(alert) if alert.follows_from_another() => {
+            Some(alert) if alert.is_symptom() => {
                 [vec![alert.hint.clone()], hints(ctx, &alert.into())].concat()
             }
             alert => alert.map(|alert| alert.hint.clone()).into_iter().collect(),
@@ -98,7 +98,7 @@ fn run_hints(ctx: &Context, id: RunId) -> Vec<Hint> {
 
 /// Returns the menu entries for the remedies of `target`. The first has the key.
 pub fn actions(ctx: &Context, target: &Target) -> Vec<Action> {
-    let remedies = of(ctx, target)
+    let remedies = for_target(ctx, target)
         .into_iter()
         .filter(|_| !ctx.settings.read_only);
     let actions = remedies

@@ -25,7 +25,7 @@ const EXEMPT: [(&str, &[&str]); 3] = [
     (LOCAL, &[
         "addon add", "apply", "captain", "demo", "init", "inventory check", "inventory enable", "inventory export",
         "inventory import-host-keys", "man", "notify test", "pool logs", "recover", "server trust", "store forget",
-        "store migrate", "store upgrade", "support-bundle", "pool list-grants", "pool revoke-grant",
+        "store migrate", "store upgrade", "support-bundle", "server logs", "server ssh", "pool list-grants", "pool revoke-grant",
     ]),
     (SECRET, &["pool kubeconfig", "token create"]),
 ];

@@ -58,7 +58,7 @@ impl StepTask {
         let (mut is_requested, mut last_response) = (self.resumed, Instant::now());
         // BMCs lock an account after repeated login failures. One that is only unreachable is tried again.
         let mut uses_bmc = bmc.is_configured();
-        let (offline_time, mut last_bmc_response) = (OFFLINE_TIME.min(self.time_left() / 2), None);
+        let (offline_time, mut was_reported_on) = (OFFLINE_TIME.min(self.time_left() / 2), false);
         loop {
             match self.transport.check(&self.target, &self.check).await {
                 Ok(_) => {
@@ -72,16 +72,20 @@ impl StepTask {
                     last_response = Instant::now();
                 }
                 Err(error) => {
+                    // A BMC that has never responded must not use up a deadline.
+                    let limit = if was_reported_on {
+                        self.time_left()
+                    } else {
+                        offline_time
+                    };
                     let session = if uses_bmc {
-                        tokio::time::timeout(offline_time, bmc.open(PowerAction::Off))
+                        tokio::time::timeout(limit, bmc.open(PowerAction::Off))
                             .await
                             .ok()
                     } else {
                         None
                     };
-                    if matches!(session, Some(Ok(_))) {
-                        last_bmc_response = Some(Instant::now());
-                    }
+                    was_reported_on |= matches!(session, Some(Ok(_)));
                     uses_bmc &= !matches!(
                         &session,
                         Some(Err(Diagnostic {
@@ -103,8 +107,8 @@ impl StepTask {
                                 Diagnostic::from(error).context("the server may still be running");
                             return Ok(EventKind::Failed { step, reason });
                         }
-                        // The BMC has just reported the power on.
-                        _ if last_bmc_response.is_some_and(|at| at.elapsed() < offline_time) => (),
+                        // Silence does not outweigh a reading of the BMC.
+                        _ if was_reported_on => (),
                         _ => {
                             self.reporter.line(&format!(
                                 "{name} no longer responds; no BMC can confirm that it is off"

@@ -519,7 +519,7 @@ impl Comparison<'_> {
                 });
             } else if !addon.complete {
                 let message = format!("the last change of add-on {name} did not finish");
-                let hint = format!("run `pooldeck addon enable {} {name}`", pool.name);
+                let hint = hint!("run {}", suggest!("addon enable", "{} {name}", pool.name));
                 let error = Diagnostic::new(ErrorKind::FailedPrecondition, message);
                 self.diff.problems.push(error.with_hint(hint));
             }

@@ -179,7 +179,8 @@ pub fn operator_command(access: &SshAccess, remote: &str) -> std::process::Comma
 }
 
 /// Returns an `ssh` command for the operator's own session. Apart from the host key check and the timeouts, the
-/// operator's configuration applies.
+/// operator's configuration applies, but nothing is forwarded: a pool's users are root on its servers, and could
+/// use the agent.
 ///
 /// # Errors
 /// If the server's options, such as its bastion, are not available.
@@ -187,8 +188,10 @@ pub fn interactive_command(access: &SshAccess) -> Result<std::process::Command, 
     let config = super::openssh::SshOptions::from_env().config;
     option_arguments(access, config.as_deref())?;
     let mut command = std::process::Command::new("ssh");
+    command.args(["-a", "-x"]);
     for option in [
         "StrictHostKeyChecking=yes",
+        "ClearAllForwardings=yes",
         "ConnectTimeout=10",
         "ServerAliveInterval=15",
         "ServerAliveCountMax=3",
@@ -405,6 +408,22 @@ mod tests {
         }
         assert!(args.contains(&"StrictHostKeyChecking=yes".to_owned()));
         assert_eq!(args[args.len() - 2..], ["--", "s01"]);
+    }
+
+    #[test]
+    fn shell_checks_the_host_key_and_forwards_nothing() {
+        let command = interactive_command(&fixture::server("s01").access).unwrap();
+        for argument in [
+            "-a",
+            "-x",
+            "ClearAllForwardings=yes",
+            "StrictHostKeyChecking=yes",
+        ] {
+            assert!(
+                command.get_args().any(|given| given == argument),
+                "{argument}"
+            );
+        }
     }
 
     #[test]

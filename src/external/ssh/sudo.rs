@@ -144,8 +144,9 @@ fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
     };
     let error = match blocked {
         Blocked::Rejected(cause) => {
-            let error = error(format!("sudo rejected the password on {name}")).with_hint(format!(
-                "{correct} or fix the account, then run `pooldeck server check {name}` to try once more"
+            let error = error(format!("sudo rejected the password on {name}")).with_hint(hint!(
+                "{correct} or fix the account, then run {} to try once more",
+                suggest!("server check", "{name}")
             ));
             match cause.trim().trim_end_matches('.') {
                 "" => error,
@@ -157,8 +158,9 @@ fn blocked_error(server: &Server, blocked: &Blocked) -> TransportError {
                 "{} rejected it, and more failures could lock the account",
                 other.as_ref().map_or("another server", |it| it.as_str())
             ))
-            .with_hint(format!(
-                "if it is wrong, {correct}; then run `pooldeck server check {name}` to try it once"
+            .with_hint(hint!(
+                "if it is wrong, {correct}; then run {} to try it once",
+                suggest!("server check", "{name}")
             )),
     };
     TransportError {

@@ -67,7 +67,7 @@ impl NodeCheck<'_> {
         let fault = self.facts?.devices.serious_fault()?;
         let hint = hint!(
             "{}, or run {}",
-            fault.remedy.to_string(),
+            fault.remedy.clone(),
             suggest!("server replace", "{}", self.name)
         );
         Some((
@@ -240,9 +240,7 @@ impl NodeCheck<'_> {
                     && self.is_control_plane()
                     && self.health.pool.endpoint.vip().is_none())
         })?;
-        Some(Remedy::Manual(
-            hint!("{}; {}", &fault.cause, fault.hint()).into(),
-        ))
+        Some(Remedy::Manual(hint!("{}; {}", &fault.cause, fault.hint())))
     }
 
     /// Reports a running member without a leader. Its node then becomes NotReady too, because its

@@ -112,7 +112,7 @@ pub(super) fn retain_selected(
     survey.exclude(|spare| {
         request
             .only
-            .objection(spare.server, Some(spare.facts))
+            .mismatch_reason(spare.server, Some(spare.facts))
             .filter(|_| !request.names(spare.name()))
     });
     survey.exclude(|it| {

@@ -255,8 +255,11 @@ fn time(archive: &ArchiveSummary) -> String {
 fn suggest_fewer(error: PlanError, count: u8) -> PlanError {
     match error {
         PlanError::Rejected(error) if count > 1 && error.kind == ErrorKind::FailedPrecondition => {
-            let hint = error.hint.as_deref().unwrap_or("add spares");
-            let hint = format!("{hint}; or pass `--control-planes 1` and resize the pool later");
+            let hint = error.hint.clone().unwrap_or_else(|| "add spares".into());
+            let hint = hint!(
+                "{}; or pass `--control-planes 1` and resize the pool later",
+                hint
+            );
             error.with_hint(hint).into()
         }
         error => error,

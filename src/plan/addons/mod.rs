@@ -72,7 +72,7 @@ impl AddonSelection {
         Installations::resolve(context, pool, &names, &set).map_err(|error| {
             let mut error = Diagnostic::from(error);
             if let Some(hint) = error.hint.as_mut().filter(|_| !defaults.is_empty()) {
-                *hint = hint!("{}; `--no-default-addons` omits {defaults}", &*hint).into();
+                *hint = hint!("{}; `--no-default-addons` omits {defaults}", &*hint);
             }
             error.into()
         })

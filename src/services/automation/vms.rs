@@ -89,7 +89,10 @@ impl NewVm {
         if let Err(error) = snapshot.plan_vm(&request) {
             return Verdict::blocked(
                 format!("{shortage}; cannot create a VM: {}", error.summary()),
-                error.hint.as_deref().unwrap_or("see `pooldeck vm list`"),
+                error
+                    .hint
+                    .clone()
+                    .unwrap_or_else(|| "see `pooldeck vm list`".into()),
             );
         }
         let acting = Verdict::acting(

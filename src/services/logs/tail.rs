@@ -110,7 +110,7 @@ fn script(server: &ServerName, query: &LogQuery) -> Script {
         || format!("kube-system_{}-{server}", query.source),
         |pod| pod.replace('/', "_"),
     );
-    let source = if query.is_of_container() {
+    let source = if query.is_container_log() {
         "container".to_owned()
     } else {
         query.source.to_string()
@@ -164,7 +164,7 @@ fn parse(log: &[u8], query: &LogQuery, secrets: KnownSecrets) -> Result<LogTail,
     Ok(LogTail {
         lines: lines[skipped..]
             .iter()
-            .map(|line| parse_line(line, query.is_of_container()))
+            .map(|line| parse_line(line, query.is_container_log()))
             .collect(),
         gap,
         cursor,
@@ -179,12 +179,14 @@ fn file_of(cursor: Option<&str>) -> Option<&str> {
 }
 
 /// Parses `TIME MESSAGE` from the journal, or `TIME STREAM TAG MESSAGE` in the log format of the CRI.
-fn parse_line(line: &str, is_of_container: bool) -> LogLine {
+fn parse_line(line: &str, is_container_log: bool) -> LogLine {
     let timed = line
         .split_once(' ')
         .and_then(|(time, rest)| Some((Some(time.parse().ok()?), rest)));
     let (at, text) = match timed {
-        Some((at, rest)) if is_of_container => (at, rest.splitn(3, ' ').nth(2).unwrap_or_default()),
+        Some((at, rest)) if is_container_log => {
+            (at, rest.splitn(3, ' ').nth(2).unwrap_or_default())
+        }
         other => other.unwrap_or((None, line)),
     };
     LogLine {

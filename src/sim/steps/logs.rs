@@ -62,7 +62,7 @@ fn tail(world: &SimState, call: &ScriptCall) -> Result<SecretString, ScriptExit>
     let is_api_server = pod.starts_with("kube-system_kube-apiserver-") && source == "container";
     let error = faults
         .filter(|_| is_api_server)
-        .and_then(|faults| faults.api_server_error());
+        .and_then(super::super::fault::HostFaults::api_server_error);
     if call.env("POOLDECK_INSTANCE") != "1" && error.is_none() {
         return Err(ScriptExit::unknown(
             "the kubelet has kept no log of a previous container",

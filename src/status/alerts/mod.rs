@@ -273,7 +273,7 @@ impl Alert {
     }
 
     /// Returns whether the alert describes a consequence, whose cause usually has an alert of its own.
-    pub const fn follows_from_another(&self) -> bool {
+    pub const fn is_symptom(&self) -> bool {
         matches!(
             self.kind,
             AlertKind::Quorum

@@ -38,7 +38,7 @@ pub(super) fn detect(snapshot: &Snapshot, row: &PoolRow, now: Timestamp) -> Vec<
                 pool,
                 AlertKind::Fault(fault.kind),
                 fault.cause.clone(),
-                &fault.hint(),
+                fault.hint(),
             );
             alert
                 .with_health(PoolState::Fault(fault.kind).health())
@@ -243,7 +243,7 @@ fn pending_pods(pool: &Pool, cluster: &ClusterStatus, now: Timestamp) -> Option<
     } else {
         format!("{pods}: {causes}")
     };
-    Some(alert(pool, AlertKind::PodsPending, message, &causes.hint()).since(cluster.pending_since))
+    Some(alert(pool, AlertKind::PodsPending, message, causes.hint()).since(cluster.pending_since))
 }
 
 /// Usage above both the requests and 85% of allocatable memory tends to end in evictions.
@@ -323,7 +323,7 @@ fn invalid_gate(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<Aler
         pool,
         AlertKind::Gate,
         message,
-        &Gate::invalid_hint(&pool.name),
+        Gate::invalid_hint(&pool.name),
     ))
 }
 

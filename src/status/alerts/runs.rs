@@ -203,7 +203,7 @@ fn blockers(run: &Run) -> Vec<Alert> {
         } else {
             "the run continues once this clears".into()
         };
-        let hint = hint!("{}; {} cancels it", next, suggest!("run cancel", "{id}"));
+        let hint = hint!("{}; `pooldeck run cancel {id}` cancels it", next);
         alerts.push(alert(AlertKind::Waiting(server.clone()), message, hint));
     }
     if let Some((by, reason)) = run.paused.as_ref().filter(|_| run.yielded_to.is_none()) {

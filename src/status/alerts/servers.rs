@@ -61,7 +61,7 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
                 row,
                 kind,
                 &message,
-                &heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row)),
+                heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row)),
             )
             .with_health(row.health)
             .since(row.since)
@@ -113,7 +113,7 @@ fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<H
     }
     Some(match hint {
         Some(hint) => runbook::power_on(snapshot, &row.name).unwrap_or(hint),
-        None => hint!("{}; {}", repair_hint(snapshot, row), explain()).into(),
+        None => hint!("{}; {}", repair_hint(snapshot, row), explain()),
     })
 }
 
@@ -203,7 +203,7 @@ fn unusable_bmc(snapshot: &Snapshot, row: &ServerRow) -> Option<Alert> {
         }
         Ok(reading) => reading.ownership == Ownership::Unverified && row.last_seen.is_none(),
     };
-    let hint = error.hint.as_deref().unwrap_or_default();
+    let hint = error.hint.clone().unwrap_or_default();
     (!is_inconclusive && snapshot.is_enabled(&row.name))
         .then(|| alert(row, AlertKind::Bmc, &error.summary(), hint))
 }

@@ -19,7 +19,10 @@ fn unusable_api(snapshot: &Snapshot) -> Option<Alert> {
         // A single failure may be a restart of the API.
         Ok(_) => status.filter(|it| it.failures > 1)?.catalog.clone().err()?,
     };
-    let hint = error.hint.as_deref().unwrap_or("see `pooldeck vm list`");
+    let hint = error
+        .hint
+        .clone()
+        .unwrap_or_else(|| "see `pooldeck vm list`".into());
     Some(Alert::new(
         AlertTarget::Fleet,
         AlertKind::Proxmox,

@@ -10,7 +10,7 @@ use std::{
     path::PathBuf,
     process::{Command, Stdio},
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
         mpsc::Sender,
     },
@@ -114,38 +114,41 @@ pub fn shell(command: &[OsString], server: &ServerName) -> Result<(), Diagnostic
         .stderr(Stdio::piped())
         .spawn();
     let mut child = child.map_err(|error| failed().with_cause(error))?;
-    let (stderr, (sender, chunks)) = (child.stderr.take(), std::sync::mpsc::channel());
-    // The dashboard would cover ssh's messages at once, so they are also kept. The thread is not joined, because a
-    // control master can keep the pipe open.
+    let (stderr, kept) = (child.stderr.take(), Arc::new(Mutex::new(Vec::new())));
+    let (output, (finished, wait)) = (Arc::clone(&kept), std::sync::mpsc::channel::<()>());
+    // The dashboard would cover ssh's messages at once, so their end is also kept. The thread is not joined, because
+    // a control master can keep the pipe open.
     thread::spawn(move || {
-        let (mut stderr, mut buffer) = (stderr?, [0; 1024]);
+        let (mut stderr, mut buffer, _finished) = (stderr?, [0; 1024], finished);
         while let Ok(length @ 1..) = io::Read::read(&mut stderr, &mut buffer) {
             if is_running() {
                 drop(out.write_all(&buffer[..length]));
             }
-            drop(sender.send(buffer[..length].to_vec()));
+            let mut kept = kept.lock().ok()?;
+            let excess = kept.len().saturating_sub(buffer.len());
+            kept.drain(..excess);
+            kept.extend(&buffer[..length]);
         }
         Some(())
     });
     let status = child.wait().map_err(|error| failed().with_cause(error))?;
-    let output = std::iter::from_fn(|| {
-        chunks
-            .recv_timeout(std::time::Duration::from_millis(100))
-            .ok()
-    });
-    let output: Vec<u8> = output.take(64).flatten().collect();
+    _ = wait.recv_timeout(std::time::Duration::from_millis(500));
     if status.code().is_some_and(|code| code != SSH_ERROR) {
         return Ok(());
     }
+    let output = output.lock().unwrap_or_else(PoisonError::into_inner);
     let output = String::from_utf8_lossy(&output);
-    let mut lines = output
+    let lines: Vec<_> = output
         .lines()
         .map(|line| line.trim().replace(is_unprintable, ""))
-        .filter(|line| !line.is_empty());
-    let cause = lines.next_back().unwrap_or_else(|| status.to_string());
-    Err(failed().with_cause(cause).with_hint(format!(
-        "`pooldeck server ssh {server}` shows all of ssh's messages"
-    )))
+        .filter(|line| !line.is_empty())
+        .collect();
+    Err(
+        failed().with_cause(match &lines[lines.len().saturating_sub(3)..] {
+            [] => status.to_string(),
+            last => last.join("\n"),
+        }),
+    )
 }
 
 /// Runs k9s or a shell. `fetch` is `pooldeck pool` without a subcommand.

@@ -11,6 +11,7 @@ mod clipboard;
 mod enable_servers;
 mod external_tool;
 pub mod input;
+mod log_worker;
 mod pacing;
 mod planning;
 pub mod screen;
@@ -178,6 +179,7 @@ struct EventLoop {
     sender: Sender<UiEvent>,
     watcher: Sender<WatcherRequest>,
     worker: Worker,
+    logs: Sender<log_worker::LogRead>,
     input: InputThread,
     pacer: FramePacer,
     lag: DisplayLag,
@@ -208,6 +210,7 @@ impl EventLoop {
             sender: sender.clone(),
             watcher,
             worker: Worker::start(sender.clone())?,
+            logs: log_worker::start(options.logs.clone(), sender.clone())?,
             input: InputThread::default(),
             pacer: FramePacer::new(options.slow_link),
             lag: DisplayLag::default(),
@@ -380,23 +383,13 @@ impl EventLoop {
                 query,
                 delay,
             } => {
-                let (reader, events) = (self.options.logs.clone(), self.sender.clone());
-                // An unreachable server must not hold up planning, or the read of another log.
-                thread::Builder::new()
-                    .name("tui-log".to_owned())
-                    .spawn(move || {
-                        thread::sleep(delay);
-                        let unavailable = || {
-                            Diagnostic::new(
-                                ErrorKind::Unavailable,
-                                "only the demo's own dashboard can read its simulated logs",
-                            )
-                        };
-                        let result = reader
-                            .ok_or_else(unavailable)
-                            .and_then(|reader| reader.read(&status.snapshot, &server, &query));
-                        drop(events.send(UiEvent::Msg(Msg::LogRead(ticket, result))));
-                    })?;
+                drop(self.logs.send(log_worker::LogRead {
+                    ticket,
+                    server,
+                    query,
+                    delay,
+                    status,
+                }));
             }
             Effect::Shell(server) => {
                 let command = self.options.server_command.clone();

@@ -300,7 +300,7 @@ impl Screen for LogPage {
         };
         hints.extend(
             self.query
-                .is_of_container()
+                .is_container_log()
                 .then_some((Command::PreviousContainer, other)),
         );
         hints.extend([
@@ -314,7 +314,7 @@ impl Screen for LogPage {
     fn remedies(&self, ctx: &Context) -> Vec<SuggestedCommand> {
         match &self.reading {
             Reading::Failed(error) if !error.remedies().is_empty() => error.remedies().to_vec(),
-            _ => remedies::of(ctx, &Target::server(&self.server)),
+            _ => remedies::for_target(ctx, &Target::server(&self.server)),
         }
     }
 
@@ -351,7 +351,7 @@ impl Screen for LogPage {
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool {
         match command {
             Command::Next | Command::Previous => self.switch(ctx, command == Command::Next),
-            Command::PreviousContainer if self.query.is_of_container() => {
+            Command::PreviousContainer if self.query.is_container_log() => {
                 self.query.previous ^= true;
                 self.restart(ctx);
             }
@@ -364,7 +364,7 @@ impl Screen for LogPage {
             }
             // The read in progress is ignored, and repeated from the same cursor later.
             Command::Pause if self.is_loaded && !self.query.previous => {
-                (self.is_paused, self.reading) = (true, Reading::Idle)
+                (self.is_paused, self.reading) = (true, Reading::Idle);
             }
             Command::Copy => {
                 let texts = self.matching().map(|entry| match entry {

@@ -246,8 +246,13 @@ impl Screen for Menu {
             .enumerate()
             .filter_map(|(index, item)| Some((rank(item, &query)?, index)))
             .collect();
+        let has_phrase =
+            |(_, index): &(_, usize)| self.items[*index].label.to_lowercase().contains(&query);
         if self.search.is_some() {
             rows.sort_unstable();
+        } else if rows.iter().any(has_phrase) {
+            // The groups fix the order, so looser matches would push the wanted one down.
+            rows.retain(has_phrase);
         }
         self.table
             .set_rows(rows.into_iter().map(|(_, index)| index));

@@ -74,7 +74,7 @@ pub trait Screen {
     /// Returns the commands that would fix what the screen shows, best first.
     fn remedies(&self, ctx: &Context) -> Vec<SuggestedCommand> {
         match self.kind() {
-            ScreenKind::Page => super::remedies::of(ctx, &self.target(ctx)),
+            ScreenKind::Page => super::remedies::for_target(ctx, &self.target(ctx)),
             ScreenKind::Form | ScreenKind::Popup => Vec::new(),
         }
     }

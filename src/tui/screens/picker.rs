@@ -309,10 +309,16 @@ impl Screen for Picker {
     }
 
     fn remedies(&self, _: &Context) -> Vec<SuggestedCommand> {
+        // In these fields, the key is a letter.
+        let is_typing = matches!(
+            self.focus,
+            Focus::Name | Focus::Endpoint | Focus::Selector | Focus::Addons
+        );
         let error = self
             .result
             .as_ref()
-            .and_then(|result| result.as_ref().err());
+            .and_then(|result| result.as_ref().err())
+            .filter(|_| !is_typing);
         error.map(Diagnostic::remedies).unwrap_or_default().to_vec()
     }
 
@@ -1303,7 +1309,7 @@ fn selector_for(
     let is_exact = |selector: &LabelSelector| {
         let matches = |row: &&ServerRow| {
             selector
-                .objection(
+                .mismatch_reason(
                     &snapshot.fleet.servers[&row.name],
                     snapshot.observed.facts(&row.name),
                 )

@@ -165,6 +165,11 @@ impl Screen for PodsPage {
         }
     }
 
+    /// The page shows none of the pool's alerts.
+    fn remedies(&self, _: &Context) -> Vec<crate::model::SuggestedCommand> {
+        Vec::new()
+    }
+
     fn filter(&mut self) -> Option<&mut Filter> {
         Some(&mut self.filter)
     }

@@ -134,6 +134,11 @@ impl Screen for PoolUsagePage {
         Target::Pool(self.name.clone(), None)
     }
 
+    /// The page shows none of the pool's alerts.
+    fn remedies(&self, _: &Context) -> Vec<crate::model::SuggestedCommand> {
+        Vec::new()
+    }
+
     fn subscription(&self, ctx: &Context) -> Subscription {
         Subscription {
             pool_usage: Some((self.name.clone(), ctx.range)),

@@ -66,7 +66,7 @@ impl Screen for ServerList {
     }
 
     fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
-        let mut hints = vec![(Command::Open, "details"), (Command::Mark, "select")];
+        let mut hints = vec![(Command::Open, "open"), (Command::Mark, "select")];
         let first = self
             .marks
             .first()

@@ -162,18 +162,15 @@ fn tail(host: &mut Host, variables: &[(&str, &str)]) -> Result<(Vec<String>, Str
 #[test]
 fn container_log_continues_at_its_cursor_and_across_a_restart() {
     let mut host = Host::new();
-    write_log(&host, "shop_front_a/proxy/0.log", &[(50, "proxy")]);
+    write_log(&host, "shop_front_a/log/0.log", &[(50, "sidecar")]);
     write_log(&host, "shop_front-2_b/app/0.log", &[(1, "other")]);
     write_log(&host, "shop_front_a/app/0.log", &[(40, "one")]);
     let (lines, trailer) = tail(&mut host, &[]).unwrap();
     let (cursor, containers) = trailer.split_once(' ').unwrap();
+    assert_eq!((lines, containers), (vec!["one".to_owned()], "app app log"));
     assert_eq!(
-        (lines, containers),
-        (vec!["one".to_owned()], "app app proxy")
-    );
-    assert_eq!(
-        tail(&mut host, &[("CONTAINER", "proxy")]).unwrap().0,
-        ["proxy"]
+        tail(&mut host, &[("CONTAINER", "log")]).unwrap().0,
+        ["sidecar"]
     );
     assert_eq!(tail(&mut host, &[("CURSOR", cursor)]).unwrap().0, [""; 0]);
     assert!(
@@ -204,7 +201,7 @@ fn container_log_continues_at_its_cursor_and_across_a_restart() {
     assert!(
         tail(&mut host, &[("CONTAINER", "db")])
             .unwrap_err()
-            .contains("only of these containers: app proxy")
+            .contains("only of these containers: app log")
     );
     assert!(
         tail(&mut host, &[("POD", "shop_gone")])

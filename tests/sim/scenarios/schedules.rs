@@ -552,6 +552,11 @@ async fn second_kept_resize_keeps_the_first_unless_it_contradicts_it() {
     site.expect_success(site.start(resize("-16", "2h")).await)
         .await;
     assert_eq!(minimums(), [32, 0]);
+    site.expect_success(site.start(resize("+16", "1h")).await)
+        .await;
+    site.expect_success(site.start(resize("-32", "1h")).await)
+        .await;
+    assert_eq!(minimums(), [0]);
     assert!(
         site.resolve(
             "pool resize",

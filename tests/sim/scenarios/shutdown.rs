@@ -368,3 +368,30 @@ async fn fleet_shutdown_shows_the_same_risks_for_a_pool_named_api() {
     };
     assert_eq!(count("api:"), count("web:"), "{:?}", preview.warnings);
 }
+
+#[tokio::test(start_paused = true)]
+async fn silence_does_not_outweigh_a_bmc_that_has_reported_the_power_on() {
+    let site = site(&[("web", 1)], 0);
+    let worker = site.workers("web")[0].clone();
+    site.captain();
+    site.sim.inject_fault(
+        &worker,
+        "power-off",
+        ScriptVerb::Apply,
+        ScriptFault::FalseSuccess,
+        u32::MAX,
+    );
+    let run = switch(&site, "shutdown", &[("no_backup", "")]).await;
+    sleep_minutes(1).await;
+    site.sim.machine(&worker, |host| {
+        host.faults.connect_error = Some(pooldeck::model::ConnectErrorKind::Unreachable);
+    });
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    site.sim
+        .machine(&worker, |host| host.faults.bmc_unreachable = true);
+    assert!(
+        matches!(site.wait_for_outcome(run).await, Outcome::Degraded(_)),
+        "{}",
+        describe_run(&site.run(run))
+    );
+}

@@ -248,9 +248,10 @@ impl TestSite {
                     .remedies()
                     .iter()
                     .filter(|remedy| remedy.command == spec.path);
-                assert_eq!(
-                    remedies.clone().count(),
-                    quoted.iter().sum::<usize>(),
+                let is_last_resort =
+                    matches!(spec.path, "run cancel" | "run resolve" | "pool destroy");
+                assert!(
+                    is_last_resort || remedies.clone().count() == quoted.iter().sum::<usize>(),
                     "{hint}"
                 );
                 for remedy in remedies {

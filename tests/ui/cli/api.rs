@@ -158,9 +158,9 @@ fn logs_follow_the_role_and_scope_and_no_token_gets_a_shell() {
     api.create_other_pool();
     let tokens = [
         "admin --role admin",
-        "owner --role operator --pool other",
+        "owner --role operator --pool other --quota-cores 99",
         "viewer --role viewer",
-        "shop --role operator --pool shop",
+        "shop --role operator --pool shop --quota-cores 8",
     ]
     .map(|arguments| api.token(arguments));
     let allowed = |server| {

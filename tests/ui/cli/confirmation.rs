@@ -128,7 +128,7 @@ const COMMANDS: [(&str, Requires); 94] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 16] = [
+const OTHERS: [&str; 18] = [
     "notify test",
     "init",
     "captain",
@@ -145,6 +145,8 @@ const OTHERS: [&str; 16] = [
     "top",
     "pool usage",
     "pool logs",
+    "server logs",
+    "server ssh",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,7 +16,7 @@ fn selection_follows_the_name_and_never_moves_to_a_neighbour() {
 fn marked_servers_stay_listed_until_they_are_removed() {
     let mut ui = Driver::at("2 >  Space Space /s23 Enter");
     ui.shows("✓ s01")
-        .shows("2 > elected: 8 cores, 32 GiB")
+        .shows("2 selected: 8 cores, 32 GiB")
         .lacks("s03");
     assert_eq!(ui.copy(), "s01 s02");
     assert_eq!(ui.status(fixture::without("s01")).copy(), "s02");
@@ -24,7 +24,7 @@ fn marked_servers_stay_listed_until_they_are_removed() {
 
 #[test]
 fn sorting_by_cpu_puts_the_busiest_first() {
-    assert_eq!(Driver::at("2 > s").shows("by CPU").copy(), "s04");
+    assert_eq!(Driver::at("2 >>").shows("by CPU").copy(), "s04");
 }
 
 #[test]
@@ -104,9 +104,9 @@ fn find_offers_the_actions_of_any_pool_or_server() {
 
 #[test]
 fn tab_jumps_between_the_groups_of_the_menu() {
-    Driver::at("jj A Tab")
+    Driver::at("jj A Tab Tab")
         .shows("Software ▶ Upgrade web U")
-        .press("Shift-Tab Shift-Tab")
+        .press("Shift-Tab Shift-Tab Shift-Tab")
         .shows("Fleet ▶ New pool N");
 }
 

@@ -267,6 +267,9 @@ fn filter_limits_what_a_size_and_plus_select() {
     let plan = Driver::at("jj R +16 Down /s28 Enter Enter Y").submitted_plan();
     assert_eq!(names(&plan.summary.incoming), ["s28"]);
     Driver::at("jj R + /s01 Enter").shows("1 selected but hidden");
+    Driver::at("jj R +200 Down /s28 Enter")
+        .shows("not enough")
+        .lacks("borrow");
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn enter_lists_the_pods_of_a_namespace_label_or_node() {
     let mut ui = Driver::at(":s05 Enter Enter");
     assert_eq!(ui.shows("3 pods").copy(), "shop/api-1");
     assert_eq!(
-        ui.press("ssss").shows("by name").copy(),
+        ui.press(">>>>").shows("by name").copy(),
         "kube-system/coredns-1"
     );
     assert_eq!(ui.press("/team=data Enter").copy(), "search/query-1");
@@ -46,7 +46,7 @@ fn enter_lists_the_pods_of_a_namespace_label_or_node() {
 
 #[test]
 fn groups_can_be_sorted() {
-    Driver::at("jj u sssss g j").shows("Charts: kube-system; rows by name");
+    Driver::at("jj u >>>>> g j").shows("Charts: kube-system; rows by name");
 }
 
 #[test]

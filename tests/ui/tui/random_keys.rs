@@ -42,8 +42,8 @@ fn read_only_never_writes() {
 #[test]
 fn only_confirmation_keys_write() {
     for (_, mut ui) in every_screen(Settings::default()) {
-        // The tab keys and `q` would leave the screen.
-        for key in ('!'..='~').rev().filter(|it| !"Yoq12345".contains(*it)) {
+        // The tab keys and `q` would leave the screen. `l`, `o` and `s` reach a server, but change nothing.
+        for key in ('!'..='~').rev().filter(|it| !"Ylosq12345".contains(*it)) {
             ui.wait(400).key(&key.to_string()).wrote_nothing();
         }
     }

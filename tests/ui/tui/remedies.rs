@@ -75,7 +75,7 @@ fn resize_under_autoscaling_is_a_risk_that_can_be_held() {
             .get_mut("web")
             .unwrap()
             .automation
-            .autoscale = AutomationMode::Auto
+            .autoscale = AutomationMode::Auto;
     });
     let mut ui = Driver::on(autoscaled, GROW);
     ui.shows("Risks")
