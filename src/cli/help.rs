@@ -36,7 +36,7 @@ const GUESSES: &[(&[&str], &[&str])] = &[
     (&["server stop", "server poweroff"], &["server shutdown NAME", "server maintain NAME --until TIME --reason TEXT"]),
     (&["patch", "pool patch", "server patch", "server update"], &["pool reboot POOL --update-os --if-needed"]),
     (&["update", "pool update"], &["pool reboot POOL --update-os --if-needed", "pool upgrade POOL --list", "pool set POOL"]),
-    (&["grant", "pool grant"], &["pool kubeconfig NAME --user USER --role ROLE --ttl DURATION"]),
+    (&["grant", "pool grant"], &["pool kubeconfig NAME --user USER --role edit --ttl 24h"]),
     (&["shell", "exec", "server shell", "server exec"], &["server ssh NAME"]),
     (&["node", "nodes"], &["server list"]),
     (&["cluster", "clusters"], &["pool list"]),

@@ -304,6 +304,14 @@ impl Target {
             );
         }
         if matches!(self, Self::Fleet | Self::Pool(_, None)) {
+            let fields = ["pool", "fit", "survive", "control_planes", "vip"];
+            actions.extend(Group::Fleet.of(forms::named(
+                ctx,
+                "New pool to fit pods".to_owned(),
+                "pool create",
+                &[],
+                &fields,
+            )));
             let settings = forms::named(ctx, "Fleet settings".to_owned(), "fleet set", &[], &[]);
             actions.extend(Group::Fleet.of(settings));
             for (label, path) in [
@@ -318,7 +326,12 @@ impl Target {
                     &[],
                 )));
             }
-            actions.push(super::capacity::action().group(Group::Fleet));
+            // Its lower half has the usage of all pools.
+            let shortcut = matches!(self, Self::Fleet).then_some(Command::Usage);
+            actions.push(Action {
+                shortcut,
+                ..super::capacity::action().group(Group::Fleet)
+            });
             actions.push(super::deadlines::action().group(Group::Fleet));
             actions.extend(Group::Fleet.of(super::tokens::actions(ctx)));
         }

@@ -17,11 +17,35 @@ use crate::{
     model::{
         PoolName,
         automation::parse_duration,
+        health::PoolHealth,
+        logs::LogSource,
         logs::{LogManifest, LogRequest, MissingLog},
     },
     status::format,
     store::command::CommandKind,
 };
+
+/// Returns the component that the evidence from a member shows as failed. Of several, it is the one that the others
+/// depend on.
+pub fn failed_component(ctx: &Context, row: &ServerRow) -> Option<LogSource> {
+    use LogSource::{
+        Containerd, Etcd, KubeApiserver, KubeControllerManager, KubeScheduler, Kubelet,
+    };
+    let (fleet, observed) = (&ctx.status.snapshot.fleet, &ctx.status.snapshot.observed);
+    let evidence =
+        PoolHealth::new(fleet, observed, fleet.pool_of(&row.name)?, ctx.now).evidence(&row.name)?;
+    let components = [
+        Containerd,
+        Kubelet,
+        Etcd,
+        KubeApiserver,
+        KubeControllerManager,
+        KubeScheduler,
+    ];
+    components
+        .into_iter()
+        .find(|source| evidence.failure(&source.to_string()).is_some())
+}
 
 /// Returns the server whose logs explain the state of `target`. For a pool, that is a member with a fault, or
 /// else a control plane.
@@ -39,7 +63,13 @@ pub fn subject<'a>(ctx: &'a Context, target: &Target) -> Option<&'a ServerRow> {
                 .members
                 .keys()
                 .filter_map(|name| status.server(name));
-            members.min_by_key(|row| (row.fault.is_none(), row.role))
+            members.min_by_key(|row| {
+                (
+                    failed_component(ctx, row).is_none(),
+                    row.fault.is_none(),
+                    row.role,
+                )
+            })
         }
         Target::Alert(id) => subject(ctx, &status.alert(id)?.into()),
         _ => None,

@@ -19,6 +19,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ("restart", &["reboot", "power cycle"]),
     ("scale grow shrink expand", &["resize"]),
     ("borrow loan", &["lend"]),
+    ("users students class", &["fit pods"]),
     ("delete", &["destroy", "remove"]),
     ("create add", &["new pool"]),
     ("ssh terminal console login", &["open a shell"]),

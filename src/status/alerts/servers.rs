@@ -151,7 +151,8 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> Hint {
         && snapshot.observed.is_lost(pool, name)
     {
         return hint!(
-            "restore it, or run {}",
+            "restore it, or run {} or {}",
+            suggest!("server replace", "{name}"),
             suggest!("pool resize", "{pool} --remove {name}")
         );
     }

@@ -150,6 +150,20 @@ impl Dialog {
         Self { names, ..self }
     }
 
+    /// Returns the command that first finishes the current servers, if this dialog pauses a run that has any.
+    fn later_pause(&self, ctx: &Context) -> Option<SuggestedCommand> {
+        let Some(CommandKind::Pause(id)) = self.command else {
+            return None;
+        };
+        ctx.status
+            .run(id)
+            .filter(|run| run.rollback.is_none() && !run.current_servers().is_empty())?;
+        suggest!("run pause", "{id} --after-server")
+            .remedies()
+            .first()
+            .cloned()
+    }
+
     /// Returns the next field that must be filled before the dialog can be submitted.
     fn next_missing(&self) -> Option<usize> {
         (self.focus + 1..self.fields.len()).find(|index| self.fields[*index].is_missing())
@@ -228,13 +242,17 @@ impl Screen for Dialog {
         ScreenKind::Popup
     }
 
-    fn hints(&self, _: &Context) -> Vec<KeyHint> {
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
         let mut hints = match (self.fields.len(), self.next_missing()) {
             (0, _) => vec![(Command::Confirm, "confirm")],
             (1, _) => vec![(Command::Open, "submit")],
             (_, None) => vec![(Command::Open, "submit"), (Command::Next, "next field")],
             (_, Some(_)) => vec![(Command::Open, ""), (Command::Next, "next field")],
         };
+        hints.extend(
+            self.later_pause(ctx)
+                .map(|_| (Command::Fix, "finish the server first")),
+        );
         let choice = self.fields.get(self.focus).and_then(Field::as_choice);
         hints.extend(choice.map(|it| {
             (
@@ -252,7 +270,11 @@ impl Screen for Dialog {
             .as_ref()
             .and_then(|command| preview(&ctx.status.snapshot, command, ctx.now).err());
         let errors = self.errors.iter().map(|(_, error)| error).chain(&refusal);
-        errors.flat_map(Diagnostic::remedies).cloned().collect()
+        errors
+            .flat_map(Diagnostic::remedies)
+            .cloned()
+            .chain(self.later_pause(ctx))
+            .collect()
     }
 
     fn refresh(&mut self, ctx: &mut Context) {

@@ -93,12 +93,15 @@ impl LogPage {
                     .filter(|source| has_etcd || *source != LogSource::Etcd),
             );
         }
-        let source = match row.fault.as_ref().map(|fault| fault.kind) {
+        let of_symptom = match row.fault.as_ref().map(|fault| fault.kind) {
             Some(FaultKind::ApiServer) => LogSource::KubeApiserver,
             Some(FaultKind::EtcdMember) => LogSource::Etcd,
             Some(FaultKind::Hardware) => LogSource::Kernel,
             _ => LogSource::Kubelet,
         };
+        let source = crate::tui::logs::failed_component(ctx, row)
+            .filter(|source| sources.contains(source))
+            .unwrap_or(of_symptom);
         Self {
             sources,
             ..Self::new(

@@ -70,6 +70,7 @@ impl Screen for Overview {
             ],
             None => vec![
                 (Command::Open, "servers"),
+                (Command::Usage, "usage"),
                 (Command::NewPool, "new pool"),
                 actions,
             ],

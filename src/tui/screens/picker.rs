@@ -549,7 +549,11 @@ impl Picker {
             .chain(phrases);
         let best_fit = format!("best fit ({})", ctx.key(Command::BestFit));
         let names = of_new_pool.filter(|_| self.pool.is_none());
-        FieldNames::new(names.chain([("--accept-less", best_fit.as_str())]))
+        let keep = format!("{} in the review", ctx.key(Command::Fix));
+        FieldNames::new(names.chain([
+            ("--accept-less", best_fit.as_str()),
+            ("--keep-until", keep.as_str()),
+        ]))
     }
 
     fn added(&self) -> impl DoubleEndedIterator<Item = &ServerName> {
@@ -1246,6 +1250,11 @@ impl Picker {
             [Command::Add, Command::Remove, Command::Mark].map(|it| ctx.key(it));
         text.styled(
             &format!("Type a size, press {add} or {remove}, or pick servers with {mark}."),
+            ctx.theme().dim,
+        );
+        let (back, find) = (ctx.key(Command::Back), ctx.key(Command::Find));
+        text.styled(
+            &format!("To size by pods or users, press {back} and search for `{find}fit`."),
             ctx.theme().dim,
         );
         if let Some(run) = self

@@ -146,7 +146,7 @@ fn competing_pods_are_uncertain_but_one_must_lose() {
     );
     assert_eq!(
         plan.summary.pods.unschedulable().unwrap(),
-        "at least 1 pod becomes unschedulable"
+        "at least 1 pod becomes unschedulable (too little capacity in total; which ones is uncertain)"
     );
 }
 

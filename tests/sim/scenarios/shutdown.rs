@@ -350,23 +350,24 @@ async fn fleet_shutdown_leaves_the_captains_host_running() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fleet_shutdown_shows_the_same_risks_for_a_pool_named_api() {
-    let site = site(&[("api", 1), ("web", 1)], 0);
+async fn fleet_shutdown_warns_of_a_missing_backup_also_in_a_pool_named_api() {
+    let site = site(&[("api", 1)], 0);
     site.captain();
+    sleep_minutes(1).await;
+    site.sim.machine(&site.control_planes("api")[0], |host| {
+        host.faults.edited_manifest = true
+    });
     sleep_minutes(2).await;
     let Ok(Intent::Command(kind)) = site.resolve("fleet shutdown", &[]) else {
         panic!("not a command")
     };
     let preview =
         pooldeck::commands::preview(&site.snapshot(), &kind, site.sim.clock.now()).unwrap();
-    let count = |pool| {
-        preview
-            .warnings
-            .iter()
-            .filter(|warning| warning.starts_with(pool))
-            .count()
-    };
-    assert_eq!(count("api:"), count("web:"), "{:?}", preview.warnings);
+    let warnings = preview.warnings.concat();
+    assert!(
+        warnings.contains("neither backed up nor cordoned"),
+        "{warnings}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

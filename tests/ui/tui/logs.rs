@@ -145,3 +145,21 @@ fn only_a_local_operator_of_real_servers_gets_a_shell() {
         .shows("needs real servers")
         .wrote_nothing();
 }
+
+#[test]
+fn pool_opens_the_log_of_the_failed_component_before_its_fault_is_reported() {
+    let crashed = fixture::changed(|snapshot| {
+        let evidence = pooldeck::model::evidence::Evidence::parse(
+            "container kube-apiserver 1 unknown flag\nend",
+            str::to_owned,
+        );
+        snapshot.observed.servers.get_mut("s02").unwrap().evidence = evidence.map(|evidence| {
+            pooldeck::model::evidence::Evidence {
+                at: fixture::now(),
+                ..evidence
+            }
+            .into()
+        });
+    });
+    Driver::on(crashed, "jj l").shows("kube-apiserver on s02");
+}
