@@ -116,6 +116,7 @@ fetch() {
     { errors=$({ { read_log; say "status $?" >&2; } | tail -c "$POOLDECK_BYTES" | base64 -w 0 >&5; } 2>&1); } 5>&1
     case $errors in
         *'status 0') ;;
+        'status '?) report error 'the log is empty or does not exist yet' >&2; return 1 ;;
         *) report error "$(say "$errors" | tail -n 2 | head -n 1)" >&2; return 1 ;;
     esac
 }

@@ -383,7 +383,7 @@ pub struct Move {
     /// Destination pool
     #[arg(long, value_name = "POOL")]
     to: PoolName,
-    /// Move them back at this time, such as 3d or "2027-01-11 08:00"
+    /// Move them back at this time, such as 3d, "Mon 08:00" or "2027-01-11 08:00"
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
 }

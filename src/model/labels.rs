@@ -7,7 +7,7 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Diagnostic, ErrorKind, Facts, Fleet, Observed, Role, Server,
+    Diagnostic, ErrorKind, Facts, Fleet, Observed, Role, Server, ServerName,
     devices::DiskKind,
     scheduling::{HOSTNAME_LABEL, Labels, Operator, Requirement, Selector, Taint, is_default},
 };
@@ -88,6 +88,36 @@ impl LabelSelector {
         };
         (!self.matches_with(|key| value(key).map(String::as_str)))
             .then(|| format!("does not match `{}`", self.text))
+    }
+
+    /// Warns if `--only` with this selector leaves out no server, as a misspelled exclusion does, or if it
+    /// contradicts a server in `named`.
+    pub fn caution<'a>(
+        &self,
+        fleet: &Fleet,
+        observed: &Observed,
+        named: impl IntoIterator<Item = &'a ServerName>,
+    ) -> Option<String> {
+        let is_excluded = |server: &&Server| {
+            self.mismatch_reason(server, observed.facts(&server.name))
+                .is_some()
+        };
+        if self.is_empty() {
+            return None;
+        }
+        if !fleet.servers.values().any(|server| is_excluded(&server)) {
+            return Some(format!(
+                "`{self}` excludes no server; check its spelling against `pooldeck server show`"
+            ));
+        }
+        let server = named
+            .into_iter()
+            .filter_map(|name| fleet.servers.get(name))
+            .find(is_excluded)?;
+        Some(format!(
+            "{} does not match `{self}`, but is used because it is named",
+            server.name
+        ))
     }
 
     /// Like [`Selector::matches_with`].

@@ -3,6 +3,7 @@
 use jiff::{
     SignedDuration, Timestamp, ToSpan,
     civil::{DateTime, Time},
+    fmt::strtime,
     tz::TimeZone,
 };
 use schemars::JsonSchema;
@@ -112,8 +113,8 @@ impl From<ExpiryError> for Diagnostic {
     }
 }
 
-/// Parses a duration (`2h`), a time of day (`18:30`, its next occurrence) or a date and time, in
-/// `zone`.
+/// Parses a duration (`2h`), a time of day or week (`18:30` or `Mon 08:00`, its next occurrence) or a date
+/// and time, in `zone`.
 ///
 /// # Errors
 /// If the text is malformed or the time is not within the next 90 days.
@@ -123,7 +124,7 @@ pub fn parse_expiry(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Times
     let at = match parse_duration(text) {
         Some(span) if MAX_DURATION < span => return Err(ExpiryError::TooFar(text.to_owned())),
         Some(span) => now.checked_add(span).map_err(|_| malformed())?,
-        None => parse_time(text, now, zone).ok_or_else(malformed)?,
+        None => parse_future_time(text, now, zone).ok_or_else(malformed)?,
     };
     // Truncate to seconds so that the value survives formatting and parsing.
     let at = Timestamp::from_second(at.as_second()).map_err(|_| malformed())?;
@@ -154,6 +155,23 @@ fn parse_duration(text: &str) -> Option<SignedDuration> {
     (!text.is_empty()).then(|| SignedDuration::from_mins(minutes))
 }
 
+/// Parses what [`parse_time`] does, or `Mon 08:00` as its next occurrence. A weekday alone means its midnight.
+fn parse_future_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    let on_weekday = || {
+        let (day, time) = text.split_once(' ').unwrap_or((text, "00:00"));
+        let weekday = ["%A", "%a"]
+            .iter()
+            .find_map(|format| strtime::parse(format, day).ok()?.weekday())?;
+        let time = Time::strptime("%H:%M", time).ok()?;
+        let dates = zone.to_datetime(now).date().series(1.day()).take(8);
+        dates
+            .filter(|date| date.weekday() == weekday)
+            .filter_map(|date| zone.to_timestamp(date.to_datetime(time)).ok())
+            .find(|at| now < *at)
+    };
+    parse_time(text, now, zone).or_else(on_weekday)
+}
+
 /// Parses an RFC 3339 time, `2026-11-21 18:00` in `zone`, or `18:00` as its next occurrence after `now`.
 pub(crate) fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     let at = |civil: DateTime| civil.to_zoned(zone.clone()).ok().map(|it| it.timestamp());
@@ -180,7 +198,7 @@ pub(crate) fn parse_time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<
 pub fn parse_moment(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, Diagnostic> {
     let text = text.trim();
     let at = parse_duration(text).map_or_else(
-        || parse_time(text, now, zone),
+        || parse_future_time(text, now, zone),
         |span| now.checked_add(span).ok(),
     );
     at.and_then(|at| Timestamp::from_second(at.as_second()).ok())
@@ -229,6 +247,10 @@ mod tests {
             ("3d", "2026-11-24T12:41:07Z"),
             ("18:30", "2026-11-21T17:30:00Z"),
             ("13:00", "2026-11-22T12:00:00Z"),
+            ("Mon 08:00", "2026-11-23T07:00:00Z"),
+            ("monday", "2026-11-22T23:00:00Z"),
+            ("sat 18:00", "2026-11-21T17:00:00Z"),
+            ("Saturday 13:00", "2026-11-28T12:00:00Z"),
             ("2026-11-23 08:00", "2026-11-23T07:00:00Z"),
             ("2026-11-23T08:00:00Z", "2026-11-23T08:00:00Z"),
         ] {

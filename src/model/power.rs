@@ -11,6 +11,9 @@ use super::{
     hardware_id::Ownership,
 };
 
+/// How long a server may take from power-on until SSH works. Memory tests make some take this long.
+pub const BOOT_TIME: SignedDuration = SignedDuration::from_mins(10);
+
 /// An older reading says nothing about whether a server runs now.
 const MAX_READING_AGE: SignedDuration = SignedDuration::from_secs(30);
 

@@ -36,7 +36,7 @@ impl Operation for Move {
         // The first run belongs to the pool that the request names.
         let mut sources: Vec<_> = sources.into_iter().collect();
         sources.sort_by_key(|(from, _)| Some(*from) != self.pool());
-        let (names, runs) = (format::list(self.servers.keys(), 3), sources.len() + 1);
+        let (title, runs) = (self.title(), sources.len() + 1);
         let mut removals = Vec::new();
         for (index, (from, remove)) in sources.into_iter().enumerate() {
             let removal = Resize {
@@ -47,14 +47,14 @@ impl Operation for Move {
             plan::lending::warn_of_lost_loans(&mut draft, context, |loan| {
                 self.until.is_none() && loan.lender != self.to
             });
-            draft.summary.title = format!("move {names} ({} of {runs}): leave {from}", index + 1);
+            draft.summary.title = format!("{title} ({} of {runs}): leave {from}", index + 1);
             self.adjust_autoscale_caution(context, from, &mut draft.summary.cautions);
             draft.policy.has_alternatives = false;
             removals.push(draft);
         }
         let mut next = self.plan_addition(
             context,
-            format!("move {names} ({runs} of {runs}): join {}", self.to),
+            format!("{title} ({runs} of {runs}): join {}", self.to),
         )?;
         let mut first = removals.remove(0);
         for mut removal in removals.into_iter().rev() {
@@ -90,6 +90,23 @@ impl Move {
             servers: [(server, from)].into(),
             to,
             until: None,
+        }
+    }
+
+    /// Describes the whole move. The review opens on the first removal, so this names the destination and the end.
+    fn title(&self) -> String {
+        let (to, count) = (&self.to, self.servers.len());
+        let servers = if count > 2 {
+            format!("{count} workers")
+        } else {
+            format::list(self.servers.keys(), 2)
+        };
+        match self.until {
+            Some(until) => format!(
+                "lend {servers} to {to} until {}",
+                until.strftime("%F %R UTC")
+            ),
+            None => format!("move {servers} to {to}"),
         }
     }
 

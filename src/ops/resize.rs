@@ -292,6 +292,11 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     );
     summary.effects.extend(kept);
     resolution.note_automation(context, summary);
+    summary.cautions.extend(
+        request
+            .only
+            .caution(context.fleet, context.observed, &request.add),
+    );
     draft.note_survey(&survey);
     // Adding or removing servers by name also changes the desired capacity.
     if resolution.totals.is_none()
@@ -485,6 +490,30 @@ impl Resolution<'_> {
         };
         let schedule =
             Schedule::for_resize(self.pool.capacity(), select::total(&self.workers), until);
+        let (settings, size) = (&self.pool.automation, select::total(&self.workers));
+        if settings.autoscale != AutomationMode::Off
+            && !schedule.max.or_unlimited().covers(settings.min)
+        {
+            let (name, lower) = (&self.pool.name, settings.min.min(size));
+            let options = [
+                (lower.cores < settings.min.cores).then(|| format!(" --min-cores {}", lower.cores)),
+                (lower.memory < settings.min.memory)
+                    .then(|| format!(" --min-memory {}GiB", lower.memory.0 >> 30)),
+                (lower.gpus < settings.min.gpus).then(|| format!(" --min-gpus {}", lower.gpus)),
+            ];
+            let options: String = options.into_iter().flatten().collect();
+            return Err(PlanError::precondition(
+                format!(
+                    "cannot keep {name} at {}, because autoscaling keeps at least {}",
+                    format::size(size),
+                    settings.min.format_nonzero().unwrap_or_default()
+                ),
+                hint!(
+                    "first lower that minimum with {}",
+                    suggest!("pool set", "{name}{options}")
+                ),
+            ));
+        }
         let mut pool = self.pool.clone();
         let replaced = pool
             .remove_contradicted(&schedule)

@@ -427,6 +427,10 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
     ] {
         actions.extend(Group::Size.of(forms::named(ctx, label, "pool resize", &fixed, &shown)));
     }
+    if status.pools.len() > 1 {
+        let label = format!("Lend workers of {name} until a date");
+        actions.extend(Group::Size.of(forms::named(ctx, label, "server move", &fixed, &[])));
+    }
     let (details, usage) = (
         pool::details_page(name.clone()),
         PoolUsagePage::new(name.clone()),
@@ -512,7 +516,7 @@ fn for_servers(
                 ctx,
                 format!("Lend {subject} until a date"),
                 "server move",
-                &fixed[1..],
+                &fixed,
                 &[],
             )));
         }

@@ -22,7 +22,7 @@ use crate::model::note::parse_moment;
 use crate::{
     commands::{Field, FieldKind, Intent, InvalidField, Spec, State, Values, find, registry},
     model::{
-        Diagnostic, ErrorKind, Pool, SuggestedCommand, name::natural_cmp, note::parse_expiry,
+        Diagnostic, ErrorKind, Pool, Role, SuggestedCommand, name::natural_cmp, note::parse_expiry,
         patching::PatchingUpdate, pool_update::AutomationUpdate, units::Interval,
     },
     plan::control_planes::CONTROL_PLANES,
@@ -195,13 +195,17 @@ fn form(
     ctx: &Context,
     title: String,
     spec: &'static Spec,
-    fixed: Values,
+    mut fixed: Values,
     fields: &[Field],
     initial: &[(&str, String)],
 ) -> Dialog {
     let pool = fixed
         .get("pool")
         .and_then(|names| ctx.status.snapshot.fleet.pools.get(names.first()?.as_str()));
+    // For a command that takes no pool, the pool only limits the choices.
+    if spec.fields().iter().all(|field| field.id != "pool") {
+        fixed.remove("pool");
+    }
     let now = spec
         .current
         .zip(pool)
@@ -312,7 +316,19 @@ fn options(ctx: &Context, spec: &Spec, field: &Field, pool: Option<&Pool>) -> Ve
     match (spec.path, field.id.as_str()) {
         // A restore can recreate a pool that the store does not have.
         (path, "pool") if names_new_pool(spec) || path == "pool restore" => Vec::new(),
-        (_, "pool") | ("server move", "to") => sorted(snapshot.fleet.pools.keys()),
+        (_, "pool") => sorted(snapshot.fleet.pools.keys()),
+        ("server move", "to") => sorted(
+            snapshot
+                .fleet
+                .pools
+                .keys()
+                .filter(|name| pool.is_none_or(|source| source.name != **name)),
+        ),
+        ("server move", "servers") if pool.is_some() => sorted(
+            pool.into_iter()
+                .flat_map(|pool| pool.with_role(Role::Worker))
+                .map(|(name, _)| name),
+        ),
         ("vm delete", "server") => sorted(snapshot.vms.keys()),
         ("token revoke", "token") => sorted(snapshot.tokens.keys()),
         ("pool upgrade", "version") => versions("Kubernetes"),

@@ -15,6 +15,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ("security cve", &["patch"]),
     ("grant access permission credentials login user", &["kubeconfig", "revoke access"]),
     ("stop halt poweroff shutdown off", &["shut down", "power off"]),
+    ("emergency", &["stop"]),
     ("boot poweron wake", &["start", "power on"]),
     ("restart", &["reboot", "power cycle"]),
     ("scale grow shrink expand", &["resize"]),

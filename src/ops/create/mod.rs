@@ -376,12 +376,11 @@ fn finish(
     }
     (summary.quorum.lowest, summary.quorum.after) = ((0, all), (all, all));
     summary.near_match = placement.near_match;
-    summary.cautions.extend(cidr::cautions(
-        context.fleet,
-        context.observed,
-        context.site,
-        &pool,
-    ));
+    let (fleet, observed) = (context.fleet, context.observed);
+    let of_selector = request.only.caution(fleet, observed, &request.servers);
+    summary.cautions.extend(of_selector);
+    let of_cidrs = cidr::cautions(fleet, observed, context.site, &pool);
+    summary.cautions.extend(of_cidrs);
     draft.note_pool(context, &placement.repos);
     endpoint::describe(&mut draft, context, &pool);
     control_planes::note_fault_tolerance(&mut draft, context, &pool);

@@ -18,7 +18,7 @@ use crate::{
     model::{
         Automation, AutomationMode, Capacity, ClusterStatus, Pool, Role, ServerName,
         health::{Explanation, FaultKind, NodeRemedy, Remedy},
-        power::{Fencing, PowerAction, fencing},
+        power::{BOOT_TIME, Fencing, PowerAction, fencing},
     },
     ops::{Repair, Replace, Request, ResizeControlPlanes, replace},
     plan::{builder, control_planes, format, pods},
@@ -27,8 +27,6 @@ use crate::{
     store::decision::{AutomaticChange, DecisionState, Verdict},
 };
 
-/// How long a server may take from power-on until SSH works. Memory tests make some take this long.
-const BOOT_TIME: SignedDuration = SignedDuration::from_mins(10);
 /// How long a BMC may take to report a change, and a booted node to become Ready.
 const STARTUP_TIME: SignedDuration = SignedDuration::from_mins(2);
 

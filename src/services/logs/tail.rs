@@ -68,6 +68,17 @@ pub async fn tail(
         Some(_) => enabled_server(fleet, name)?,
     };
     let context = format!("failed to read the log on {name}");
+    if query.pod.is_none()
+        && query.is_container_log()
+        && pool.is_some_and(|pool| !pool.is_control_plane(name))
+    {
+        return Err(Diagnostic::new(ErrorKind::FailedPrecondition, context)
+            .with_cause(format!(
+                "{name} is a worker, so it does not run {}",
+                query.source
+            ))
+            .with_hint("name a control plane"));
+    }
     // Another attempt could lock the account.
     if snapshot.is_sudo_password_refused(name) {
         return Err(Diagnostic::new(ErrorKind::PermissionDenied, context)

@@ -8,7 +8,7 @@ use crate::{
         ConnectErrorKind, ErrorKind, Hint, PoolName, Role, ServerName, ServerState,
         hardware_id::Ownership,
         health::{Fault, FaultKind},
-        power::{BmcStatus, PowerAction},
+        power::{BOOT_TIME, BmcStatus, PowerAction},
     },
     status::{Health, ServerCondition, ServerRow, automation, format, runbook},
     store::snapshot::Snapshot,
@@ -61,7 +61,7 @@ fn unhealthy(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<Ale
                 row,
                 kind,
                 &message,
-                heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row)),
+                heal_status(snapshot, row, now).unwrap_or_else(|| repair_hint(snapshot, row, now)),
             )
             .with_health(row.health)
             .since(row.since)
@@ -113,7 +113,7 @@ fn heal_status(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Option<H
     }
     Some(match hint {
         Some(hint) => runbook::power_on(snapshot, &row.name).unwrap_or(hint),
-        None => hint!("{}; {}", repair_hint(snapshot, row), explain()),
+        None => hint!("{}; {}", repair_hint(snapshot, row, now), explain()),
     })
 }
 
@@ -141,10 +141,29 @@ fn removable_from<'a>(snapshot: &'a Snapshot, row: &ServerRow) -> Option<&'a Poo
     removable.then_some(&pool.name)
 }
 
-fn repair_hint(snapshot: &Snapshot, row: &ServerRow) -> Hint {
+fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
     let name = &row.name;
     if let Some(hint) = runbook::power_on(snapshot, name).or(row.fault.as_ref().map(Fault::hint)) {
         return hint;
+    }
+    let last = snapshot
+        .records
+        .get(name)
+        .and_then(|record| record.last_power_change);
+    if let Some((PowerAction::On | PowerAction::Cycle, at)) = last
+        && now.duration_since(at) < BOOT_TIME
+        && snapshot
+            .observed
+            .servers
+            .get(name)
+            .and_then(|status| status.error.as_ref())
+            .is_some_and(|error| error.kind.is_offline())
+    {
+        return format!(
+            "it was powered on {} ago; wait for it to boot",
+            format::age(now.duration_since(at))
+        )
+        .into();
     }
     if let Some(pool) = removable_from(snapshot, row)
         && row.active_run().is_none()

@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use jiff::{SignedDuration, Timestamp};
 use ratatui::{
     buffer::Buffer,
     layout::Rect,
@@ -33,6 +34,8 @@ use crate::{
 /// Older lines are dropped. With the limit on a line's length, the page holds at most 10 MB.
 const MAX_ENTRIES: usize = 5000;
 const INITIAL_LINES: usize = 1000;
+/// ssh takes up to a minute to give up on a connection, during which the log would only look quiet.
+const STALE_AFTER: SignedDuration = SignedDuration::from_secs(10);
 
 enum Entry {
     Line(LogLine),
@@ -52,8 +55,8 @@ impl Entry {
 enum Reading {
     /// It has not been requested.
     Idle,
-    /// It was requested with this ticket.
-    Pending(u64),
+    /// It was requested with this ticket, at this time.
+    Pending(u64, Timestamp),
     /// It waits for the operator, because retrying a rejected login could get this host banned.
     Failed(Diagnostic),
 }
@@ -152,7 +155,7 @@ impl LogPage {
             query,
             delay,
         });
-        self.reading = Reading::Pending(ticket);
+        self.reading = Reading::Pending(ticket, ctx.now);
     }
 
     /// Starts again with the log that the query selects now.
@@ -223,6 +226,9 @@ impl LogPage {
     fn state(&self, ctx: &Context) -> Span<'static> {
         let (health, label) = match self.reading {
             Reading::Failed(_) => (Health::Down, "stopped"),
+            Reading::Pending(_, since) if ctx.now.duration_since(since) > STALE_AFTER => {
+                (Health::Degraded, "not responding")
+            }
             _ if !self.is_loaded => (Health::Changing, "connecting"),
             _ if self.query.previous => (Health::Maintenance, "previous container"),
             _ if self.is_paused => (Health::Maintenance, "paused"),
@@ -333,7 +339,7 @@ impl Screen for LogPage {
 
     fn on_result(&mut self, ctx: &mut Context, msg: &Msg) {
         let result = match (msg, &self.reading) {
-            (Msg::LogRead(ticket, result), Reading::Pending(pending)) if ticket == pending => {
+            (Msg::LogRead(ticket, result), Reading::Pending(pending, _)) if ticket == pending => {
                 result
             }
             _ => return,

@@ -172,13 +172,30 @@ impl Menu {
     }
 }
 
+/// The order of search results, before the quality of their match.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Clone, Copy)]
+enum Tier {
+    /// The run of a query such as `run 11`.
+    Named,
+    Other,
+    Run,
+}
+
 /// Returns the sort key of a search result, or `None` if the item does not match. Commands of the CLI follow the
 /// actions that match as well, and runs come last.
-fn rank(item: &Action, query: &str) -> Option<(bool, vocabulary::Match)> {
+fn rank(item: &Action, query: &str) -> Option<(Tier, vocabulary::Match)> {
     let found = vocabulary::matches(&item.label, query)?;
     let is_command = item.group == Some(Group::Commands);
+    let is_named_run = item.label.to_lowercase().starts_with(&format!("{query}:"));
+    if is_named_run {
+        return Some((Tier::Named, found));
+    }
     Some((
-        item.group == Some(Group::Runs),
+        if item.group == Some(Group::Runs) {
+            Tier::Run
+        } else {
+            Tier::Other
+        },
         if is_command {
             found.max(vocabulary::Match::Synonym)
         } else {

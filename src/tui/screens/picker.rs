@@ -212,7 +212,7 @@ impl Screen for Picker {
         }
         hints.extend([(Command::Add, ""), (Command::Remove, "one server")]);
         hints.extend((self.focus == Focus::Servers).then_some((Command::BestFit, "best fit")));
-        hints.extend([(Command::Next, "next field"), (Command::Filter, "filter")]);
+        hints.extend([(Command::Filter, "filter"), (Command::Next, "next field")]);
         hints
     }
 

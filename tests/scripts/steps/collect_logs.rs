@@ -226,3 +226,11 @@ fn journal_is_read_from_its_cursor() {
         assert_eq!(read, Ok((vec![line.to_owned()], next.to_owned())));
     }
 }
+
+#[test]
+fn silent_failure_of_journalctl_is_explained() {
+    let mut host = Host::new();
+    host.reply("journalctl --unit kubelet", Reply::status(false));
+    let error = tail(&mut host, &[("SOURCE", "kubelet")]).unwrap_err();
+    assert!(error.contains("does not exist yet"), "{error}");
+}

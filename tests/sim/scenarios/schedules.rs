@@ -565,3 +565,57 @@ async fn second_kept_resize_keeps_the_first_unless_it_contradicts_it() {
         .is_err()
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn kept_size_below_the_autoscaling_minimum_suggests_a_lower_one() {
+    let site = TestSite::uniform(&[("web", 2)], 0);
+    site.configure("web", |settings| {
+        (settings.autoscale, settings.min.cores) = (AutomationMode::Auto, 32);
+    });
+    site.captain();
+    let worker = site.workers("web")[0].to_string();
+    let fields = [("pool", "web"), ("remove", &worker), ("keep_until", "1d")];
+    let error = site
+        .plan(&site.request("pool resize", &fields))
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("pool set web --min-cores 16`"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn loan_names_its_destination_and_end_in_the_first_title() {
+    let site = TestSite::uniform(&[("web", 2), ("hub", 1)], 0);
+    site.captain();
+    let worker = site.workers("web")[0].to_string();
+    let fields = [
+        ("servers", worker.as_str()),
+        ("to", "hub"),
+        ("until", "2026-01-09T08:00Z"),
+    ];
+    let plan = site
+        .plan(&site.request("server move", &fields))
+        .await
+        .unwrap();
+    assert_eq!(
+        plan.summary.title,
+        format!("lend {worker} to hub until 2026-01-09 08:00 UTC (1 of 2): leave web")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn selector_that_excludes_no_server_is_a_risk() {
+    let site = TestSite::uniform(&[("web", 1)], 1);
+    site.captain();
+    let fields = [("pool", "web"), ("cores", "+16"), ("only", "rakc!=r1")];
+    let cautions = site
+        .plan(&site.request("pool resize", &fields))
+        .await
+        .unwrap()
+        .summary
+        .cautions;
+    assert!(
+        cautions.concat().contains("excludes no server"),
+        "{cautions:?}"
+    );
+}

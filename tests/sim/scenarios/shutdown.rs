@@ -355,7 +355,7 @@ async fn fleet_shutdown_warns_of_a_missing_backup_also_in_a_pool_named_api() {
     site.captain();
     sleep_minutes(1).await;
     site.sim.machine(&site.control_planes("api")[0], |host| {
-        host.faults.edited_manifest = true
+        host.faults.edited_manifest = true;
     });
     sleep_minutes(2).await;
     let Ok(Intent::Command(kind)) = site.resolve("fleet shutdown", &[]) else {

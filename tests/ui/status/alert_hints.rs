@@ -5,6 +5,7 @@ use pooldeck::{
         Bytes, ConnectError, ConnectErrorKind, Diagnostic, ErrorKind, ExpectedHardware,
         Maintenance, Note, RunId,
         cluster_health::{Pressure, PressureKind},
+        power::PowerAction,
     },
     run::Outcome,
     status::FleetStatus,
@@ -210,4 +211,17 @@ fn every_kind_of_alert_has_a_next_action() {
         .iter()
         .find(|it| it.id.as_str().ends_with("-blocked"));
     assert_actionable("blocked", &blocked.unwrap().hint);
+}
+
+#[test]
+fn server_that_was_just_powered_on_is_given_time_to_boot() {
+    for (seconds, expected) in [(5, "wait for it to boot"), (3600, "server replace s22")] {
+        let mut snapshot = fixture::world().snapshot;
+        node(&mut snapshot).ready = false;
+        fail_ssh(&mut snapshot, ConnectErrorKind::Unreachable);
+        let record = snapshot.records.entry(name("s22")).or_default();
+        record.last_power_change = Some((PowerAction::On, ago(seconds)));
+        let hint = hint(snapshot, "s22/down");
+        assert!(hint.contains(expected), "{hint}");
+    }
 }

@@ -62,6 +62,13 @@ fn log_follows_until_it_is_scrolled_or_paused() {
 }
 
 #[test]
+fn log_says_when_its_server_does_not_respond() {
+    let mut ui = Driver::at(LOG);
+    answer(&mut ui, 0..3).wait(11_000).shows("not responding");
+    answer(&mut ui, 3..4).shows("following");
+}
+
+#[test]
 fn log_is_bounded_and_searchable() {
     let mut ui = Driver::at(LOG);
     answer(&mut ui, 0..6000).press("g").shows("entry 1000.");

@@ -15,6 +15,7 @@ fn verbs_of_the_cli_and_synonyms_find_their_actions() {
         ("grant web", "Issue a kubeconfig for web"),
         ("stop web", "Shut down web"),
         ("stop", "pooldeck stop"),
+        ("loan web", "▶ Lend workers of web"),
         ("ssh s06", "▶ Open a shell on s06"),
         ("renew-certs lab", "▶ pooldeck pool renew-certs lab"),
     ] {
@@ -42,4 +43,14 @@ fn click_selects_a_tab_or_row_and_a_second_one_opens_it() {
     click(&mut ui, "STATUS").lacks("Servers ›");
     click(&mut ui, "s14").shows("▶ s14").lacks("Servers ›");
     click(&mut ui, "s14").shows("Servers › s14");
+}
+
+#[test]
+fn loan_is_reviewed_from_the_search() {
+    Driver::at(":")
+        .key("lend web")
+        .press("Enter Space Tab Right Tab")
+        .key("3d")
+        .press("Enter")
+        .shows("(1 of 2): leave web");
 }
