@@ -90,7 +90,8 @@ fn resize_under_autoscaling_is_a_risk_that_can_be_held() {
 
 #[test]
 fn pause_offers_to_finish_the_current_servers_first() {
-    let mut ui = Driver::at("3 Enter p");
+    let draining = fixture::blocked_drain::Story::blocked().status();
+    let mut ui = Driver::on(draining, "3 Enter p");
     ui.shows("F finish the server first").press("F Y");
     assert!(matches!(ui.submitted(), CommandKind::PauseAfterServer(_)));
 }

@@ -49,7 +49,7 @@ fn click_selects_a_tab_or_row_and_a_second_one_opens_it() {
 fn loan_is_reviewed_from_the_search() {
     Driver::at(":")
         .key("lend web")
-        .press("Enter Space Tab Right Tab")
+        .press("Enter Space Tab Right Right Tab")
         .key("3d")
         .press("Enter")
         .shows("(1 of 2): leave web");
