@@ -52,6 +52,12 @@ fn name(n: usize) -> ServerName {
     format!("s{n:05}").parse().unwrap()
 }
 
+/// Returns the IPv4 address of a server, which its facts and its pool must agree on.
+fn octets(name: &ServerName) -> [u8; 4] {
+    let [high, low] = name.as_str()[1..].parse::<u16>().unwrap().to_be_bytes();
+    [10, 8, high, low]
+}
+
 fn capacity() -> Capacity {
     Capacity::new(16, Bytes::gib(63))
 }
@@ -175,14 +181,13 @@ fn server_status(
     reachable: bool,
 ) -> ServerStatus {
     let number: u16 = name.as_str()[1..].parse().unwrap();
-    let [high, low] = number.to_be_bytes();
     let n = usize::from(number) / (WORKERS + 1);
     let claim = (n < POOLS).then(|| Claim {
         fleet: store.fleet().0,
         pool: format!("pool{n:02}"),
         ..Claim::default()
     });
-    let address = [10, 8, high, low].into();
+    let address = octets(name).into();
     let error = (!reachable)
         .then(|| ConnectError::new(ConnectErrorKind::Unreachable, "Connection timed out", now));
     ServerStatus {
@@ -227,7 +232,7 @@ fn pool(n: usize, names: &[ServerName]) -> Pool {
                 Role::Worker
             },
             machine: MachineId(server.to_string()),
-            address: format!("10.7.{n}.{slot}").parse().unwrap(),
+            address: octets(server).into(),
             capacity: capacity(),
         };
         (server.clone(), member)

@@ -36,17 +36,17 @@ const KEY_CYCLES: [(&str, &[(&str, &str)]); 3] = [
         "server filter and sort",
         &[
             ("2", "by status"),
-            ("s", "by name"),
-            ("s", "by CPU"),
+            (">", "by name"),
+            (">", "by CPU"),
             ("/", "Filter ["),
             ("s", "[s"),
             ("0", "[s0"),
             ("1", "[s01"),
             ("\x1b", "quit"),
-            ("s", "by memory"),
-            ("s", "by disk"),
-            ("s", "by zone"),
-            ("s", "by status"),
+            (">", "by memory"),
+            (">", "by disk"),
+            (">", "by zone"),
+            (">", "by status"),
             ("1", OVERVIEW),
         ],
     ),
@@ -161,7 +161,7 @@ fn steady_state(report: &mut Report) {
     ] {
         for (screen, keys, text) in [
             ("overview", "j", "▶ pool01"),
-            ("sorted by CPU", "2ss", "by CPU"),
+            ("sorted by CPU", "2>>", "by CPU"),
         ] {
             let mut dashboard = Dashboard::start(dir.path(), flags);
             dashboard.until(OVERVIEW);
