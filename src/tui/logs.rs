@@ -25,8 +25,8 @@ use crate::{
     store::command::CommandKind,
 };
 
-/// Returns the component that the evidence from a member shows as failed. Of several, it is the one that the others
-/// depend on.
+/// Returns the first failed component of a pool member, in dependency order: containerd, kubelet, etcd, API
+/// server, controller manager, scheduler.
 pub fn failed_component(ctx: &Context, row: &ServerRow) -> Option<LogSource> {
     use LogSource::{
         Containerd, Etcd, KubeApiserver, KubeControllerManager, KubeScheduler, Kubelet,

@@ -143,7 +143,8 @@ fn script(server: &ServerName, query: &LogQuery) -> Script {
         .with("POOLDECK_BYTES", &(MAX_BYTES + 1))
 }
 
-/// Converts the script's output, which a pool's users control.
+/// Parses the output of `collect-logs.sh` into log lines and a cursor. Pods write this text, so it is untrusted:
+/// secrets are redacted and control sequences removed.
 fn parse(log: &[u8], query: &LogQuery, secrets: KnownSecrets) -> Result<LogTail, regex::Error> {
     let text = String::from_utf8_lossy(last_lines(log, MAX_BYTES));
     let text = text.trim_end_matches('\n');

@@ -1306,8 +1306,9 @@ impl Picker {
     }
 }
 
-/// Returns a selector that matches the `shown` servers and none of the `hidden` ones: the filter's `query` if it is
-/// such a selector, or else a list of names.
+/// Converts the picker's filter to a label selector that matches the `shown` servers and no `hidden` one.
+///
+/// Uses `query` if it is a label selector with that result. Otherwise it selects by the hostname label.
 fn selector_for(
     status: &FleetStatus,
     query: &str,

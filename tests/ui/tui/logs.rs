@@ -22,7 +22,7 @@ fn latest(ui: &Driver) -> (u64, LogQuery) {
     reads.next_back().unwrap()
 }
 
-/// Answers the latest read with the numbered lines.
+/// Completes the dashboard's latest log request with one line, `entry N.`, for each of `numbers`.
 pub fn answer(ui: &mut Driver, numbers: std::ops::Range<usize>) -> &mut Driver {
     let tail = LogTail {
         cursor: Some(format!("i={}", numbers.end)),
