@@ -138,7 +138,13 @@ impl Snapshot {
         for (name, value) in writes {
             self.apply_record(name, value.as_deref(), self.revision)?;
         }
-        // Most commits only append run events, which do not affect the fleet.
+        self.update_fleet(writes.keys());
+        Ok(())
+    }
+
+    /// Derives [`Snapshot::fleet`] again, as far as it depends on the `changed` keys.
+    fn update_fleet<'a>(&mut self, mut changed: impl Iterator<Item = &'a String> + Clone) {
+        // Most commits only add commands or run events, and a large fleet takes long to rebuild.
         let affects_fleet = |name: &String| {
             name == key::INVENTORY
                 || name == key::FAILOVER
@@ -146,12 +152,11 @@ impl Snapshot {
                     .iter()
                     .any(|prefix| name.starts_with(prefix))
         };
-        if writes.keys().any(affects_fleet) {
+        if changed.clone().any(affects_fleet) {
             self.rebuild_fleet();
-        } else if writes.keys().any(|name| name.starts_with(key::RUNS)) {
+        } else if changed.any(|name| name.starts_with(key::RUNS)) {
             self.find_idle_runs();
         }
-        Ok(())
     }
 
     fn find_idle_runs(&mut self) {
@@ -485,11 +490,6 @@ impl Snapshot {
             && status.is_some_and(|status| status.error.is_none())
     }
 
-    /// Like [`Snapshot::read`], but decodes records and cache on two threads to shorten startup.
-    pub fn read_parallel(store: &dyn Store) -> Result<Self, StoreError> {
-        Ok(SnapshotReader::new(store)?.snapshot)
-    }
-
     /// Returns a snapshot of `store` without any records.
     pub fn empty(store: &dyn Store) -> Self {
         Self {
@@ -549,24 +549,27 @@ impl Snapshot {
         revision: Revision,
     ) -> Result<(), StoreError> {
         let known = self.revisions.keys();
-        let deleted: Vec<String> = known
-            .filter(|entry| !durable.contains_key(*entry))
+        let deleted = known.filter(|name| !durable.contains_key(*name));
+        // Key order puts a run's record before its events.
+        let written = durable
+            .iter()
+            .filter(|(name, entry)| self.revisions.get(*name) != Some(&entry.revision));
+        let changed: Vec<String> = deleted
+            .chain(written.map(|(name, _)| name))
             .cloned()
             .collect();
-        for name in deleted {
-            self.apply_record(&name, None, revision)?;
-        }
-        // Key order puts a run's record before its events.
-        for (name, entry) in durable {
-            if self.revisions.get(name) == Some(&entry.revision) {
-                continue;
-            }
-            if let Err(error) = self.apply_record(name, Some(&entry.value), entry.revision) {
-                self.revisions.remove(name);
-                return Err(error);
-            }
-        }
-        self.rebuild_fleet();
+        let result = changed.iter().try_for_each(|name| {
+            let entry = durable.get(name);
+            self.apply_record(
+                name,
+                entry.map(|entry| &*entry.value),
+                entry.map_or(revision, |entry| entry.revision),
+            )
+            .inspect_err(|_| _ = self.revisions.remove(name))
+        });
+        // Also after an error, because the next call skips the records that were applied.
+        self.update_fleet(changed.iter());
+        result?;
         self.revision = revision;
         Ok(())
     }
@@ -650,6 +653,7 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
+    /// Reads the store, and decodes its records and its cache on two threads to shorten startup.
     pub fn new(store: &dyn Store) -> Result<Self, StoreError> {
         let mut reader = Self {
             snapshot: Snapshot::empty(store),
@@ -730,7 +734,7 @@ mod tests {
             reader.refresh(&store).unwrap();
             let full = Snapshot::read(&store).unwrap();
             assert_eq!(format!("{:?}", reader.snapshot()), format!("{full:?}"));
-            let parallel = Snapshot::read_parallel(&store).unwrap();
+            let parallel = SnapshotReader::new(&store).unwrap().snapshot;
             assert_eq!(format!("{parallel:?}"), format!("{full:?}"));
             full
         };

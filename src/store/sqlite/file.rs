@@ -258,6 +258,9 @@ fn connect(path: &Path, access: OpenFlags) -> Result<Connection, StoreError> {
     let connection = Connection::open_with_flags(path, flags)?;
     connection.busy_timeout(BUSY_TIMEOUT)?;
     connection.pragma_update(None, "trusted_schema", false)?;
+    // In KiB. Every commit of another connection empties this cache, and the kernel caches the file anyway.
+    // It fails for a corrupt file, which the caller's first query diagnoses.
+    connection.pragma_update(None, "cache_size", -256).ok();
     Ok(connection)
 }
 
