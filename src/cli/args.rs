@@ -351,6 +351,14 @@ pub enum PoolCommand {
         #[arg(value_name = "USER|GRANT", value_parser = parse_subject)]
         subject: String,
     },
+    /// Create a key for encrypting backups, and print its public key
+    ///
+    /// Keep a copy of the file off the captain's host: no backup can be restored without it.
+    #[command(after_help = example("pool create-backup-key backup.key"))]
+    CreateBackupKey {
+        /// New file for the private key
+        file: PathBuf,
+    },
     /// List a pool's backups, newest first
     #[command(arg = flags::output(), after_help = example("pool list-backups web"))]
     ListBackups {

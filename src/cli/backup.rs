@@ -1,4 +1,4 @@
-//! `pooldeck pool list-backups`.
+//! `pooldeck pool create-backup-key` and `list-backups`.
 
 use super::{
     CliContext, CliError, CliResult, session,
@@ -13,6 +13,16 @@ use crate::{
     status::format::exact_age,
     store::command::{BackupQuery, CommandKind, CommandResult},
 };
+
+/// Writes a private key to `file`, and prints its public key.
+pub fn create_key(ctx: &mut CliContext<'_>, file: &std::path::Path) -> CliResult {
+    let recipient = crate::client::create_backup_key(file)?;
+    ctx.note(format!(
+        "wrote {}; keep a copy on another host, because no backup can be restored without it",
+        file.display()
+    ))?;
+    ctx.print_all([recipient.to_string()])
+}
 
 /// Lists the backups in `from`, or else at the pool's destination.
 pub fn list(ctx: &mut CliContext<'_>, pool: &PoolName, from: Option<&BackupLocation>) -> CliResult {

@@ -43,6 +43,7 @@ pub fn dispatch(ctx: &mut CliContext<'_>, command: &PoolCommand) -> CliResult {
         PoolCommand::Kubeconfig(args) => access::kubeconfig(ctx, args),
         PoolCommand::ListGrants { name } => access::list(ctx, name, ""),
         PoolCommand::RevokeGrant { name, subject } => access::revoke(ctx, name, subject),
+        PoolCommand::CreateBackupKey { file } => backup::create_key(ctx, file),
         PoolCommand::ListBackups { name, from } => backup::list(ctx, name, from.as_ref()),
     }
 }

@@ -7,6 +7,7 @@
 pub mod access;
 mod api;
 mod autostart;
+mod backup_key;
 mod command;
 pub mod declarative;
 mod follow;
@@ -23,6 +24,7 @@ use std::time::Duration;
 pub use self::{
     api::{ApiClient, STANDBY_HEADER, VERSION_HEADER},
     autostart::{CaptainLauncher, has_captain, require_observations, write_reader_heartbeat},
+    backup_key::create_backup_key,
     command::{plan, preview, preview_within, send, submit, withdraw},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},

@@ -125,7 +125,7 @@ impl Recipient {
             .ok_or_else(|| {
                 Diagnostic::invalid_input(
                     "invalid age public key",
-                    "use the `age1...` key that `age-keygen -o FILE` prints",
+                    "use the `age1...` key that `pooldeck pool create-backup-key FILE` prints",
                 )
             })
     }
@@ -165,7 +165,7 @@ impl BackupTarget {
         if self.recipients.is_empty() {
             return Err(Diagnostic::invalid_input(
                 "backups are encrypted, so they need a recipient",
-                "create a key with `age-keygen -o FILE`, and pass its `age1...` public key",
+                "create a key with `pooldeck pool create-backup-key FILE`, and pass its `age1...` public key",
             ));
         }
         if self

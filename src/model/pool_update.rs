@@ -336,7 +336,7 @@ pub struct BackupUpdate {
     #[arg(long, value_name = "DESTINATION")]
     #[arg(value_parser = BackupLocation::from_argument)]
     pub backup_to: Option<BackupLocation>,
-    /// age public key that backups are encrypted to, as `age-keygen -o FILE` prints it (repeatable); replaces the current keys
+    /// age public key that backups are encrypted to, as `pool create-backup-key` prints it (repeatable); replaces the current keys
     #[arg(long, value_name = "KEY")]
     pub backup_recipient: Vec<Recipient>,
     /// Time between backups (initially 6h)

@@ -27,7 +27,7 @@ const EXEMPT: [(&str, &[&str]); 3] = [
         "inventory import-host-keys", "man", "notify test", "pool logs", "recover", "server trust", "store forget",
         "store migrate", "store upgrade", "support-bundle", "server logs", "server ssh", "pool list-grants", "pool revoke-grant",
     ]),
-    (SECRET, &["pool kubeconfig", "token create"]),
+    (SECRET, &["pool kubeconfig", "pool create-backup-key", "token create"]),
 ];
 
 fn leaves(command: &clap::Command, path: &str) -> Vec<(String, clap::Command)> {

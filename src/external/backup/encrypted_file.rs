@@ -105,7 +105,7 @@ pub(super) fn read_identities(path: Option<&Path>) -> Result<Identities, Diagnos
     })?;
     let unreadable = Diagnostic::invalid_input(
         format!("cannot read an age private key from {}", path.display()),
-        "use a file from `age-keygen` that the captain's user can read",
+        "use a file from `pooldeck pool create-backup-key` or `age-keygen` that the captain's user can read",
     );
     // The parser's errors give a line number, never the line.
     let file = File::open(path).and_then(|it| IdentityFile::from_buffer(BufReader::new(it)));

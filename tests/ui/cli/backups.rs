@@ -1,8 +1,6 @@
 //! Scheduling, listing, verifying and restoring backups from the command line.
 
-use std::fs;
-
-use age::{pq::Identity, secrecy::ExposeSecret};
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use super::{
     json::assert_matches_schema,
@@ -11,12 +9,21 @@ use super::{
 
 #[test]
 fn scheduled_backup_is_listed_verified_and_restored() {
-    let (fleet, key) = (CliFleet::new(&super::SIZES).probed(), Identity::generate());
+    let fleet = CliFleet::new(&super::SIZES).probed();
     fs::create_dir(fleet.dir.path().join("backups")).unwrap();
-    let file = fleet.dir.path().join("key");
-    fs::write(file, key.to_string().expose_secret()).unwrap();
+    let key = fleet.run("pool create-backup-key key").stdout;
+    assert_eq!(
+        fs::metadata(fleet.dir.path().join("key"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777,
+        0o600
+    );
+    // The restore below proves that this leaves the key unchanged.
+    assert_eq!(fleet.run("pool create-backup-key key").code, 1);
     assert_eq!(fleet.run("pool create web --cores 8 --yes --wait").code, 0);
-    let schedule = format!("--backup-to backups --backup-recipient {}", key.to_public());
+    let schedule = format!("--backup-to backups --backup-recipient {}", key.trim());
     for (options, code) in [
         ("--backup-every 1h", 2),
         ("--backup-to backups", 2),

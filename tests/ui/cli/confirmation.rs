@@ -128,7 +128,8 @@ const COMMANDS: [(&str, Requires); 94] = [
 ];
 
 /// Commands that do not change the fleet.
-const OTHERS: [&str; 18] = [
+const OTHERS: [&str; 19] = [
+    "pool create-backup-key",
     "notify test",
     "init",
     "captain",
