@@ -184,17 +184,29 @@ impl Operation for StartSpares {
 }
 
 impl StartSpares {
-    /// Returns whether the server is a spare, is off on purpose, or is offline without a known reason.
+    /// Returns whether the server is a spare, is off on purpose, or is offline and was not in use.
     ///
     /// A spare that seems to be running is included, because its last probe may be from before an outage.
     pub(crate) fn is_startable(context: &PlanContext<'_>, name: &ServerName) -> bool {
         let status = context.observed.servers.get(name);
         let error = status.and_then(|status| status.error.as_ref());
         let may_be_off = error.is_none_or(|error| error.kind.is_offline());
+        let was_in_use = status.is_some_and(|status| {
+            status.facts.as_ref().is_some_and(|facts| {
+                let last = crate::model::server_state::state_from_facts(
+                    context.fleet,
+                    None,
+                    facts,
+                    status,
+                );
+                matches!(last, ServerState::InUse(_) | ServerState::Foreign(_))
+            })
+        });
         match state(context, name) {
             Ok(ServerState::Spare | ServerState::Standby | ServerState::ShutDown) => true,
             Ok(ServerState::Unknown(_)) => {
                 may_be_off
+                    && !was_in_use
                     && may_start(context, name)
                     && !context.fleet.duplicates.contains_key(name)
             }

@@ -230,11 +230,20 @@ fn entries_of(snapshot: &Snapshot, pool: &Pool, week: &Range<Timestamp>) -> Vec<
             .push(name);
     }
     for ((until, lender), servers) in loans {
-        add(
-            EntryKind::Loan,
-            week.start..until,
-            format!("borrows {} from {lender}", format::list(servers, 3)),
-        );
+        let servers = format::list(servers, 3);
+        if week.start < until {
+            add(
+                EntryKind::Loan,
+                week.start..until,
+                format!("borrows {servers} from {lender}"),
+            );
+        } else {
+            add(
+                EntryKind::Loan,
+                week.clone(),
+                format!("is overdue to return {servers} to {lender}"),
+            );
+        }
     }
     entries
 }

@@ -207,3 +207,22 @@ fn shrink_keeps_worker_in_maintenance_unless_named() {
         );
     }
 }
+
+#[test]
+fn start_omits_an_unreachable_server_that_was_in_use() {
+    let fleet = fleet_of([
+        server("s01").unreachable(),
+        server("s02").serving("postgres").unreachable(),
+    ]);
+    let start = |server| {
+        fleet.plan(
+            &pooldeck::ops::StartSpares {
+                servers: vec![name(server)],
+                options: pooldeck::ops::start::StartOptions::default(),
+            }
+            .into(),
+        )
+    };
+    assert!(start("s01").is_ok());
+    assert!(start("s02").is_err());
+}
