@@ -84,6 +84,9 @@ pub struct FleetStatus {
     pub timeline: Vec<timeline::TimelineEntry>,
     /// Width of the server name column in cells, from 6 to 24.
     pub name_width: u16,
+    /// Length of the longest zone name, or 0 if no server has a zone.
+    pub zone_width: usize,
+    has_gpus: bool,
     /// Number of enabled servers.
     pub enabled: usize,
     /// Total usage of the enabled servers.
@@ -118,6 +121,13 @@ impl FleetStatus {
         let step_times = StepTimings::from_runs(&snapshot.runs, None);
         Self {
             usage: Utilization::of_fleet(&snapshot.fleet, &snapshot.observed, now),
+            zone_width: servers
+                .iter()
+                .filter_map(|row| row.zone.as_deref())
+                .map(str::len)
+                .max()
+                .unwrap_or(0),
+            has_gpus: servers.iter().any(|row| row.gpus().is_some()),
             snapshot,
             pools,
             servers,
@@ -267,8 +277,8 @@ impl FleetStatus {
     }
 
     /// Returns whether any server has a GPU.
-    pub fn has_gpus(&self) -> bool {
-        self.servers.iter().any(|it| it.gpus().is_some())
+    pub const fn has_gpus(&self) -> bool {
+        self.has_gpus
     }
 
     /// Counts enabled servers outside pools whose state is unknown.

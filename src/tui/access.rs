@@ -110,9 +110,18 @@ fn revoke(ctx: &Context, pool: PoolName) -> Action {
     } else {
         format!("These kubeconfigs are valid:\n{}", lines.join("\n"))
     };
-    let dialog = Dialog::new(title.clone(), &text, move |_, values| {
+    let dialog = Dialog::new(title.clone(), &text, move |ctx, values| {
         let subject = parse_subject(values[0])?;
-        let preview = format!("Every kubeconfig of {subject} for {pool} stops working.");
+        let mut grants = ctx.status.snapshot.grants.iter();
+        let is_recorded = grants
+            .any(|(id, grant)| grant.pool == pool && (*id == subject || grant.user == subject));
+        // The cluster can have grants that the store lacks, for example after a recovery.
+        let warning = if is_recorded {
+            String::new()
+        } else {
+            format!("Warning: no kubeconfig of {subject} is recorded. Check the name.\n")
+        };
+        let preview = format!("{warning}Every kubeconfig of {subject} for {pool} stops working.");
         let effect = Effect::RevokeAccess(pool.clone(), subject);
         Ok(confirmation(title.clone(), &preview, effect))
     });

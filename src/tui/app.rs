@@ -124,7 +124,12 @@ impl App {
                 ctx.pool_usage = Some(usage);
                 self.refresh();
             }
-            Msg::UsageTotals(totals) => ctx.urgent |= ctx.usage_totals.replace(totals).is_none(),
+            Msg::UsageTotals(totals) => {
+                let period = totals.time.end.duration_since(totals.time.start);
+                if self.subscription.usage_totals == Some(period) {
+                    ctx.urgent |= ctx.usage_totals.replace(totals).is_none();
+                }
+            }
             Msg::Output(output) => {
                 ctx.urgent |= !output.keys().eq(ctx.output.keys());
                 ctx.output = output;
@@ -146,7 +151,10 @@ impl App {
                     *key = Some(queued);
                 }
             }
-            Msg::Submitted(Err(error)) | Msg::Finished(Err(error)) => self.fail(error),
+            Msg::Submitted(Err(error))
+            | Msg::Finished(Err(error))
+            | Msg::BackupKeyCreated(Err(error)) => self.fail(error),
+            Msg::BackupKeyCreated(Ok((file, recipient))) => self.on_backup_key(&file, &recipient),
             Msg::Finished(Ok(message)) => self.finish(&message),
             Msg::Issued(notes) => {
                 self.close_dialogs();
@@ -360,6 +368,9 @@ impl App {
             _ if screen.kind() != ScreenKind::Page && command != Command::Range => (),
             Command::Next if is_tab => self.show_tab(self.tab + 1),
             Command::Previous if is_tab => self.show_tab(self.tab + TABS.len() - 1),
+            Command::Range if screen.subscription(ctx).usage_totals.is_some() => {
+                super::capacity::change_period(ctx)
+            }
             Command::Range => {
                 ctx.cursor = None;
                 ctx.range = match ctx.range {
@@ -388,9 +399,8 @@ impl App {
 
     /// Moves or hides the cursor of a page's charts. Returns whether that consumed the command.
     fn on_cursor_command(&mut self, command: Command) -> bool {
-        let has_charts = !self.subscription.history.is_empty()
-            || self.subscription.pool_usage.is_some()
-            || self.subscription.usage_totals;
+        let has_charts =
+            !self.subscription.history.is_empty() || self.subscription.pool_usage.is_some();
         let (screen, ctx) = self.top();
         ctx.cursor = match command {
             _ if !has_charts || screen.kind() != ScreenKind::Page => return false,
@@ -477,6 +487,19 @@ impl App {
         }
     }
 
+    /// Closes the dialog that created the key, and enters the public key in the form below it.
+    fn on_backup_key(&mut self, file: &std::path::Path, recipient: &crate::model::Recipient) {
+        self.stack.pop();
+        let (form, ctx) = self.top();
+        form.fill(&super::backup_key::field_label(), &recipient.to_string());
+        ctx.pending = None;
+        ctx.restart_guard();
+        ctx.notify(
+            Health::Ok,
+            &format!("Wrote {}. Keep a copy on another host.", file.display()),
+        );
+    }
+
     fn on_withdrawn(&mut self, result: Result<bool, Diagnostic>) {
         match result {
             _ if self.ctx.pending.is_none() => (),
@@ -493,16 +516,26 @@ impl App {
     }
 
     fn close_dialogs(&mut self) {
-        self.ctx.pending = None;
         self.stack
             .retain(|screen| screen.kind() == ScreenKind::Page);
+        self.show_applied();
+    }
+
+    fn show_applied(&mut self) {
+        self.ctx.pending = None;
         self.top().0.on_applied();
         self.ctx.restart_guard();
         self.refresh();
     }
 
     fn finish(&mut self, message: &str) {
-        self.close_dialogs();
+        match self.stack.iter().rposition(|screen| screen.awaits_remedy()) {
+            Some(refused) => {
+                self.stack.truncate(refused + 1);
+                self.show_applied();
+            }
+            None => self.close_dialogs(),
+        }
         self.ctx.notify(Health::Ok, message);
     }
 

@@ -35,18 +35,32 @@ pub fn action() -> Action {
         chart(ctx, &week, text);
         let mut sections = vec![text.section("Cores in the coming week")];
         usage(ctx, text);
-        let usage = text.section("Usage by team in the last 30 days");
+        let usage = text.section(match ctx.usage_days {
+            1 => "Usage by team in the last 24 hours".to_owned(),
+            days => format!("Usage by team in the last {days} days"),
+        });
         entries(ctx, &week, text);
         sections.extend([text.section("Schedules, loans and maintenance"), usage]);
         sections
     });
     Action::new(
         "Show capacity and schedules",
-        page.subscribing(Subscription {
-            usage_totals: true,
+        page.subscribing(|ctx| Subscription {
+            usage_totals: Some(SignedDuration::from_hours(24 * i64::from(ctx.usage_days))),
             ..Subscription::default()
         }),
     )
+}
+
+/// Switches the usage totals between 30 days, a week and a day.
+pub fn change_period(ctx: &mut Context) {
+    ctx.usage_days = match ctx.usage_days {
+        30 => 7,
+        7 => 1,
+        _ => 30,
+    };
+    // The totals of the previous period must not appear under the new heading.
+    ctx.usage_totals = None;
 }
 
 /// Adds one row of bars for each pool and one for the spares. Each row has its own scale.

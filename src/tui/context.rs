@@ -92,6 +92,8 @@ pub struct Context {
     pub history: BTreeMap<UsageScope, UsageHistory>,
     pub pool_usage: Option<Box<PoolUsage>>,
     pub usage_totals: Option<UsageTotals>,
+    /// The days that the capacity page totals.
+    pub usage_days: u8,
     pub output: BTreeMap<(RunId, StepId), Vec<OutputLine>>,
     /// The period that all charts show.
     pub range: HistoryRange,
@@ -125,6 +127,7 @@ impl Context {
             history: BTreeMap::new(),
             pool_usage: None,
             usage_totals: None,
+            usage_days: 30,
             output: BTreeMap::new(),
             range: HistoryRange::default(),
             cursor: None,

@@ -54,6 +54,8 @@ pub enum Effect {
     IssueKubeconfig(PoolName, Option<AccessRequest>, PathBuf),
     /// Revokes the grants of this user, or the grant with this ID.
     RevokeAccess(PoolName, String),
+    /// Writes a private key for backups to a new file.
+    CreateBackupKey(PathBuf),
     /// Writes a support bundle to the working directory.
     SupportBundle {
         masks_names: bool,
@@ -73,6 +75,7 @@ impl Effect {
                 | Self::Withdraw(_)
                 | Self::Enable(..)
                 | Self::SaveLogs(_)
+                | Self::CreateBackupKey(_)
                 | Self::SupportBundle { .. }
                 | Self::LaunchTool(_)
                 | Self::ReadLog { .. }
@@ -89,8 +92,8 @@ pub struct Subscription {
     pub history: BTreeSet<UsageScope>,
     pub output: Vec<(RunId, StepId)>,
     pub pool_usage: Option<(PoolName, HistoryRange)>,
-    /// The last 30 days of all pools, by team.
-    pub usage_totals: bool,
+    /// The usage of all pools by team, over this much of the past.
+    pub usage_totals: Option<jiff::SignedDuration>,
 }
 
 impl Subscription {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::backup_key;
 use super::{
     actions::{Action, Group, Target},
     context::Context,
@@ -199,9 +200,7 @@ fn form(
     fields: &[Field],
     initial: &[(&str, String)],
 ) -> Dialog {
-    let pool = fixed
-        .get("pool")
-        .and_then(|names| ctx.status.snapshot.fleet.pools.get(names.first()?.as_str()));
+    let pool = selected_pool(ctx, &fixed);
     // For a command that takes no pool, the pool only limits the choices.
     if spec.fields().iter().all(|field| field.id != "pool") {
         fixed.remove("pool");
@@ -226,8 +225,15 @@ fn form(
                 *text
             }
         });
-        let intent =
-            read(fixed.clone(), shown.iter().zip(texts)).and_then(|it| resolve(ctx, spec, &it));
+        let values = read(fixed.clone(), shown.iter().zip(texts));
+        if let Ok(values) = &values
+            && shown.iter().any(|field| field.id == backup_key::FIELD)
+            && let Some(dialog) = selected_pool(ctx, values)
+                .and_then(|pool| backup_key::dialog_if_missing(pool, values))
+        {
+            return Ok(Outcome::Confirm(Box::new(dialog)));
+        }
+        let intent = values.and_then(|values| resolve(ctx, spec, &values));
         Ok(match intent {
             Err(InvalidField { id, error }) => Outcome::Invalid(
                 shown.iter().position(|it| Some(&it.id) == id.as_ref()),
@@ -252,7 +258,11 @@ fn form(
     });
     for field in fields {
         let options = options(ctx, spec, field, pool);
-        let mut input = input(ctx, field, options, current(field).as_deref());
+        let creates_key =
+            field.id == backup_key::FIELD && pool.is_some_and(|pool| pool.backups.is_none());
+        let placeholder = current(field)
+            .or_else(|| creates_key.then(|| "leave empty to create a key".to_owned()));
+        let mut input = input(ctx, field, options, placeholder.as_deref());
         if (spec.path, field.id.as_str()) == ("pool upgrade", "version")
             && input.as_choice().is_none()
         {
@@ -268,6 +278,14 @@ fn form(
         names.map(|name| (name, label(&field.id)))
     });
     dialog.naming(FieldNames::new(names))
+}
+
+fn selected_pool<'a>(ctx: &'a Context, values: &Values) -> Option<&'a Pool> {
+    ctx.status
+        .snapshot
+        .fleet
+        .pools
+        .get(values.get("pool")?.first()?.as_str())
 }
 
 /// Returns the pool's value for each field of `pool set` that has one, by field ID.
@@ -375,8 +393,16 @@ fn input(
         FieldKind::Value => {
             let none = default.is_none().then(String::new);
             let choice = Choice::one(none.into_iter().chain(options));
-            field::Field::choice(&label, empty("not set"), choice)
-                .with_value(default.unwrap_or_default())
+            field::Field::choice(
+                &label,
+                if field.required {
+                    "not chosen"
+                } else {
+                    "not set"
+                },
+                choice,
+            )
+            .with_value(default.unwrap_or_default())
         }
     };
     let input = input.with_help(&field.help).required(field.required);
@@ -443,7 +469,7 @@ fn resolve(ctx: &Context, spec: &Spec, values: &Values) -> Result<Intent, Invali
 }
 
 /// Converts `max_unavailable` to `Max unavailable`, and `pod_cidr` to `Pod CIDR`.
-fn label(id: &str) -> String {
+pub fn label(id: &str) -> String {
     if id == "auto_heal" || id == "auto_patch" {
         return format::sentence(&id.replace('_', "-"));
     }

@@ -9,6 +9,7 @@ mod actions;
 mod addons;
 mod app;
 mod automation;
+mod backup_key;
 mod capacity;
 mod chrome;
 pub mod config;

@@ -60,6 +60,8 @@ pub enum Msg {
     Finished(Result<String, Diagnostic>),
     /// A kubeconfig was written. The text describes it and has no secret.
     Issued(String),
+    /// The file and the public key from `Effect::CreateBackupKey`.
+    BackupKeyCreated(Result<(std::path::PathBuf, crate::model::Recipient), Diagnostic>),
     /// Text to show above the key hints.
     Notice(Result<String, Diagnostic>),
     /// Whether the terminal has received the latest frame.

@@ -21,11 +21,7 @@ pub fn issue(
     request: Option<&AccessRequest>,
     path: &Path,
 ) -> Result<String, Diagnostic> {
-    let expanded = path
-        .strip_prefix("~")
-        .ok()
-        .and_then(|it| Some(std::env::home_dir()?.join(it)));
-    let path = expanded.as_deref().unwrap_or(path);
+    let path = &expand_home(path);
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -43,6 +39,14 @@ pub fn issue(
     let notes = run(command, "kubeconfig", pool, &flags, file.into());
     let notes = notes.inspect_err(|_| drop(fs::remove_file(path)))?;
     Ok(format!("Wrote {}.\n{notes}", path.display()))
+}
+
+/// Replaces a leading `~/` with the home directory.
+pub fn expand_home(path: &Path) -> std::path::PathBuf {
+    let relative = path.strip_prefix("~").ok();
+    relative
+        .and_then(|relative| Some(std::env::home_dir()?.join(relative)))
+        .unwrap_or_else(|| path.to_owned())
 }
 
 /// Revokes the grants of a user, or one grant, and returns a message for the operator.

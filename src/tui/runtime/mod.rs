@@ -53,7 +53,7 @@ use crate::{
     inventory::{Environment, enable},
     model::{Diagnostic, ErrorKind, PoolName},
     status::{FleetStatus, time_zone},
-    store::{Store, snapshot::Snapshot},
+    store::Store,
 };
 
 /// Time for SIGTSTP to stop every thread.
@@ -146,11 +146,12 @@ pub fn dashboard(store: Arc<dyn Store>, options: DashboardOptions) -> Result<()>
         )));
     }
     terminal::install_panic_hook();
-    let status = FleetStatus::new(Snapshot::read_parallel(&*store)?, (options.now)());
+    let mut reader = client::StatusReader::default();
+    let status = reader.read(&*store, options.now)?;
     let ui = thread::Builder::new()
         .name("tui-ui".to_owned())
         .spawn(move || {
-            let mut event_loop = EventLoop::open(store, options, status)?;
+            let mut event_loop = EventLoop::open(store, reader, options, status)?;
             let result = event_loop.run();
             event_loop.worker.pending.wait(FLUSH_TIMEOUT);
             result
@@ -192,7 +193,12 @@ struct EventLoop {
 
 impl EventLoop {
     /// Draws the first frame before starting the input and store threads.
-    fn open(store: Arc<dyn Store>, options: DashboardOptions, status: FleetStatus) -> Result<Self> {
+    fn open(
+        store: Arc<dyn Store>,
+        reader: client::StatusReader,
+        options: DashboardOptions,
+        status: FleetStatus,
+    ) -> Result<Self> {
         let mut settings = options.settings.clone();
         let config = UserConfig::load(
             settings.appearance.theme,
@@ -233,6 +239,7 @@ impl EventLoop {
         this.input = InputThread::start(sender.clone())?;
         store_watcher::start(
             store,
+            reader,
             this.options.now,
             this.options.settings.read_only,
             requests,
@@ -448,6 +455,11 @@ impl EventLoop {
             Effect::SaveLogs(key) => self.worker.write(Msg::Finished, move || {
                 let (file, manifest) = client::save_logs(&*store, &key, None)?;
                 Ok(super::logs::describe(&file, &manifest))
+            }),
+            Effect::CreateBackupKey(file) => self.worker.write(Msg::BackupKeyCreated, move || {
+                let file = access::expand_home(&file);
+                client::create_backup_key(&file)
+                    .map(|recipient| (std::path::absolute(&file).unwrap_or(file), recipient))
             }),
             Effect::PreviewEnable(ticket, names) => self.worker.run(
                 move |result| Msg::EnablePreviewed(ticket, result),

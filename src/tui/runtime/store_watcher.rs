@@ -14,8 +14,6 @@ use jiff::Timestamp;
 
 use super::UiEvent;
 use crate::model::pool_usage::Grouping;
-use crate::model::usage::HistoryRange;
-use crate::status::usage_totals::UsageTotals;
 use crate::{
     client::{self, StatusReader},
     run::Run,
@@ -53,9 +51,10 @@ pub enum WatcherRequest {
     PollFast,
 }
 
-/// Starts the thread, which exits when the sender of `requests` is dropped.
+/// Starts the thread, which exits when the sender of `requests` is dropped. `reader` has read the first status.
 pub fn start(
     store: Arc<dyn Store>,
+    reader: StatusReader,
     now: fn() -> Timestamp,
     read_only: bool,
     requests: Receiver<WatcherRequest>,
@@ -66,7 +65,7 @@ pub fn start(
         now,
         events,
         version: None,
-        reader: StatusReader::default(),
+        reader,
         last_poll: None,
         last_read: None,
         read_time: Duration::ZERO,
@@ -199,18 +198,16 @@ impl StoreWatcher {
                 )
             });
             self.send(Msg::History(history.collect()));
-            if let Some(snapshot) = self
-                .reader
-                .snapshot()
-                .filter(|_| self.subscription.usage_totals)
+            if let Some((snapshot, period)) =
+                self.reader.snapshot().zip(self.subscription.usage_totals)
             {
                 let now = (self.now)();
-                let month = now - UsageTotals::length(HistoryRange::Month)..now;
+
                 let totals = client::usage_totals(
                     store,
                     snapshot.fleet.pools.values(),
                     Grouping::Label,
-                    month,
+                    now - period..now,
                     now,
                 );
                 self.send(

@@ -324,6 +324,12 @@ impl Screen for Dialog {
         true
     }
 
+    fn fill(&mut self, label: &str, value: &str) {
+        for field in self.fields.iter_mut().filter(|field| field.label == label) {
+            field.set(value);
+        }
+    }
+
     fn on_rejected(&mut self, _: &mut Context, error: Diagnostic) {
         self.errors = vec![(None, error)];
     }

@@ -96,6 +96,9 @@ pub trait Screen {
         false
     }
 
+    /// Sets the field with this label, if the screen has one.
+    fn fill(&mut self, _label: &str, _value: &str) {}
+
     /// Returns false to leave the command to the global handler.
     fn on_command(&mut self, ctx: &mut Context, command: Command) -> bool;
 
@@ -110,6 +113,11 @@ pub trait Screen {
     /// The change that this screen confirmed was rejected or failed.
     fn on_rejected(&mut self, ctx: &mut Context, error: Diagnostic) {
         ctx.report(&error);
+    }
+
+    /// Returns whether the screen is shown again once a remedy that was opened from it has been applied.
+    fn awaits_remedy(&self) -> bool {
+        false
     }
 
     /// A change that was started from this page was accepted.

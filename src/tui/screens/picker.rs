@@ -512,8 +512,8 @@ impl Picker {
     fn list_servers(&mut self, ctx: &Context) {
         let listed = ctx.status.servers.iter();
         let listed = listed.filter(|row| row.is_free() || self.workers.contains(&row.name));
-        let (mut rows, hidden): (Vec<_>, Vec<_>) =
-            listed.partition(|row| servers::matches(ctx, &self.filter, row));
+        let (mut rows, hidden): (Vec<_>, Vec<_>) = listed
+            .partition(|row| !self.filter.is_active() || servers::matches(ctx, &self.filter, row));
         self.only = (!hidden.is_empty())
             .then(|| selector_for(&ctx.status, self.filter.input.value(), &rows, &hidden));
         servers::sort_by_name(&mut rows);
@@ -1034,13 +1034,7 @@ impl Picker {
 
     fn render_servers(&mut self, ctx: &Context, area: Rect, buf: &mut Buffer) {
         let (theme, status) = (ctx.theme(), &ctx.status);
-        let zone_width = status
-            .servers
-            .iter()
-            .filter_map(|row| row.zone.as_deref())
-            .map(str::len)
-            .max()
-            .unwrap_or(0);
+        let zone_width = status.zone_width;
         let columns = [
             Column::text("    NAME", status.name_width + 4),
             Column::number("CPU", 3),

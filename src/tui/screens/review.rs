@@ -50,6 +50,8 @@ pub struct Review {
     scroll: [ScrollView; 2],
     /// Whether the captain was asked for the inspection that the request needs, if it needs one.
     inspection_requested: bool,
+    /// Whether a remedy for the error was applied. The status may not show its effect yet.
+    is_remedied: bool,
     /// The fields of the form that opened this review.
     names: FieldNames,
 }
@@ -201,6 +203,14 @@ impl Screen for Review {
         true
     }
 
+    fn awaits_remedy(&self) -> bool {
+        self.error.is_some() && self.plan.is_none()
+    }
+
+    fn on_applied(&mut self) {
+        (self.error, self.is_remedied) = (None, true);
+    }
+
     fn on_rejected(&mut self, _: &mut Context, error: Diagnostic) {
         self.error = Some(error);
         self.scroll = Default::default();
@@ -212,6 +222,11 @@ impl Screen for Review {
         let below = take_bottom(&mut area, cells(prompt.len()) + 2);
         let mut title = Line::from("Confirm");
         title.extend(pool::env_tag(ctx, self.request.pool()));
+        if let Request::Move(request) = &self.request
+            && let Some(tag) = pool::env_tag(ctx, Some(&request.to))
+        {
+            title.extend([format!(" to {}", request.to).into(), tag]);
+        }
         render_lines(
             prompt,
             render_panel(panel(theme, title).border_style(style), below, buf),
@@ -271,6 +286,7 @@ impl Review {
             typing: true,
             scroll: Default::default(),
             inspection_requested: false,
+            is_remedied: false,
             names: FieldNames::default(),
         }
     }
@@ -320,9 +336,10 @@ impl Review {
         Some(command)
     }
 
-    /// An error is final, unless the result of an inspection may still replace it.
+    /// An error is final, unless the result of an inspection or a remedy may still replace it.
     fn keeps_planning(&self) -> bool {
-        self.error.is_none() || self.plan.is_none() && self.inspection_requested
+        self.error.is_none()
+            || self.plan.is_none() && (self.inspection_requested || self.is_remedied)
     }
 
     fn applicable(&self) -> Option<&Plan> {

@@ -21,7 +21,7 @@ pub struct TextPage {
     content: Box<Content>,
     scroll: ScrollView,
     filter: Filter,
-    subscription: Subscription,
+    subscription: Box<dyn Fn(&Context) -> Subscription>,
 }
 
 impl TextPage {
@@ -35,14 +35,14 @@ impl TextPage {
             content: Box::new(content),
             scroll: ScrollView::default(),
             filter: Filter::default(),
-            subscription: Subscription::default(),
+            subscription: Box::new(|_| Subscription::default()),
         }
     }
 
     /// Subscribes to data that the status does not have.
-    pub fn subscribing(self, subscription: Subscription) -> Self {
+    pub fn subscribing(self, subscription: impl Fn(&Context) -> Subscription + 'static) -> Self {
         Self {
-            subscription,
+            subscription: Box::new(subscription),
             ..self
         }
     }
@@ -50,9 +50,8 @@ impl TextPage {
     /// Subscribes to step output and keeps its end in view.
     pub fn following(self, subscription: Subscription) -> Self {
         Self {
-            subscription,
             scroll: ScrollView::tailing(),
-            ..self
+            ..self.subscribing(move |_| subscription.clone())
         }
     }
 
@@ -70,17 +69,19 @@ impl Screen for TextPage {
         ScreenKind::Form
     }
 
-    fn hints(&self, _: &Context) -> Vec<KeyHint> {
-        vec![
-            (Command::Up, ""),
-            (Command::Down, "scroll"),
-            (Command::Filter, "filter"),
-            (Command::Copy, "copy"),
-        ]
+    fn hints(&self, ctx: &Context) -> Vec<KeyHint> {
+        let mut hints = vec![(Command::Up, ""), (Command::Down, "scroll")];
+        hints.extend(
+            self.subscription(ctx)
+                .usage_totals
+                .map(|_| (Command::Range, "period of usage")),
+        );
+        hints.extend([(Command::Filter, "filter"), (Command::Copy, "copy")]);
+        hints
     }
 
-    fn subscription(&self, _: &Context) -> Subscription {
-        self.subscription.clone()
+    fn subscription(&self, ctx: &Context) -> Subscription {
+        (self.subscription)(ctx)
     }
 
     fn filter(&mut self) -> Option<&mut Filter> {

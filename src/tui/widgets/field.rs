@@ -53,12 +53,16 @@ impl Field {
 
     #[must_use]
     pub fn with_value(mut self, value: &str) -> Self {
+        self.set(value);
+        self
+    }
+
+    pub fn set(&mut self, value: &str) {
         match &mut self.input {
             Input::Text(input) => *input = TextInput::new(value),
             Input::Choice(_) if value.is_empty() => (),
             Input::Choice(choice) => choice.set(value),
         }
-        self
     }
 
     #[must_use]

@@ -31,9 +31,9 @@ fn backup_schedule_needs_a_recipient() {
     ui.choose("Configure backups of web")
         .send(Msg::Paste("/backups".to_owned()))
         .press("Enter")
-        .shows("need a recipient")
+        .shows("Create a backup key")
         .wrote_nothing();
-    ui.press("Tab")
+    ui.press("Esc Tab")
         .send(Msg::Paste(KEY.to_owned()))
         .press("Enter");
     let mut update = PoolUpdate::new("web".parse().unwrap());

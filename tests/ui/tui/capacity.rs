@@ -54,6 +54,37 @@ fn page_shows_schedules_shortages_and_usage() {
     ui.choose("Show capacity and schedules");
     ui.shows("(free)").shows("web class: at least");
     ui.shows("overbooked").press("G").shows("Reading");
-    ui.send(Msg::UsageTotals(totals(10))).press("G");
+    ui.press("t G")
+        .shows("last 7 days")
+        .press("t G")
+        .shows("last 24 hours");
+    ui.send(Msg::UsageTotals(totals(10)))
+        .press("G")
+        .shows("Reading");
+    let day = SignedDuration::from_hours(24);
+    assert!(ui.effects.iter().any(|effect| matches!(effect, pooldeck::tui::Effect::Subscribe(wanted) if wanted.usage_totals == Some(day))));
+    let points = day.as_secs() / step(HistoryRange::Day).as_secs();
+    ui.send(Msg::UsageTotals(totals(points.try_into().unwrap())))
+        .press("G");
     ui.shows("store").shows("lab web").wrote_nothing();
+}
+
+#[test]
+fn overdue_loan_is_listed() {
+    let status = fixture::changed(|snapshot| {
+        let loan = pooldeck::model::schedule::Loan {
+            lender: "lab".parse().unwrap(),
+            until: fixture::ago(60),
+        };
+        snapshot
+            .fleet
+            .pools
+            .get_mut("web")
+            .unwrap()
+            .loans
+            .insert(fixture::name("s05"), loan);
+    });
+    Driver::on(status, "")
+        .choose("Show capacity and schedules")
+        .shows("overdue to return s05 to lab");
 }

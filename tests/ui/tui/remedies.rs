@@ -95,3 +95,49 @@ fn pause_offers_to_finish_the_current_servers_first() {
     ui.shows("F finish the server first").press("F Y");
     assert!(matches!(ui.submitted(), CommandKind::PauseAfterServer(_)));
 }
+
+#[test]
+fn refused_review_is_planned_again_after_its_remedy() {
+    let with_minimum = |cores| {
+        fixture::changed(|snapshot| {
+            let automation = &mut snapshot.fleet.pools.get_mut("web").unwrap().automation;
+            (automation.autoscale, automation.min.cores) = (AutomationMode::Auto, cores);
+            automation.max.cores = 500;
+        })
+    };
+    let mut ui = Driver::on(with_minimum(104), super::driver::SHRINK);
+    ui.press("F 1d Enter").shows("cannot keep web").press("F Y");
+    assert!(matches!(ui.submitted(), CommandKind::SetPool(_)));
+    // The result of a command can arrive before the status that includes it.
+    ui.send(Msg::Finished(Ok("done".to_owned())))
+        .status(with_minimum(8));
+    ui.shows("Shrink web").lacks("Cannot apply");
+}
+
+#[test]
+fn first_backup_schedule_creates_its_key() {
+    let mut ui = Driver::at("");
+    ui.send(Msg::Notice(Err(refusal(Hint::command(
+        "pool set",
+        "lab --backup-to DIR --backup-recipient KEY",
+    )))));
+    ui.press("F")
+        .shows("leave empty to create a key")
+        .press("/srv Enter")
+        .shows("Create a backup key")
+        .press("Enter");
+    assert_eq!(
+        ui.writes(),
+        [pooldeck::tui::Effect::CreateBackupKey(
+            "lab-backup.key".into()
+        )]
+    );
+    ui.effects.clear();
+    let key = age::pq::Identity::generate().to_public().to_string();
+    ui.send(Msg::BackupKeyCreated(Ok((
+        "lab-backup.key".into(),
+        key.parse().unwrap(),
+    ))))
+    .press("Enter");
+    assert!(format!("{:?}", ui.submitted()).contains(&key));
+}

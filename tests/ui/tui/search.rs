@@ -18,6 +18,7 @@ fn verbs_of_the_cli_and_synonyms_find_their_actions() {
         ("loan web", "▶ Lend workers of web"),
         ("ssh s06", "▶ Open a shell on s06"),
         ("renew-certs lab", "▶ pooldeck pool renew-certs lab"),
+        ("run 12", "▶ Run 12"),
     ] {
         Driver::on(fixture::in_maintenance("s05", 60), ":")
             .key(query)
@@ -49,8 +50,18 @@ fn click_selects_a_tab_or_row_and_a_second_one_opens_it() {
 fn loan_is_reviewed_from_the_search() {
     Driver::at(":")
         .key("lend web")
-        .press("Enter Space Tab Right Right Tab")
+        .press("Enter Space Tab")
+        .shows("(●) not chosen")
+        .press("Right Right Tab")
         .key("3d")
         .press("Enter")
         .shows("(1 of 2): leave web");
+}
+
+#[test]
+fn review_of_a_loan_marks_a_production_destination() {
+    let mut ui = Driver::at(":");
+    ui.key("lend lab")
+        .press("Enter Space Tab web Enter")
+        .shows("to web PROD");
 }
