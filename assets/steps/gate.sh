@@ -19,6 +19,8 @@ work=/run/pooldeck/gate-$POOLDECK_RUN
 state_name=${POOLDECK_GATE_STATE:-pooldeck-gate}
 stored() { k -n kube-system get configmap "$state_name" --ignore-not-found -o "jsonpath={.data.$1}"; }
 is_final() { [ -n "${POOLDECK_FINAL:-}" ]; }
+# Whether the final check has nothing to compare with: the ConfigMap was deleted, or every gate was skipped.
+lacks_record() { is_final && [ "${opened%% *}" != "$POOLDECK_RUN" ]; }
 
 check() {
     [ -z "${POOLDECK_UNNEEDED:-}" ] || return 0
@@ -38,6 +40,7 @@ apply() {
     ! is_final || POOLDECK_GATES=
     { opened=$(stored opened) && stored available >"$work/before"; } || keep_waiting 'waiting for the API server'
     [ "${opened%% *}" = "$POOLDECK_RUN" ] || : >"$work/before"
+    ! lacks_record || say 'no gate of this run has recorded the available pods, so all pods are expected'
     if [ -n "${POOLDECK_FORCED:-}" ]; then
         say 'the operator has ended the wait'
         observe_workloads || keep_waiting 'waiting for the API server'
@@ -108,6 +111,7 @@ observe_workloads() {
     # A pod that does not tolerate its dead node's taints is misscheduled, and so not among the desired ones.
     awk 'FILENAME ~ /skipped$/ { down[$1] += $2 != "True"; next }
         { print $1, $2 - (down[$1] > $4 + 0 ? down[$1] - $4 : 0), $3 + 0 }' "$work/skipped" "$work/list" >"$work/now"
+    ! lacks_record || awk '{ print $1, $2, $2 }' "$work/now" >"$work/before"
     awk -v predicted="${POOLDECK_PREDICTED_LOSSES:-}" "$GATE_UNAVAILABLE_WORKLOADS_AWK" "$work/before" "$work/now" |
         sort -k 2,2n -k 1,1 | {
         rank=0

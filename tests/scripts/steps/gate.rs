@@ -239,6 +239,18 @@ fn final_check_accepts_only_as_many_losses_as_were_predicted() {
 }
 
 #[test]
+fn final_check_without_a_record_expects_every_pod() {
+    for (available, missing) in [(3, 0), (1, 1)] {
+        let mut host = after_drain(available);
+        host.system
+            .cluster
+            .objects
+            .retain(|object| object["kind"] != "ConfigMap");
+        assert_eq!(final_result(&mut host, "").len(), missing);
+    }
+}
+
+#[test]
 fn final_check_remembers_a_loss_that_a_forced_gate_let_pass() {
     let mut host = after_drain(1);
     host.execute(&gate(&[]).with("STEP", "2").with("FORCED", "1"))
