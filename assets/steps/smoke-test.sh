@@ -113,8 +113,9 @@ pod_is_running() { k -n kube-system wait --for=condition=Ready "pod/$pod" --time
 find_peers() {
     selector="spec.nodeName!=$POOLDECK_NODE"
     [ -z "${POOLDECK_LOCAL_PEER:-}" ] || {
-        others=$(k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector,spec.nodeName!=" -o name) ||
-            return
+        others=$(dns_pod_states "$selector,spec.nodeName!=") || return
+        # When a node stops responding, its pods lose only the Ready condition. They stay for five more minutes.
+        others=$(say "$others" | grep -vx 'pod True False') || :
     }
     [ -n "${others-unknown}" ] || selector="spec.nodeName=$POOLDECK_NODE"
     ready_peers && return 0
@@ -122,6 +123,13 @@ find_peers() {
     k -n kube-system wait --for=condition=Ready pods -l k8s-app=kube-dns \
         --field-selector "$selector,spec.nodeName!=" --timeout=5s >/dev/null 2>&1 || :
     ready_peers
+}
+# dns_pod_states FIELD_SELECTOR: prints `pod CONTAINERS_READY READY` for each CoreDNS pod.
+dns_pod_states() {
+    states='pod {.status.conditions[?(@.type=="ContainersReady")].status}'
+    states=$states' {.status.conditions[?(@.type=="Ready")].status}'
+    k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$1" \
+        -o "jsonpath={range .items[*]}$states{\"\\n\"}{end}"
 }
 ready_peers() {
     k -n kube-system get pods -l k8s-app=kube-dns --field-selector "$selector" \

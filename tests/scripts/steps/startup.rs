@@ -263,3 +263,30 @@ fn node_test_waits_for_the_system_pods_before_it_starts_a_pod() {
     assert_eq!(error.message, "pod kube-flannel/flannel-1 is not Ready");
     assert!(!host.called("kubectl create"));
 }
+
+#[test]
+fn node_test_does_not_wait_for_coredns_on_a_dead_node() {
+    // The second replica is on a dead node, or is still starting.
+    for (containers_ready, is_tested) in [("True", true), ("False", false)] {
+        let mut host = new_node();
+        host.reply("kubectl wait --for= pod/pooldeck-smoke", Reply::ok());
+        host.reply("kubectl exec", Reply::ok());
+        for (node, containers, ready) in
+            [(NODE, "True", "True"), ("s09", containers_ready, "False")]
+        {
+            let conditions = json!([{"type": "ContainersReady", "status": containers}, {"type": "Ready", "status": ready}]);
+            host.system.cluster.add(json!({
+                "kind": "Pod",
+                "metadata": {"namespace": "kube-system", "name": format!("coredns-{node}"), "labels": {"k8s-app": "kube-dns"}},
+                "spec": {"nodeName": node},
+                "status": {"phase": "Running", "podIP": "10.244.0.2", "conditions": conditions},
+            }));
+        }
+        let step = Step::new("smoke-test")
+            .with("LOCAL_PEER", "1")
+            .with("ROLE", "control-plane")
+            .with("SMOKE_IMAGE", "busybox");
+        let output = host.run(&step, ScriptVerb::Apply).text;
+        assert_eq!(host.called("kubectl exec"), is_tested, "{output}");
+    }
+}
