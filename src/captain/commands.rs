@@ -45,7 +45,11 @@ const MAX_CLUSTER_STATUS_AGE: SignedDuration = SignedDuration::from_secs(30);
 
 /// The commands that this captain has started and not completed, by store key.
 #[derive(Default)]
-pub struct CommandQueue(BTreeMap<String, Progress>);
+pub struct CommandQueue {
+    progress: BTreeMap<String, Progress>,
+    /// Whether a command may have got the last observation that it waits for.
+    is_due: bool,
+}
 
 #[derive(Default)]
 struct Progress {
@@ -96,11 +100,11 @@ impl CommandQueue {
             .filter(|(_, it)| it.result.is_none())
             .map(|(key, it)| (key.clone(), it.clone()))
             .collect::<BTreeMap<_, _>>();
-        self.0.retain(|key, _| pending.contains_key(key));
+        self.progress.retain(|key, _| pending.contains_key(key));
         while let Some((key, command)) = pending.pop_first() {
             let has_started = handler.state.snapshot.has_started(&key);
             let is_expired = command.kind.lifetime() < now.duration_since(command.at);
-            if is_expired && !has_started && !self.0.contains_key(&key) {
+            if is_expired && !has_started && !self.progress.contains_key(&key) {
                 let error =
                     Diagnostic::new(ErrorKind::Timeout, "command expired; nothing was changed")
                         .with_cause("no captain started it in time, or its captain restarted");
@@ -122,17 +126,22 @@ impl CommandQueue {
             if (is_query || checks_sources)
                 && command.by.token().is_some()
                 && self
-                    .0
+                    .progress
                     .get(&key)
                     .is_none_or(|progress| progress.job.is_none())
-                && self.0.iter().any(is_own_job)
+                && self.progress.iter().any(is_own_job)
             {
                 continue;
             }
             let handled = match permit(&handler.state.conditions(), &command) {
                 // A hold cannot undo an external effect, so its result is still reported.
                 Err(reason) if !has_started => handler.state.reject(&key, reason),
-                _ => handler.advance(&key, &command, self.0.entry(key.clone()).or_default(), now),
+                _ => handler.advance(
+                    &key,
+                    &command,
+                    self.progress.entry(key.clone()).or_default(),
+                    now,
+                ),
             };
             match handled {
                 Err(error @ (StoreError::TooLarge { .. } | StoreError::Undecodable { .. })) => {
@@ -141,11 +150,25 @@ impl CommandQueue {
                 handled => handled?,
             }
             // A query that got no slot has not started, and can still expire.
-            if is_query && self.0.get(&key).is_some_and(|it| it.job.is_none()) {
-                self.0.remove(&key);
+            if is_query && self.progress.get(&key).is_some_and(|it| it.job.is_none()) {
+                self.progress.remove(&key);
             }
         }
         Ok(())
+    }
+
+    /// Returns, once, whether the next tick should not wait for its timer.
+    pub fn take_due(&mut self) -> bool {
+        std::mem::take(&mut self.is_due)
+    }
+
+    /// Records that a pool's control planes were inspected.
+    pub fn on_inspected(&mut self) {
+        let mut waits = self
+            .progress
+            .values()
+            .filter_map(|progress| progress.probes.as_ref());
+        self.is_due |= waits.any(|wait| wait.unprobed.is_empty());
     }
 
     /// Records a probe that was sent at `sent`. Returns whether a command needs another one.
@@ -156,10 +179,14 @@ impl CommandQueue {
         is_sample_only: bool,
     ) -> bool {
         let mut is_stale = false;
-        for wait in self.0.values_mut().filter_map(|it| it.probes.as_mut()) {
+        for wait in self
+            .progress
+            .values_mut()
+            .filter_map(|it| it.probes.as_mut())
+        {
             // A probe sent before the command arrived may predate the change that prompted it.
             if wait.since <= sent && !is_sample_only {
-                wait.unprobed.remove(server);
+                self.is_due |= wait.unprobed.remove(server) && wait.unprobed.is_empty();
             } else {
                 is_stale |= wait.unprobed.contains(server);
             }

@@ -230,6 +230,9 @@ impl Controller {
                 _ = housekeeping.tick() => (self.housekeeping(), housekeeping.reset()).0,
                 Some(input) = self.receiver.recv() => self.on_input(input).map(|()| None),
             };
+            if self.commands.take_due() {
+                tick.reset_immediately();
+            }
             match result {
                 Ok(Some(exit)) => return Ok(exit),
                 Err(error @ StoreError::Fenced { .. }) => {
@@ -295,6 +298,7 @@ impl Controller {
             }
             ControllerInput::Inspected { pool, inspection } => {
                 self.inspections.finish(&pool);
+                self.commands.on_inspected();
                 workload_outcome::record_recoveries(&mut self.state, &pool, &inspection, now)?;
                 self.state
                     .record_inspection(&mut self.cache, &pool, inspection, now);
