@@ -44,13 +44,13 @@ local_control_plane_ready() {
         [ "$ready" = True ] || { unsatisfied "$component is not Ready"; return; }
     done
 }
-# await SECONDS COMMAND...: polls every two seconds. On timeout, returns 1 with the last output in `reason`.
+# await SECONDS COMMAND...: polls every second. On timeout, returns 1 with the last output in `reason`.
 await() {
     await_deadline=$(($(uptime_seconds) + $1))
     shift
     until reason=$("$@" 2>&1); do
         [ "$(uptime_seconds)" -lt "$await_deadline" ] || return 1
-        sleep 2
+        sleep 1
     done
 }
 # Ends `apply`. The check that follows decides, and exit 75 makes a flapping component a retry instead of a failure.
@@ -102,7 +102,7 @@ restart_kubelet() {
     systemctl daemon-reload
     reason=$(timeout 120 systemctl restart kubelet 2>&1) || return
     pid=$(kubelet_pid) heartbeat=$(kubelet_heartbeat) reason='the kubelet has not renewed its lease'
-    while sleep 2 && waited=$(($(uptime_seconds) - since_restart)) && [ "$waited" -lt 300 ]; do
+    while sleep 1 && waited=$(($(uptime_seconds) - since_restart)) && [ "$waited" -lt 300 ]; do
         if [ "$pid" = 0 ] || [ "$(kubelet_pid)" != "$pid" ]; then
             reason=$(say 'the kubelet exited'; kubelet_errors "$restarted")
             return 1

@@ -473,7 +473,7 @@ pub(crate) fn join_servers(
 /// Adds a smoke test after each of the steps that wait for a node to be Ready.
 ///
 /// A test needs a CoreDNS replica on another node. For a single control plane that node is a worker,
-/// which takes no pods until it has passed its own test.
+/// which takes no pods until it has passed its own test. All other tests run at once.
 fn smoke_tests(
     builder: &mut StepBuilder,
     change: &MembershipChange<'_>,
@@ -486,7 +486,8 @@ fn smoke_tests(
         builder.add(Action::SmokeTest, &name, &needs, variables)
     };
     let mut tests: Vec<_> = workers.iter().map(|it| add(*it, &[])).collect();
-    let peers = tests.clone();
+    let is_alone = change.pool.with_role(Role::ControlPlane).count() == 1;
+    let peers = if is_alone { tests.clone() } else { Vec::new() };
     tests.extend(control_planes.iter().map(|it| add(*it, &peers)));
     tests
 }
