@@ -67,6 +67,7 @@ pub fn start_next_run(state: &mut ControllerState, now: Timestamp) -> Result<(),
         observed,
         now,
         site,
+        simulates_drains: true,
     };
     let Some((plan, by)) = cleanup
         .or_else(|| Some((next_prewarm(state, &context)?, Housekeeping::WarmSpares)))
@@ -102,6 +103,7 @@ fn next_prewarm(state: &ControllerState, context: &PlanContext<'_>) -> Option<Pl
         observed,
         now,
         site,
+        ..
     } = *context;
     let wanted = fleet.settings.warm_spares as usize;
     if wanted == 0 {

@@ -697,6 +697,7 @@ impl ControllerState {
             observed: &self.snapshot.observed,
             now,
             site: &site,
+            simulates_drains: true,
         };
         let retained = run.reverted.keys().cloned().collect();
         let text = plan

@@ -78,31 +78,40 @@ pub fn current_plan(
     if let Some(error) = snapshot.inventory.blocking_error() {
         return Err(CliError::Usage(error));
     }
-    let mut plan = client::plan(&*opened.store, snapshot, request, ctx.now());
+    // Simulating the drains of a large cluster takes long, so that waits for the first probes.
+    let is_probed_first = !ctx.global.read_only && opened.store.remote().is_none();
+    let mut plan =
+        (!is_probed_first).then(|| client::plan(&*opened.store, snapshot, request, ctx.now()));
     let mut checked = BTreeSet::new();
     for _ in 0..MAX_PROBE_ROUNDS {
-        let stale = match request.inspects() {
-            Some(server) => BTreeSet::from([server.clone()]),
-            None => client::stale_for_preview(
-                reader.snapshot(),
+        let snapshot = reader.snapshot();
+        let stale = match (request.inspects(), &plan) {
+            (Some(server), _) => BTreeSet::from([server.clone()]),
+            (None, None) => client::stale_before_preview(snapshot, request, ctx.now()),
+            (None, Some(plan)) => client::stale_for_preview(
+                snapshot,
                 Some(request),
                 plan.as_ref().ok(),
                 MAX_FACTS_AGE,
                 ctx.now(),
             ),
         };
-        let known = &reader.snapshot().fleet.servers;
         let due = stale
             .difference(&checked)
-            .filter(|it| known.contains_key(*it));
+            .filter(|name| snapshot.fleet.servers.contains_key(*name));
         if !check_servers(ctx, opened, due.cloned().collect())? {
             break;
         }
         checked.extend(stale);
         reader.refresh(&*opened.store)?;
-        plan = client::plan(&*opened.store, reader.snapshot(), request, ctx.now());
+        plan = Some(client::plan(
+            &*opened.store,
+            reader.snapshot(),
+            request,
+            ctx.now(),
+        ));
     }
-    Ok(plan)
+    Ok(plan.unwrap_or_else(|| client::plan(&*opened.store, reader.snapshot(), request, ctx.now())))
 }
 
 /// Asks the captain to probe `servers` and run preflight on them. Returns whether it sent a request.

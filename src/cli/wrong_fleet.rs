@@ -16,6 +16,13 @@ use crate::{
     },
 };
 
+/// The path of an [`InventoryRecord`], without the servers, which take long to decode.
+#[derive(serde::Deserialize)]
+struct InventoryOrigin {
+    #[serde(default)]
+    path: String,
+}
+
 /// Fails if [`detect`] finds a mismatch.
 pub(super) fn refuse(ctx: &CliContext<'_>, opened: &OpenStore) -> CliResult<()> {
     detect(ctx, opened)?.map_or(Ok(()), |error| Err(error.into()))
@@ -54,12 +61,13 @@ fn compare(
     let Some(record) = opened.store.get(key::INVENTORY)? else {
         return Ok(None);
     };
-    let record: InventoryRecord = decode(key::INVENTORY, &record.value)?;
-    let (loaded, env) = (Path::new(&record.path), Environment::current());
+    let origin: InventoryOrigin = decode(key::INVENTORY, &record.value)?;
+    let (loaded, env) = (Path::new(&origin.path), Environment::current());
     // A simulated inventory has no path.
     if !loaded.is_absolute() || inventory::is_same(&used, loaded, &env) {
         return Ok(None);
     }
+    let record: InventoryRecord = decode(key::INVENTORY, &record.value)?;
     let is_harmless = if has_captain {
         // A per-user or system-wide default does not show which fleet the operator means.
         let cwd = env::current_dir().unwrap_or_default();

@@ -30,13 +30,44 @@ pub fn preview_within(
     now: Timestamp,
     is_visible: &dyn Fn(&PoolName) -> bool,
 ) -> Result<Plan, Diagnostic> {
-    let site = snapshot
+    let planned = crate::ops::plan(
+        &snapshot.fleet,
+        &snapshot.observed,
+        request,
+        now,
+        &site(snapshot),
+    );
+    planned.map_err(|error| super::loan::explain(snapshot, request, error, now, is_visible))
+}
+
+/// Returns the servers to probe before `request` is previewed, without simulating its drains.
+pub fn stale_before_preview(
+    snapshot: &Snapshot,
+    request: &Request,
+    now: Timestamp,
+) -> std::collections::BTreeSet<crate::model::ServerName> {
+    let outline = crate::ops::outline(
+        &snapshot.fleet,
+        &snapshot.observed,
+        request,
+        now,
+        &site(snapshot),
+    );
+    super::stale_for_preview(
+        snapshot,
+        Some(request),
+        outline.as_ref().ok(),
+        super::MAX_FACTS_AGE,
+        now,
+    )
+}
+
+fn site(snapshot: &Snapshot) -> crate::plan::Site {
+    snapshot
         .captain
         .as_ref()
         .map(ControllerStatus::site)
-        .unwrap_or_default();
-    let planned = crate::ops::plan(&snapshot.fleet, &snapshot.observed, request, now, &site);
-    planned.map_err(|error| super::loan::explain(snapshot, request, error, now, is_visible))
+        .unwrap_or_default()
 }
 
 /// Like [`preview`], but has the captain plan if the store is remote.

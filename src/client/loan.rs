@@ -28,6 +28,7 @@ fn offers(
         observed: &snapshot.observed,
         now,
         site: &Site::default(),
+        simulates_drains: true,
     };
     let only = match request {
         Request::Resize(Resize { only, .. }) | Request::Create(crate::ops::Create { only, .. }) => {

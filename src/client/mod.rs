@@ -25,7 +25,7 @@ pub use self::{
     api::{ApiClient, STANDBY_HEADER, VERSION_HEADER},
     autostart::{CaptainLauncher, has_captain, require_observations, write_reader_heartbeat},
     backup_key::create_backup_key,
-    command::{plan, preview, preview_within, send, submit, withdraw},
+    command::{plan, preview, preview_within, send, stale_before_preview, submit, withdraw},
     follow::{RunFollower, RunUpdate, read_run, step_output},
     freshness::{await_observations, await_probes},
     loan::suggest_move,

@@ -79,6 +79,7 @@ pub(super) fn start(
         observed,
         now: context.now,
         site: context.site,
+        simulates_drains: true,
     };
     // Skip a server without a BMC that was already offline: the run would wait an hour for it.
     let is_wanted = |name: &&ServerName| {

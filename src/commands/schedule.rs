@@ -154,6 +154,7 @@ pub(super) fn preview(
         observed: &snapshot.observed,
         now,
         site: context.site,
+        simulates_drains: true,
     };
     let forecast = Forecast::new(&planning, snapshot.tokens.values());
     for (name, schedule) in &update.schedules {

@@ -64,6 +64,25 @@ pub fn plan(
         observed,
         now,
         site,
+        simulates_drains: true,
+    };
+    plan::complete(request.operation().plan(&context)?, &context)
+}
+
+/// Like [`plan`], but simulates no drain. The result shows which servers to probe, and must not be applied.
+pub(crate) fn outline(
+    fleet: &Fleet,
+    observed: &Observed,
+    request: &Request,
+    now: Timestamp,
+    site: &Site,
+) -> Result<Plan, PlanError> {
+    let context = PlanContext {
+        fleet,
+        observed,
+        now,
+        site,
+        simulates_drains: false,
     };
     plan::complete(request.operation().plan(&context)?, &context)
 }

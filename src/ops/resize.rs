@@ -217,24 +217,13 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
     let pod_capacity = PodCapacity::of(context, pool, context.cluster(pool)?);
     let survey = survey(context, pool, request);
     check_names(context, pool, request, &survey)?;
-    let WorkerSelection {
-        workers,
-        near_match,
-        ..
-    } = select_workers(context, pool, request, &survey, &pod_capacity)?;
-    let resolution = resolve(pool, request, workers)?;
+    let (resolution, near_match, mut pods) =
+        select_and_assess(context, pool, request, &survey, &pod_capacity)?;
     let next = resolution.pool_during_run(context, &survey)?;
     let repos = ResolvedRepos::of(&pool.repos, &repos::parse_version(&next.version)?)?;
-    let lost: Vec<ServerName> = resolution
-        .outgoing
-        .iter()
-        .filter(|name| context.observed.is_lost(&pool.name, name))
-        .cloned()
-        .collect();
-    let joining = resolution.workers.iter().filter(|it| !it.member);
-    let joining: Vec<_> = joining.map(|it| (it.name, it.capacity)).collect();
-    let mut pods = PodImpact::of(context, pool, &resolution.outgoing, &lost, &joining);
+    let (lost, joining) = (resolution.lost(context), resolution.joining());
     if let ([server], [], None) = (&resolution.outgoing[..], &joining[..], &resolution.totals)
+        && context.simulates_drains
         && pods.confirmation_reason().is_some()
     {
         pods.safer_removal = risk::safer_removal(context, pool, server);
@@ -323,6 +312,48 @@ pub(super) fn resize(context: &PlanContext<'_>, request: &Resize) -> Result<Draf
         removal::summarize(&mut draft, context, pool, request.if_blocked, &lost);
     }
     Ok(draft)
+}
+
+/// Selects the workers and predicts the effect on pods. Tries other selections only if pods would not fit.
+fn select_and_assess<'a>(
+    context: &PlanContext<'a>,
+    pool: &'a Pool,
+    request: &'a Resize,
+    survey: &Survey<'a>,
+    pod_capacity: &PodCapacity<'_>,
+) -> Result<(Resolution<'a>, Option<NearMatch>, PodImpact), PlanError> {
+    let select = |avoids_stranding| {
+        let selection = select_workers(
+            context,
+            pool,
+            request,
+            survey,
+            pod_capacity,
+            avoids_stranding,
+        )?;
+        let resolution = resolve(pool, request, selection.workers)?;
+        let pods = PodImpact::of(
+            context,
+            pool,
+            &resolution.outgoing,
+            &resolution.lost(context),
+            &resolution.joining(),
+        );
+        Ok((resolution, selection.near_match, pods))
+    };
+    let (resolution, near_match, pods) = select(false)?;
+    let has_choice = resolution
+        .outgoing
+        .iter()
+        .any(|name| !request.remove.contains(name));
+    let may_not_fit = pods
+        .rescheduling
+        .as_ref()
+        .is_none_or(|result| result.pending > 0);
+    if context.simulates_drains && has_choice && may_not_fit {
+        return select(true);
+    }
+    Ok((resolution, near_match, pods))
 }
 
 /// Classifies the servers outside pools, and excludes those that this resize may not add.
@@ -564,6 +595,22 @@ impl Resolution<'_> {
     }));
     }
 
+    /// Returns the outgoing workers that cannot be drained.
+    fn lost(&self, context: &PlanContext<'_>) -> Vec<ServerName> {
+        let outgoing = self.outgoing.iter();
+        outgoing
+            .filter(|name| context.observed.is_lost(&self.pool.name, name))
+            .cloned()
+            .collect()
+    }
+
+    fn joining(&self) -> Vec<(&ServerName, Capacity)> {
+        let joining = self.workers.iter().filter(|worker| !worker.member);
+        joining
+            .map(|worker| (worker.name, worker.capacity))
+            .collect()
+    }
+
     fn added(&self) -> Capacity {
         let joining = self.workers.iter().filter(|it| !it.member);
         select::total(joining)
@@ -764,12 +811,15 @@ fn check_names(
 }
 
 /// Selects the workers after the resize. Named servers always take precedence.
+///
+/// `avoids_stranding` tries other selections, which takes one simulated drain each.
 fn select_workers<'a>(
     context: &PlanContext<'a>,
     pool: &'a Pool,
     request: &Resize,
     survey: &Survey<'a>,
     pod_capacity: &PodCapacity<'_>,
+    avoids_stranding: bool,
 ) -> Result<WorkerSelection<'a>, PlanError> {
     let zone = |name: &ServerName| context.fleet.servers.get(name)?.zone.as_deref();
     let nodes = context.observed.pools.get(&pool.name);
@@ -858,8 +908,8 @@ fn select_workers<'a>(
             .map_err(|pods| shortage(None, Some((fit, pods))));
     }
     let selection = workers::choose(&query).map(|first| match &shrinking {
-        Some(cluster) => workers::avoid_stranding(cluster, pool, &query, first),
-        None => first,
+        Some(cluster) if avoids_stranding => workers::avoid_stranding(cluster, pool, &query, first),
+        _ => first,
     });
     let mut selection = selection.map_err(|near_match| shortage(near_match, None))?;
     warm::prefer(

@@ -25,6 +25,8 @@ pub(crate) struct PlanContext<'a> {
     pub observed: &'a Observed,
     pub now: Timestamp,
     pub site: &'a Site,
+    /// If false, the effect of a drain on scheduling is left unknown. Such a plan only shows which servers it affects.
+    pub simulates_drains: bool,
 }
 
 impl<'a> PlanContext<'a> {

@@ -57,6 +57,7 @@ impl ResumeCheck {
             observed,
             now,
             site,
+            simulates_drains: true,
         };
         let mut events = Vec::from_iter(run.member_changes(fleet));
         let run = with_events(&with_events(run, &events), decided);

@@ -72,6 +72,7 @@ impl CapacityWeek {
             observed: &snapshot.observed,
             now,
             site: &Site::default(),
+            simulates_drains: true,
         };
         let week = now..now + forecast::WEEK;
         let periods = Forecast::new(&context, snapshot.tokens.values())

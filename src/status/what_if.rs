@@ -170,6 +170,7 @@ impl WhatIf {
             observed: &snapshot.observed,
             now,
             site: &site,
+            simulates_drains: true,
         };
         let mut spares = context.survey();
         spares.candidates.retain(|it| !failed.contains(it.name()));

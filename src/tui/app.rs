@@ -369,7 +369,7 @@ impl App {
             Command::Next if is_tab => self.show_tab(self.tab + 1),
             Command::Previous if is_tab => self.show_tab(self.tab + TABS.len() - 1),
             Command::Range if screen.subscription(ctx).usage_totals.is_some() => {
-                super::capacity::change_period(ctx)
+                super::capacity::change_period(ctx);
             }
             Command::Range => {
                 ctx.cursor = None;

@@ -133,6 +133,7 @@ impl PodImpact {
             .observed
             .pools
             .get(&pool.name)
+            .filter(|_| context.simulates_drains)
             .and_then(|status| Rescheduling::simulate(status, pool, batches, fate, &joining))
             .map(|it| it.with_affected(&self.affected, fate));
         self

@@ -430,6 +430,7 @@ mod tests {
                 observed: &observed,
                 now,
                 site: &Site::default(),
+                simulates_drains: true,
             },
             &pool,
         )

@@ -62,6 +62,7 @@ impl<'a> Scan<'a> {
             observed: &snapshot.observed,
             now,
             site,
+            simulates_drains: true,
         };
         Self {
             snapshot,
