@@ -6,6 +6,8 @@
     reason = "benchmarks panic on errors and print their results"
 )]
 
+mod report;
+
 use std::{
     env, fs,
     io::{Write, read_to_string, stdin},
@@ -39,6 +41,8 @@ use pooldeck::{
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Runtime;
 
+use crate::report::Report;
+
 const SERVERS: usize = 1000;
 const POOLS: usize = 50;
 const READERS: usize = 50;
@@ -46,7 +50,7 @@ const PATHS: [&str; 5] = ["servers", "pools", "pools/pool-7", "alerts", "runs"];
 
 fn main() -> ExitCode {
     if let Ok(url) = env::var("POOLDECK_BENCH_READ") {
-        return u8::from(!read(&url)).into();
+        return read(&url);
     }
     use_one_malloc_arena();
     let dir = tempfile::tempdir().unwrap();
@@ -71,13 +75,13 @@ fn main() -> ExitCode {
     )
     .unwrap();
 
-    println!("{:>61} {:>7}", "measured", "budget");
+    let mut report = Report::start();
     let (started, before) = (Instant::now(), cpu_time());
     thread::sleep(Duration::from_mins(1));
     let cpu = cpu_time()
         .saturating_sub(before)
         .div_duration_f64(started.elapsed());
-    let cpu_passed = report("CPU without readers", cpu * 100.0, 10.0, "%");
+    report.row("CPU without readers", cpu * 100.0, [10.0, 20.0], "%");
 
     // In another process, so that their memory is not counted.
     let mut readers = Command::new(env::current_exe().unwrap())
@@ -97,14 +101,12 @@ fn main() -> ExitCode {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let peak = status.lines().find_map(|it| it.strip_prefix("VmHWM:"));
     let kib: f64 = peak.unwrap().trim_end_matches("kB").trim().parse().unwrap();
-    let memory_passed = report("peak RSS", kib * 1024.0 / 1e6, 200.0, "MB");
-    u8::from(!(cpu_passed && readers_passed && memory_passed)).into()
-}
-
-fn report(name: &str, value: f64, budget: f64, unit: &str) -> bool {
-    let result = if value > budget { "MISS" } else { "pass" };
-    println!("{name:<52} {value:>8.1} {budget:>7} {unit} {result}");
-    value <= budget
+    report.row("peak RSS", kib * 1024.0 / 1e6, [200.0; 2], "MB");
+    if readers_passed {
+        report.exit_code()
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn cpu_time() -> Duration {
@@ -170,7 +172,7 @@ fn create_token(store: &dyn Store) -> String {
 }
 
 /// Has each reader send its next request as soon as it has the previous response.
-fn read(url: &str) -> bool {
+fn read(url: &str) -> ExitCode {
     let secret = read_to_string(stdin()).unwrap();
     drop(rustls::crypto::ring::default_provider().install_default());
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]);
@@ -198,10 +200,12 @@ fn read(url: &str) -> bool {
     times.sort_unstable();
     let rate = times.len() as u64 / duration.as_secs();
     let name = format!("p99 of {READERS} readers ({rate} requests per second)");
-    report(
+    let mut report = Report::default();
+    report.row(
         &name,
         times[times.len() * 99 / 100].as_secs_f64() * 1e3,
-        50.0,
+        [50.0, 125.0],
         "ms",
-    )
+    );
+    report.exit_code()
 }

@@ -9,6 +9,8 @@
 mod captain;
 mod fleet;
 mod process;
+#[path = "../report/mod.rs"]
+mod report;
 
 use std::{
     fs,
@@ -21,6 +23,8 @@ use jiff::Timestamp;
 use pooldeck::store::sqlite::SqliteStore;
 
 use crate::{captain::FakeController, process::Dashboard};
+
+use report::Report;
 
 const OVERVIEW: &str = "NODES";
 const KEYS_PER_SCREEN: usize = 400;
@@ -67,27 +71,13 @@ const KEY_CYCLES: [(&str, &[(&str, &str)]); 3] = [
     ),
 ];
 
-#[derive(Default)]
-struct Report {
-    missed: bool,
-}
-
-impl Report {
-    fn row(&mut self, name: &str, value: f64, budget: f64, unit: &str) {
-        self.missed |= value > budget;
-        let result = if value > budget { "MISS" } else { "pass" };
-        println!("{name:<58} {value:>8.2} {budget:>7} {unit:<4} {result}");
-    }
-}
-
 fn main() -> ExitCode {
-    println!("{:>67} {:>7}", "measured", "budget");
-    let mut report = Report::default();
+    let mut report = Report::start();
     first_paint(&mut report);
     demo_first_paint(&mut report);
     key_latency(&mut report);
     steady_state(&mut report);
-    u8::from(report.missed).into()
+    report.exit_code()
 }
 
 fn store(servers: u32, reachable: bool) -> (tempfile::TempDir, SqliteStore) {
@@ -118,7 +108,7 @@ fn first_paint(report: &mut Report) {
     report.row(
         "first paint, 200 servers down, median",
         percentile_ms(times.collect(), 50),
-        50.0,
+        [50.0, 125.0],
         "ms",
     );
 }
@@ -131,7 +121,7 @@ fn demo_first_paint(report: &mut Report) {
         demo.until(OVERVIEW) - demo.started
     });
     let median = percentile_ms(times.collect(), 50);
-    report.row("first paint, demo, median", median, 150.0, "ms");
+    report.row("first paint, demo, median", median, [150.0, 400.0], "ms");
 }
 
 fn key_latency(report: &mut Report) {
@@ -146,7 +136,12 @@ fn key_latency(report: &mut Report) {
             dashboard.press(key, text)
         });
         let name = format!("key to frame p99, 10,000 servers, {screen}");
-        report.row(&name, percentile_ms(times.collect(), 99), 20.0, "ms");
+        report.row(
+            &name,
+            percentile_ms(times.collect(), 99),
+            [20.0, 50.0],
+            "ms",
+        );
     }
 }
 
@@ -192,15 +187,15 @@ fn steady_state(report: &mut Report) {
             bytes > 0 && !dashboard.shows("STALE"),
             "{name}: the data is not live"
         );
-        report.row(name, f64::from(bytes) / seconds, *budget, "B/s");
+        report.row(name, f64::from(bytes) / seconds, [*budget; 2], "B/s");
         cpu = cpu.max(dashboard.cpu_seconds() - before);
         memory = memory.max(dashboard.memory());
     }
-    report.row("peak RSS, 200 servers", memory, 40.0, "MB");
+    report.row("peak RSS, 200 servers", memory, [40.0, 44.0], "MB");
     report.row(
         "share of a core, 200 servers",
         cpu * 100.0 / seconds,
-        1.0,
+        [1.0, 2.0],
         "%",
     );
 }

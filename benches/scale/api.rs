@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, BufRead, BufReader, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{TcpListener, TcpStream},
     thread,
     time::Duration,
 };
@@ -21,10 +21,22 @@ const PAGE: usize = 250;
 const HOST: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-pub struct GeneratedApi(SocketAddr);
+/// An API server that the captain reaches directly, instead of through SSH.
+pub struct LocalApi(kube::Config);
 
-impl GeneratedApi {
-    pub fn start(pool: Pool) -> Self {
+impl LocalApi {
+    /// Uses a real API server.
+    pub async fn real(kubeconfig: &str) -> Self {
+        let file = kube::config::Kubeconfig::read_from(kubeconfig).unwrap();
+        Self(
+            kube::Config::from_custom_kubeconfig(file, &kube::config::KubeConfigOptions::default())
+                .await
+                .unwrap(),
+        )
+    }
+
+    /// Starts a server that lists the generated cluster.
+    pub fn generated(pool: Pool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         thread::spawn(move || {
@@ -33,12 +45,14 @@ impl GeneratedApi {
                 thread::spawn(move || serve(&pool, &stream?));
             }
         });
-        Self(address)
+        Self(kube::Config::new(
+            format!("http://{address}").parse().unwrap(),
+        ))
     }
 }
 
 #[async_trait]
-impl ClusterApi for GeneratedApi {
+impl ClusterApi for LocalApi {
     async fn watch(
         &self,
         pool: &Pool,
@@ -46,8 +60,7 @@ impl ClusterApi for GeneratedApi {
         _: SecretString,
         on_update: &mut (dyn FnMut(ClusterStatus) + Send),
     ) -> WatchError {
-        let config = kube::Config::new(format!("http://{}", self.0).parse().unwrap());
-        stream_snapshots(config.try_into().unwrap(), pool, || true, on_update).await
+        stream_snapshots(self.0.clone().try_into().unwrap(), pool, || true, on_update).await
     }
 }
 

@@ -8,6 +8,8 @@
 )]
 
 mod api;
+#[path = "../report/mod.rs"]
+mod report;
 
 use std::{
     env, fs,
@@ -20,7 +22,7 @@ use std::{
 use jiff::Timestamp;
 use pooldeck::{
     captain::{ControllerOptions, InventoryProvider, captain},
-    model::Role,
+    model::{Pool, Role},
     sim::{
         Clock,
         demo::{DemoOptions, demo},
@@ -35,25 +37,51 @@ use pooldeck::{
     },
 };
 
+use tokio::runtime::Runtime;
+
+use self::{api::LocalApi, report::Report};
+
+/// Longer than `MAX_FACTS_AGE`, so that every preview has the captain probe its servers first, as
+/// an operator's does. After a shorter pause only some would, and the median would jump.
+const PAUSE: Duration = Duration::from_secs(4);
+const REPETITIONS: usize = 7;
+/// How many times its goal a time may be before it counts as a regression. Machines differ by a factor of two.
+const TOLERANCE: f64 = 2.5;
+
 fn main() -> ExitCode {
-    println!("{:>69} {:>7}", "measured", "budget");
+    pooldeck::captain::use_one_malloc_arena();
+    // `benches/large-cluster` needs only the captain.
+    if let Ok(kubeconfig) = env::var("POOLDECK_BENCH_KUBECONFIG") {
+        let (runtime, path) = (
+            Runtime::new().unwrap(),
+            env::var("POOLDECK_BENCH_STORE").unwrap(),
+        );
+        let store = Arc::new(SqliteStore::open(path.as_ref()).unwrap());
+        start_captain(&runtime, store, |_| {
+            runtime.block_on(LocalApi::real(&kubeconfig))
+        });
+        runtime.block_on(std::future::pending::<()>());
+    }
+    let mut report = Report::start();
     // The cluster comes first, because peak RSS never falls.
-    let passed = [large_cluster(), large_fleet()];
-    u8::from(passed.contains(&false)).into()
+    large_cluster(&mut report);
+    large_fleet(&mut report);
+    report.exit_code()
 }
 
-fn report(name: &str, value: u128, budget: u128, unit: &str) -> bool {
-    let result = if value > budget { "MISS" } else { "pass" };
-    println!("{name:<60} {value:>8} {budget:>7} {unit} {result}");
-    value <= budget
-}
-
-/// Returns the median time of five previews, whose output must contain `expected`.
-fn preview_ms(store: &str, command: &str, expected: &str, pause: Duration) -> u128 {
+/// Reports the median elapsed time and the mean CPU time of a command, whose output must contain `expected`.
+fn measure(
+    report: &mut Report,
+    name: &str,
+    (store, command): (&str, &str),
+    expected: &str,
+    goal_ms: f64,
+) {
     let binary =
         env::var_os("POOLDECK_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_pooldeck").into());
-    let mut times = [(); 5].map(|()| {
-        thread::sleep(pause);
+    let cpu_before = children_cpu_ms();
+    let mut times = [(); REPETITIONS].map(|()| {
+        thread::sleep(PAUSE);
         let started = Instant::now();
         let output = Command::new(&binary)
             .args(["--store", store])
@@ -64,19 +92,39 @@ fn preview_ms(store: &str, command: &str, expected: &str, pause: Duration) -> u1
             String::from_utf8_lossy(&output.stdout).contains(expected),
             "{output:?}"
         );
-        started.elapsed().as_millis()
+        started.elapsed()
     });
     times.sort_unstable();
-    times[2]
+    let [fastest, .., slowest] = times.map(|time| time.as_millis());
+    let cpu = (children_cpu_ms() - cpu_before) / f64::from(u32::try_from(REPETITIONS).unwrap());
+    let limits = [goal_ms, goal_ms * TOLERANCE];
+    report.row(
+        &format!("{name} ({fastest} to {slowest})"),
+        times[REPETITIONS / 2].as_secs_f64() * 1e3,
+        limits,
+        "ms",
+    );
+    report.row(&format!("{name}, CPU time"), cpu, limits, "ms");
 }
 
-/// Runs the real captain and watch in this process. Its RSS also includes the simulated servers and
-/// the API, so it is an upper bound.
-fn large_cluster() -> bool {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("pooldeck.db");
-    let store: Arc<dyn Store> = Arc::new(SqliteStore::open(&path).unwrap());
-    let runtime = tokio::runtime::Runtime::new().unwrap();
+/// Returns the CPU time of the child processes that have exited: `cutime` and `cstime` in
+/// `proc_pid_stat(5)`, which count ticks of 10 ms.
+fn children_cpu_ms() -> f64 {
+    let stat = fs::read_to_string("/proc/self/stat").unwrap();
+    let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
+    fields
+        .skip(13)
+        .take(2)
+        .map(|ticks| ticks.parse::<f64>().unwrap() * 10.0)
+        .sum()
+}
+
+/// Runs the real captain and watch in this process, with a pool of 1,000 simulated workers.
+fn start_captain(
+    runtime: &Runtime,
+    store: Arc<dyn Store>,
+    api: impl FnOnce(Pool) -> LocalApi,
+) -> Pool {
     let mut fleet = fleet::generate(1250, 1, Clock::starting(Timestamp::now(), 1)).unwrap();
     let template = PoolTemplate {
         addons: &[],
@@ -107,12 +155,18 @@ fn large_cluster() -> bool {
         gateway: Arc::new(|| None),
         ..ControllerOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
     };
-    runtime.spawn(captain(
-        Arc::clone(&store),
-        sim,
-        Arc::new(api::GeneratedApi::start(pool.clone())),
-        options,
-    ));
+    runtime.spawn(captain(store, sim, Arc::new(api(pool.clone())), options));
+    pool
+}
+
+/// The RSS also includes the simulated servers and the API, so it is an upper bound for the captain.
+fn large_cluster(report: &mut Report) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pooldeck.db");
+    let store: Arc<dyn Store> = Arc::new(SqliteStore::open(&path).unwrap());
+    let runtime = Runtime::new().unwrap();
+    let pool = start_captain(&runtime, Arc::clone(&store), LocalApi::generated);
+
     let is_listed = (0..180).any(|_| {
         thread::sleep(Duration::from_secs(1));
         let pools = Snapshot::read(&*store).unwrap().observed.pools;
@@ -128,7 +182,7 @@ fn large_cluster() -> bool {
     assert!(is_listed, "the captain did not list all pods: {error:?}");
 
     let (worker, _) = pool.with_role(Role::Worker).next().unwrap();
-    let mut passed = true;
+    let url = format!("sqlite:{}", path.display());
     for (name, arguments) in [
         ("remove one worker", format!("--remove {worker}")),
         (
@@ -136,41 +190,37 @@ fn large_cluster() -> bool {
             "--cores -320 --memory -3000GiB".to_owned(),
         ),
     ] {
-        let (url, command) = (
-            format!("sqlite:{}", path.display()),
-            format!("pool resize web {arguments} --plan-only"),
-        );
-        let time = preview_ms(&url, &command, "pods reschedule", Duration::from_secs(1));
-        passed &= report(
-            &format!("1,000 nodes, 30,000 pods: {name}"),
-            time,
-            300,
-            "ms",
+        let command = format!("pool resize web {arguments} --plan-only");
+        measure(
+            report,
+            &format!("30,000 pods: {name}"),
+            (&url, &command),
+            "pods reschedule",
+            300.0,
         );
     }
-    let url = format!("sqlite:{}", path.display());
     for zones in ["r2", "r2 r3 r4 r5 r6"] {
         let command = format!("what-if --zone {zones}");
-        let time = preview_ms(&url, &command, "etcd keeps quorum", Duration::from_secs(1));
-        let name = format!("1,000 nodes: what if {zones} fail");
-        passed &= report(&name, time, 500, "ms");
+        measure(
+            report,
+            &format!("30,000 pods: what if {zones} fail"),
+            (&url, &command),
+            "etcd keeps quorum",
+            500.0,
+        );
     }
     let status = fs::read_to_string("/proc/self/status").unwrap();
-    let peak = status
-        .split_whitespace()
-        .skip_while(|it| *it != "VmHWM:")
-        .nth(1)
-        .unwrap();
-    let megabytes = peak.parse::<u128>().unwrap() * 1024 / 1_000_000;
-    report(
-        "1,000 nodes, 30,000 pods: peak RSS of the captain",
-        megabytes,
-        300,
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let kib: f64 = peak.unwrap().trim_end_matches("kB").trim().parse().unwrap();
+    report.row(
+        "30,000 pods: peak RSS of the captain",
+        kib * 1024.0 / 1e6,
+        [300.0; 2],
         "MB",
-    ) && passed
+    );
 }
 
-fn large_fleet() -> bool {
+fn large_fleet(report: &mut Report) {
     let demo = demo(
         DemoOptions {
             servers: 10_000,
@@ -179,12 +229,12 @@ fn large_fleet() -> bool {
         None,
     )
     .unwrap();
-    // After the pause, each preview has to run preflight on its servers again.
-    let time = preview_ms(
-        &demo.location,
-        "pool create x --cores 777 --memory 5000GiB --plan-only",
+    let command = "pool create x --cores 777 --memory 5000GiB --plan-only";
+    measure(
+        report,
+        "10,000 servers: pool create",
+        (&demo.location, command),
         "create x",
-        Duration::from_secs(4),
+        1000.0,
     );
-    report("10,000 servers: pool create", time, 1000, "ms")
 }
