@@ -25,9 +25,13 @@ def wait_for(description, condition, timeout=90):
 
 
 class Api:
-    def __init__(self, port, token):
+    def __init__(self, port, token, kubeconfig):
         self.connection = http.client.HTTPSConnection("127.0.0.1", port, context=ssl._create_unverified_context())
-        self.token = token
+        self.token, self.kubeconfig = token, kubeconfig
+
+    def clone(self):
+        """Returns a client with its own connection, for another thread."""
+        return Api(self.connection.port, self.token, self.kubeconfig)
 
     def call(self, method, path, body=None):
         media = "application/merge-patch+json" if method == "PATCH" else "application/json"
@@ -76,8 +80,8 @@ def output(*command, **options):
 
 
 @contextlib.contextmanager
-def control_plane():
-    """Yields an Api. On an error, prints the end of each component's log."""
+def control_plane(controllers=True):
+    """Yields an Api. Without `controllers`, only kwok acts on its objects. On an error, prints the end of each component's log."""
     kubernetes, kwok = (Path(output(ARTIFACTS / "compile", module)) for module in ("kubernetes", "kwok"))
     source = json.loads(output("go", "mod", "download", "-json", "sigs.k8s.io/kwok", cwd=ARTIFACTS / "kubernetes/kwok"))["Dir"]
     stages = ["node/fast/node-initialize", "pod/fast/pod-ready", "pod/fast/pod-delete"]
@@ -111,11 +115,12 @@ def control_plane():
                 "--service-account-key-file=key --service-account-signing-key-file=key --service-account-issuer=test",
                 "--disable-admission-plugins=ServiceAccount,StorageObjectInUseProtection",
             )
-            api = Api(port, token)
+            api = Api(port, token, work / "kubeconfig")
             wait_for("the API server", api.is_ready)
             common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --kube-api-qps=1000 --kube-api-burst=1000"
-            start(kubernetes / "kube-scheduler", common)
-            start(kubernetes / "kube-controller-manager", common, "--controllers=deployment,replicaset,daemonset,disruption,nodelifecycle --node-monitor-grace-period=1h")
+            if controllers:
+                start(kubernetes / "kube-scheduler", common)
+                start(kubernetes / "kube-controller-manager", common, "--controllers=deployment,replicaset,daemonset,disruption,nodelifecycle --node-monitor-grace-period=1h")
             start(kwok / "kwok", "--kubeconfig=kubeconfig --manage-all-nodes --cidr=10.244.0.0/16", *(f"--config={source}/kustomize/stage/{it}.yaml" for it in stages))
             yield api
         except Exception:
