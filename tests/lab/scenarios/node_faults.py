@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Faults of nodes, CoreDNS and webhooks: each is reported with its cause, and clears after its repair."""
+"""Faults of nodes, the pod network, Services, SSH and webhooks: each is reported with its cause, and its repair clears it."""
 
 import json
+import re
 import tempfile
 import unittest
 
@@ -35,6 +36,10 @@ class NodeFaults(HealthScenario):
         self.assertIn(remedy, self.go("server", "repair", server))
         self.await_healthy()
 
+    def run_kubeadm_hint(self, alert: dict):
+        self.lab.sh("s01", re.search("`(kubeadm [^`]*)`", alert["hint"])[1])
+        self.await_healthy(120)
+
     def assert_pods_work(self):
         self.start_pod("server", NODE, "httpd", "-f", "-h", "/www")
         self.start_pod("client", PEER, "sleep", "3600")
@@ -44,11 +49,54 @@ class NodeFaults(HealthScenario):
         self.k("exec", "client", "--", "timeout", "5", "wget", "-qO-", f"http://{address}/")
         self.k("delete", "pod", "server", "client")
 
-    def test_1_create(self):
+    def test_01_create(self):
         self.create("--control-plane-server", "s01", "--server", PEER, "--server", NODE)
         self.assert_pods_work()
 
-    def test_2_node_deleted_by_hand(self):
+    def test_02_vxlan_is_blocked(self):
+        for server in (NODE, "s01"):
+            self.lab.sh(server, "iptables -I INPUT -p udp --dport 8472 -j DROP")
+            self.assertIn("8472", self.await_alert(f"{server}/pod-network")["hint"])
+            self.assertEqual([it for it in self.alerts() if "pod-network" in it], [f"{server}/pod-network"])
+            self.lab.sh(server, "iptables -D INPUT -p udp --dport 8472 -j DROP")
+            self.await_healthy()
+
+    def test_03_forwarding_is_disabled(self):
+        self.lab.sh(NODE, "sysctl -w net.ipv4.ip_forward=0")
+        self.assertIn("ip_forward", self.await_alert(f"{NODE}/pod-network")["message"])
+        self.go("server", "repair", NODE)
+        self.await_healthy()
+
+    def test_04_dns_service_is_deleted(self):
+        self.k("-n", "kube-system", "delete", "service", "kube-dns")
+        self.run_kubeadm_hint(self.await_alert("web/coredns"))
+
+    def test_05_kube_proxy_is_deleted(self):
+        self.k("-n", "kube-system", "delete", "daemonset", "kube-proxy")
+        self.run_kubeadm_hint(self.await_alert("web/kube-proxy-missing"))
+
+    def test_06_flannel_is_deleted(self):
+        self.k("-n", "kube-flannel", "delete", "daemonset", "--all")
+        self.await_alert("web/cni-missing")
+        self.go("pool", "repair", "web")
+        self.await_healthy(120)
+
+    def test_07_containerd_is_stopped(self):
+        self.lab.sh(NODE, "systemctl stop containerd")
+        self.await_alert(f"{NODE}/not-ready")
+        eventually("the cause is named", lambda: "containerd" in self.alerts()[f"{NODE}/not-ready"]["message"], 30)
+        self.go("server", "repair", NODE)
+        self.await_healthy()
+
+    def test_08_refused_ssh_does_not_suggest_a_restore(self):
+        rule = "INPUT -p tcp --dport 22 -j REJECT --reject-with tcp-reset"
+        self.lab.sh("s01", f"iptables -I {rule}")
+        self.await_alert("web/api-unreachable")
+        eventually("the hint names SSH", lambda: "restore SSH access" in self.alerts()["web/api-unreachable"]["hint"], 30)
+        self.lab.sh("s01", f"iptables -D {rule}")
+        self.await_healthy(120)
+
+    def test_09_node_deleted_by_hand(self):
         labels, cidr = self.labels(NODE), self.k("get", "node", NODE, "-o", "jsonpath={.spec.podCIDR}")
         self.k("delete", "node", NODE)
         self.repair(self.await_alert(f"{NODE}/node-missing"), "register its Node again")
@@ -56,7 +104,7 @@ class NodeFaults(HealthScenario):
         self.assertEqual(self.labels(NODE), labels)
         self.assert_pods_work()
 
-    def test_3_kubelet_certificate_expired(self):
+    def test_10_kubelet_certificate_expired(self):
         with tempfile.TemporaryDirectory() as work:
             for name in ("ca.crt", "ca.key"):
                 with open(f"{work}/{name}", "w") as file:
@@ -71,7 +119,7 @@ class NodeFaults(HealthScenario):
         self.repair(alert, "renew its kubelet certificate")
 
     # https://github.com/flannel-io/flannel/issues/2253
-    def test_4_sandboxes_fail_on_a_ready_node(self):
+    def test_11_sandboxes_fail_on_a_ready_node(self):
         self.lab.sh(NODE, "rm /run/flannel/subnet.env")
         self.start_pod("stuck", NODE, "sleep", "3600")
         alert = self.await_alert(f"{NODE}/pod-network")
@@ -80,20 +128,7 @@ class NodeFaults(HealthScenario):
         self.await_pod("stuck")
         self.k("delete", "pod", "stuck")
 
-    # https://github.com/kubernetes/kubeadm/issues/1162
-    def test_5_coredns_forwards_to_itself(self):
-        original = self.k("-n", "kube-system", "get", "configmap", "coredns", "-o", "jsonpath={.data.Corefile}")
-
-        def configure(corefile: str):
-            self.k("-n", "kube-system", "patch", "configmap", "coredns", "-p", json.dumps({"data": {"Corefile": corefile}}))
-            self.k("-n", "kube-system", "delete", "pods", "-l", "k8s-app=kube-dns", "--force")
-
-        configure(original.replace("/etc/resolv.conf", "127.0.0.1"))
-        self.assertIn("CoreDNS", self.await_alert("web/coredns")["message"])
-        configure(original)
-        self.await_healthy()
-
-    def test_6_webhook_without_a_backend(self):
+    def test_12_webhook_without_a_backend(self):
         self.k("apply", "-f", "-", stdin=WEBHOOK)
         self.assertIn("pods.policy.example.org", self.await_alert("web/webhook")["message"])
         preview = self.lab.pooldeck("server", "maintain", NODE, "--until", "1h", "--reason", "test", "--plan-only")
@@ -101,13 +136,13 @@ class NodeFaults(HealthScenario):
         self.k("delete", "validatingwebhookconfiguration", "site-policy")
         self.await_healthy()
 
-    def test_7_worker_reset_by_hand(self):
+    def test_13_worker_reset_by_hand(self):
         self.lab.sh(NODE, "kubeadm reset --force")
         self.repair(self.await_alert(f"{NODE}/not-joined"), "join it again")
         self.assert_pods_work()
 
     # https://github.com/kubernetes/kubernetes/issues/108105
-    def test_8_node_reports_another_address(self):
+    def test_14_node_reports_another_address(self):
         original, other = "10.77.0.14", "10.77.0.214"
         use = lambda address: self.lab.sh(NODE, f"sed -i 's/--node-ip=[0-9.]*/--node-ip={address}/' {FLAGS}; systemctl restart kubelet")
         self.lab.sh(NODE, f"ip address add {other}/32 dev host0")
@@ -120,7 +155,7 @@ class NodeFaults(HealthScenario):
         self.await_healthy()
         self.assert_pods_work()
 
-    def test_9_control_plane_deleted_by_hand_is_healed_automatically(self):
+    def test_15_control_plane_deleted_by_hand_is_healed_automatically(self):
         labels = self.labels("s01")
         self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", "1m", "--yes")
         self.k("delete", "node", "s01")
