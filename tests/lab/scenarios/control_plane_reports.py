@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Control-plane faults from public bug reports, with the same expectations as `lab=reports`."""
+"""Control-plane faults from public bug reports, with the same expectations as `lab=troubleshooting`."""
 
 import unittest
 

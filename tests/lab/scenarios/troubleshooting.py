@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""From the dashboard alone, an operator reads the log of a crashing API server, repairs it, and uses a shell that drops."""
+"""An operator repairs faults from the dashboard alone, and faults from public bug reports with each alert's advice."""
 
 import json
 import time
@@ -27,14 +27,14 @@ class Troubleshooting(HealthScenario):
         eventually(f"the dashboard shows {expected!r}", lambda: self.sessions.shows("operator", *expected.split("|")), timeout)
         return len(keys.split())
 
-    def test_1_create(self):
+    def test_01_create(self):
         self.create("--control-plane-server", "s01", "--server", WORKER)
         type(self).sessions = SshSessions(self.lab)
         self.addClassCleanup(self.sessions.close)
         self.sessions.log_in("operator", size=(80, 24))
         self.press("", "Pools")
 
-    def test_2_pod_and_journal_logs(self):
+    def test_02_pod_and_journal_logs(self):
         container = {"name": "app", "image": f"{IMAGES}/busybox:1", "command": ["sh", "-c", CRASH_ONCE]}
         spec = {"containers": [{**container, "volumeMounts": [{"name": "data", "mountPath": "/data"}]}], "volumes": [{"name": "data", "emptyDir": {}}]}
         self.k("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "app"}, "spec": spec}))
@@ -51,7 +51,7 @@ class Troubleshooting(HealthScenario):
         self.press("P", "crashed")
         self.press("Escape 1", "Pools")
 
-    def test_3_alert_leads_to_the_log_and_the_repair(self):
+    def test_03_alert_leads_to_the_log_and_the_repair(self):
         self.lab.sh("s01", f"sed -i 's|- kube-apiserver$|&\\n    - --verbose|' {MANIFEST}")
         self.await_cause("s01", "unknown flag: --verbose", 180)
         keys = self.press("4", "F reviews server repair s01")
@@ -66,7 +66,7 @@ class Troubleshooting(HealthScenario):
         self.count("keys", keys)
         self.assertLessEqual(keys, 10)
 
-    def test_4_shell_returns_to_the_dashboard(self):
+    def test_04_shell_returns_to_the_dashboard(self):
         self.press("2 s", "exit to return")
         self.press("echo Space on-$(hostname) Enter", f"on-{WORKER}")
         self.press("exit Enter", "servers by status")
@@ -77,6 +77,49 @@ class Troubleshooting(HealthScenario):
         self.lab.ctl("reconnect", WORKER)
         self.press("1", "1 Overview")
         self.assertIn("q quit", self.sessions.screen("operator").splitlines()[-1])
+
+    def test_05_pool_is_healthy_again(self):
+        self.k("delete", "pod", "app", "--now")
+        self.await_healthy(120)
+
+    def test_06_kubelet_configuration_is_missing(self):
+        """github.com/kubernetes/kubernetes/issues/73779"""
+        self.replay(WORKER, "rm /var/lib/kubelet/config.yaml; systemctl restart kubelet", "config.yaml is missing")
+
+    def test_07_cri_plugin_is_disabled(self):
+        """github.com/containerd/containerd/issues/4581"""
+        fault = """echo 'disabled_plugins = ["cri"]' >/etc/containerd/config.toml; systemctl restart containerd kubelet"""
+        self.replay(WORKER, fault, "/etc/containerd/config.toml differs")
+
+    def test_08_coredns_forwards_to_itself(self):
+        """github.com/coredns/coredns/issues/2087"""
+        kubectl = "kubectl --kubeconfig /etc/kubernetes/admin.conf -n kube-system"
+        restart = f"{kubectl} delete pods -l k8s-app=kube-dns --wait=false"
+        edit = lambda old, new: f"{kubectl} get cm coredns -o yaml | sed 's|forward . {old}|forward . {new}|' | {kubectl} replace -f -; {restart}"
+        self.replay("s01", edit("/etc/resolv.conf", "127.0.0.1"), "Loop", edit("127.0.0.1", "/etc/resolv.conf"))
+
+    def test_09_host_name_has_changed(self):
+        """github.com/canonical/microk8s/issues/3753"""
+        self.replay(WORKER, "hostname renamed; systemctl restart kubelet", "host name has changed to renamed")
+
+    def test_10_cni_plugin_is_missing(self):
+        """github.com/flannel-io/flannel/issues/1730"""
+        self.lab.sh(WORKER, "rm /opt/cni/bin/flannel")
+        self.start_pod("new", WORKER, "sleep", "3600")
+        self.replay(WORKER, "true", "flannel")
+        self.await_pod("new")
+
+    def test_11_cpu_manager_checkpoint_is_corrupt(self):
+        """github.com/kubernetes/kubernetes/issues/84783"""
+        state = "/var/lib/kubelet/cpu_manager_state"
+        self.replay(WORKER, f"truncate -s 20 {state}; systemctl restart kubelet", "cpu_manager_state", f"rm {state}")
+
+    def test_12_database_of_containerd_is_corrupt(self):
+        """github.com/containerd/containerd/issues/3347"""
+        database = "/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db"
+        fault = f"""systemctl stop containerd; cp {database} /root/meta.db
+            dd if=/dev/urandom of={database} bs=4096 count=2 conv=notrunc; systemctl start --no-block containerd"""
+        self.replay(WORKER, fault, "invalid database", f"cp /root/meta.db {database}")
 
 
 if __name__ == "__main__":
