@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""An edited manifest, a corrupt etcd database and lost pod traffic are traced to their causes and repaired without a spare."""
+"""Edited and stray manifests, a port conflict, a corrupt etcd database and lost pod traffic are traced and repaired without a spare."""
 
 import unittest
 
@@ -8,7 +8,8 @@ from harness.lab import IMAGES
 
 NET = IMAGES.rpartition(".")[0]
 PLANES, FIRST, SECOND = ("s01", "s02", "s05"), "s03", "s04"
-MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
+MANIFESTS = "/etc/kubernetes/manifests"
+MANIFEST = f"{MANIFESTS}/kube-apiserver.yaml"
 CORRUPT = """systemctl stop kubelet; pkill -KILL -x etcd; sleep 2
 dd if=/dev/urandom of=/var/lib/etcd/member/snap/db bs=4096 count=64 conv=notrunc; systemctl start kubelet"""
 
@@ -58,6 +59,19 @@ class Causes(HealthScenario):
         self.await_cause("", f"the firewall of {FIRST} has the rule", 150)
         self.lab.sh(FIRST, f"iptables -D {rule}")
         self.await_healthy()
+
+    def test_6_copy_of_a_manifest_replaces_the_original(self):
+        """github.com/kubernetes/kubeadm/issues/2823"""
+        manifest = f"{MANIFESTS}/kube-controller-manager.yaml"
+        fault = f"sed 's/--leader-elect=true/--port=0/' {manifest} >/root/old; mv /root/old {manifest}.bak"
+        self.replay("s05", fault, "kube-controller-manager.yaml.bak was not installed")
+
+    def test_7_port_of_the_scheduler_is_in_use(self):
+        """github.com/kubernetes/kubernetes/issues/101727"""
+        fault = """printf 'defaults\n timeout client 1s\nfrontend other\n bind 127.0.0.1:10259\n' >/root/other.cfg
+            systemctl stop kubelet; pkill -KILL -x kube-scheduler; sleep 1
+            systemd-run --unit other haproxy -f /root/other.cfg; sleep 1; systemctl start kubelet"""
+        self.replay("s05", fault, "haproxy listens on its port 10259", "systemctl stop other")
 
 
 if __name__ == "__main__":

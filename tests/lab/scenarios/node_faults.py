@@ -138,7 +138,9 @@ class NodeFaults(HealthScenario):
 
     def test_13_worker_reset_by_hand(self):
         self.lab.sh(NODE, "kubeadm reset --force")
-        self.repair(self.await_alert(f"{NODE}/not-joined"), "join it again")
+        alert = self.await_alert(f"{NODE}/not-joined")
+        self.assertIn("--confirm web", self.lab.pooldeck("server", "repair", NODE, "--yes", code=None))
+        self.repair(alert, "join it again")
         self.assert_pods_work()
 
     # https://github.com/kubernetes/kubernetes/issues/108105

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Members that were reset, reinstalled or given another address join their pool again, without a spare."""
+"""Control planes that lost their etcd data, were reinstalled or got another address join their pool again, without a spare."""
 
 import unittest
 
@@ -26,7 +26,12 @@ class Rejoin(HealthScenario):
         planes = (word for name in PLANES for word in ("--control-plane-server", name))
         self.create(*planes, "--server", WORKER, "--vip", f"{NET}.241")
 
-    def test_2_reinstalled_control_plane(self):
+    def test_2_etcd_data_directory_is_lost(self):
+        """github.com/etcd-io/etcd/issues/5422"""
+        fault = "systemctl stop kubelet; pkill -KILL -x etcd; sleep 2; rm -r /var/lib/etcd/member; systemctl start kubelet"
+        self.replay("s05", fault, "has lost its data")
+
+    def test_3_reinstalled_control_plane(self):
         self.k("label", "node", "s05", "set-by=hand")
         self.lab.ctl("reset", "s05", "--new")
         self.lab.ctl("inventory", self.lab.work / "trusted")
@@ -34,7 +39,7 @@ class Rejoin(HealthScenario):
         self.assertIn("has the machine ID", self.repair("s05"))
         self.assertIn("s05", self.k("get", "nodes", "-l", "set-by=hand"))
 
-    def test_3_control_plane_with_another_address(self):
+    def test_4_control_plane_with_another_address(self):
         old, new = self.address("s02"), f"{NET}.202"
         self.lab.sh("s02", f"sed -i 's|={old}/|={new}/|' /etc/systemd/network/10-rack.network")
         self.lab.sh("s02", f"ip address del {old}/24 dev host0; systemctl restart systemd-networkd")
@@ -44,10 +49,6 @@ class Rejoin(HealthScenario):
         self.assertIn(f"gets the address {new}", self.repair("s02"))
         self.assertIn(new, self.lab.sh("s01", "cat /etc/haproxy/pooldeck.cfg"))
         self.lab.sh("s02", "test -s /var/lib/pooldeck/replaced/run-*/var/lib/etcd/member/snap/db")
-
-    def test_4_worker_after_kubeadm_reset(self):
-        self.lab.sh(WORKER, "kubeadm reset -f")
-        self.repair(WORKER)
 
 
 if __name__ == "__main__":
