@@ -1,13 +1,22 @@
 #!/usr/bin/env python3
-"""`what-if` for a control plane and a worker matches what happens when they lose power, and the timeline shows it."""
+"""Three control planes rotate the key of Secrets under load, lose servers as `what-if` predicts, and are restored."""
 
+import base64
+import itertools
 import json
+import os
+import re
+import signal
+import threading
+import time
 import unittest
 
-from harness.lab import IMAGES, Scenario, eventually
+from harness.backups import BackupScenario
+from harness.lab import IMAGES, CheckFailed, eventually
 
 CONTROL_PLANES, WORKERS, SPARE = ["s11", "s12", "s13"], ["s14", "s15"], "s16"
 FAILED = [CONTROL_PLANES[2], WORKERS[1]]
+CONFIGURATION = "/etc/kubernetes/apiserver/encryption.yaml"
 # Shortens the five minutes after which Kubernetes evicts pods from an unreachable node.
 QUICK_EVICTION = [
     {"key": f"node.kubernetes.io/{taint}", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}
@@ -23,14 +32,14 @@ def workload(kind: str, name: str, cpu="10m", **spec) -> dict:
     return {"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name}, "spec": template}
 
 
-class WhatIf(Scenario):
+class ThreeControlPlanes(BackupScenario):
     servers, named_servers = 0, (*CONTROL_PLANES, *WORKERS, SPARE)
     prediction: dict
 
     def kubectl(self, *args, **options) -> str:
         return self.lab.kubectl(CONTROL_PLANES[0], *args, **options)
 
-    def deploy(self, only_on: str, *workloads: dict):
+    def deploy_on(self, only_on: str, *workloads: dict):
         (other,) = set(WORKERS) - {only_on}
         self.kubectl("cordon", other)
         self.kubectl("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": workloads}))
@@ -47,13 +56,70 @@ class WhatIf(Scenario):
         (pool,) = self.lab.json("what-if", "--server", *servers)["pools"]
         return pool
 
+    def keys(self, plane: str) -> list[str]:
+        return re.findall(r"name: (\w+)", self.lab.sh(plane, f"cat {CONFIGURATION}"))
+
+    def stored_keys(self) -> dict[str, str]:
+        """Returns the name of the key of each Secret in etcd."""
+        files = "/etc/kubernetes/pki/etcd"
+        etcdctl = f"etcdctl --cacert={files}/ca.crt --cert={files}/server.crt --key={files}/server.key"
+        command = f"-n kube-system exec etcd-{CONTROL_PLANES[0]} -- {etcdctl} get --prefix /registry/secrets/ -w json"
+        entries = json.loads(self.kubectl(*command.split()))["kvs"]
+        return {base64.b64decode(entry["key"]).decode(): base64.b64decode(entry["value"]).split(b":")[4].decode() for entry in entries}
+
+    def use_secrets(self, stop: threading.Event, errors: list):
+        """Writes a Secret through each API server in turn, and reads all of them from etcd through the next."""
+        for number in itertools.count():
+            writer, reader = (f"--server=https://{self.addresses[(number + offset) % 3]}:6443" for offset in (0, 1))
+            try:
+                self.lab.kubectl(CONTROL_PLANES[0], writer, "create", "secret", "generic", f"live-{number}", "--from-literal=a=b")
+                self.lab.kubectl(CONTROL_PLANES[0], reader, "get", "secret", f"live-{number}", "password")
+                self.count("secrets_written")
+            except CheckFailed as error:
+                errors.append(str(error))
+            if stop.wait(2):
+                return
+
     def test_1_create(self):
-        members = [f"--control-plane-server={it}" for it in CONTROL_PLANES] + [f"--server={it}" for it in WORKERS]
-        eventually("the pool can be planned", lambda: self.lab.pooldeck("pool", "create", "web", *members, "--plan-only"), 300)
-        self.lab.pooldeck("pool", "create", "web", *members, "--yes", "--wait")
+        self.create("--control-plane-server", *CONTROL_PLANES, "--server", *WORKERS)
+        self.kubectl("create", "secret", "generic", "password", "--from-literal=word=swordfish")
+        secret = lambda number: {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": f"old-{number}"}, "immutable": True}
+        self.kubectl("create", "-f", "-", stdin="\n".join(json.dumps(secret(number)) for number in range(60)))
+        self.lab.pooldeck("pool", "backup", "web", "--to", self.lab.state, "--recipient", self.recipient, "--yes", "--wait")
+        self.assertEqual(set(self.stored_keys().values()), {"key1"})
+
+    def test_2_rotation_survives_a_killed_captain(self):
+        listed = dict(line.split()[:2] for line in self.lab.ctl("list").splitlines())
+        self.addresses = [listed[plane] for plane in CONTROL_PLANES]
+        api_servers = lambda: [self.lab.sh(plane, "pgrep -x kube-apiserver") for plane in CONTROL_PLANES]
+        stop, errors, before, started = threading.Event(), [], api_servers(), time.monotonic()
+        client = threading.Thread(target=self.use_secrets, args=(stop, errors))
+        client.start()
+        try:
+            self.lab.pooldeck("pool", "rotate-encryption-key", "web", "--yes")
+            eventually("the new key is promoted", lambda: self.keys(CONTROL_PLANES[0])[0] != "key1", 400)
+            os.kill(self.captain_pid(), signal.SIGKILL)
+            self.lab.pooldeck("run", "show", self.lab.json("run", "list")["runs"][0]["id"], "--wait")
+        finally:
+            stop.set()
+            client.join()
+        self.count("rotation_seconds", round(time.monotonic() - started))
+        self.assertEqual(errors, [])
+        self.assertEqual(api_servers(), before)
+        [new] = self.keys(CONTROL_PLANES[0])
+        self.assertNotEqual(new, "key1")
+        self.assertEqual([self.keys(plane) for plane in CONTROL_PLANES], [[new]] * 3)
+        stored = self.stored_keys()
+        self.assertGreater(len(stored), 61)
+        self.assertEqual(set(stored.values()), {new})
+        secret = re.search(r'secret: "(.*?)"', self.lab.sh(CONTROL_PLANES[0], f"cat {CONFIGURATION}"))[1].encode()
+        for file in self.lab.state.iterdir():
+            self.assertFalse(file.is_file() and secret in file.read_bytes(), file)
+
+    def test_3_workloads_are_deployed(self):
         self.lab.pooldeck("pool", "set", "web", "--auto-heal", "propose", "--heal-after", "10s")
-        self.deploy(WORKERS[0], workload("Deployment", "resident", cpu="1"))
-        self.deploy(
+        self.deploy_on(WORKERS[0], workload("Deployment", "resident", cpu="1"))
+        self.deploy_on(
             WORKERS[1],
             workload("Deployment", "movable"),
             workload("Deployment", "large", cpu="1"),
@@ -62,7 +128,7 @@ class WhatIf(Scenario):
             workload("StatefulSet", "stateful"),
         )
 
-    def test_2_predict(self):
+    def test_4_predict(self):
         def results(pool):
             return {it["name"].removeprefix("default/"): it["result"] for it in pool["workloads"] or [] if it["name"].startswith("default/")}
 
@@ -76,7 +142,7 @@ class WhatIf(Scenario):
         self.assertIs(self.predict(*CONTROL_PLANES[1:])["keeps_quorum"], False)
         self.assertEqual(self.lab.json("pool", "show", "web")["resilience"]["survives"], "server")
 
-    def test_3_power_off(self):
+    def test_5_power_off(self):
         for name in FAILED:
             self.lab.ctl("off", name)
         expected = {"resident": "Running", "movable": "Running", "large": "Pending", "picky": "Pending"}
@@ -95,7 +161,7 @@ class WhatIf(Scenario):
         # The StatefulSet's pod and the tolerant pod still have no replacement.
         self.assertEqual(self.replacements(), expected)
 
-    def test_4_timeline_shows_the_outage_and_its_end(self):
+    def test_6_timeline_shows_the_outage_and_its_end(self):
         def outages():
             entries = self.lab.json("timeline", "--since", "1h", "--pool", "web")["timeline"]
             return {it["server"]: it["ended_at"] for it in entries if it["type"] == "outage"}
@@ -107,6 +173,11 @@ class WhatIf(Scenario):
         eventually("the pool is healthy", lambda: self.lab.json("pool", "show", "web")["state"] == "ready", 300, 3)
         eventually("both outages have ended", lambda: outages().keys() == {*FAILED} and all(outages().values()), 120, 3)
         print(self.lab.pooldeck("timeline", "--since", "1h", "--pool", "web"), flush=True)
+
+    def test_7_backup_with_the_old_key_is_restorable(self):
+        self.restore("--from", next(self.lab.state.rglob("*.age")), "--identity", self.key)
+        word = self.kubectl("get", "secret", "password", "-o", "jsonpath={.data.word}")
+        self.assertEqual(base64.b64decode(word), b"swordfish")
 
 
 if __name__ == "__main__":
