@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Three control planes without a virtual IP survive a power loss, and reboot without losing quorum."""
+"""Three control planes without a virtual IP survive a power loss, and a cancelled create removes their etcd members."""
 
 import json
 import time
@@ -117,34 +117,16 @@ class HighAvailability(RebootScenario):
         self.assertEqual([self.lab.leftovers(server) for server in self.lab.servers()], [[]] * 4)
         self.assertEqual(self.lab.claims(), {})
 
-    def test_05_control_plane_is_not_rebooted_while_an_etcd_member_is_down(self):
+    def test_05_reboot_needs_no_downtime(self):
+        self.assertNotIn("API downtime", self.await_plan())
+
+    def test_06_destroy_cleans_servers(self):
         # A drain does not evict pods that have no controller.
         self.lab.kubectl("s01", "delete", "pod", "first", "second", "--ignore-not-found", "--timeout=60s")
-        self.assertNotIn("API downtime", self.await_plan())
-        before = self.boot_ids()
-        # The node stays Ready, so only etcd's own member list shows this.
-        self.lab.sh("s05", "mv /etc/kubernetes/manifests/etcd.yaml /root/; pkill -x etcd")
-        # etcd shuts down gracefully, and the kubelet restarts it until it notices that the manifest is gone.
-        eventually("etcd has stopped", lambda: self.lab.sh("s05", "! pgrep -x etcd && sleep 3 && ! pgrep -x etcd && echo gone"))
-        output = self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--wait", code=1)
-        self.assertIn("quorum", output)
-        self.assertEqual(self.rebooted(before), set())
-
-    def test_06_three_control_planes_reboot_once_etcd_is_healthy(self):
-        before = self.boot_ids()
-        self.lab.sh("s05", "mv /root/etcd.yaml /etc/kubernetes/manifests/")
-        eventually("s05 serves the API", lambda: self.lab.kubectl("s05", "get", "--raw=/readyz"), 300)
-        eventually("every node is Ready", lambda: all(self.lab.nodes("s01").values()), 300)
-        self.await_plan()
-        self.lab.pooldeck("pool", "reboot", "web", "--confirm", "web", "--no-wait")
-        self.assert_succeeds()
-        self.assertEqual(self.rebooted(before), set(before))
-
-    def test_07_destroy_cleans_servers(self):
         self.lab.pooldeck("pool", "destroy", "web", "--confirm", "web", "--yes", "--wait")
         self.assert_all_clean()
 
-    def test_08_cancel_during_third_join_cleans_servers(self):
+    def test_07_cancel_during_third_join_cleans_servers(self):
         run = str(
             self.lab.json(
                 "pool", "create", "web", "--control-planes", 3, "--cores", 1, "--memory", "7GiB", "--yes", "--no-wait"

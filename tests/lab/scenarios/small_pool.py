@@ -67,6 +67,8 @@ class SmallPool(Scenario):
         self.assertEqual(eventually("the reboot ends", outcome, 900, 2), "succeeded")
         self.assertEqual(before & boot_ids(), set())
         self.assertGreaterEqual(fewest, 2)
+        self.assertEqual(self.lab.nodes("s01"), dict.fromkeys(SERVERS, True))
+        self.assertEqual(self.kubectl("get nodes -o jsonpath={..spec.unschedulable}"), "")
 
     def test_3_only_managed_labels_and_taints_change(self):
         self.kubectl("label node s02 owner=site")
