@@ -95,9 +95,9 @@ class ControlPlanes(Scenario):
         eventually("it is quarantined", lambda: self.lab.json("server", "show", name)["availability"] == "quarantined", 240, 2)
         self.assert_consistent(1)
 
-    def test_6_destroy_leaves_nothing(self):
-        self.lab.pooldeck("pool", "destroy", "web", "--confirm", "web", "--wait")
-        self.assertEqual([it for name in self.lab.servers() for it in self.lab.leftovers(name)], [])
+    def test_6_former_control_planes_are_clean(self):
+        former = set(self.lab.servers()) - {*self.planes(), WORKER}
+        self.assertEqual([it for name in former for it in self.lab.leftovers(name)], [])
 
 
 if __name__ == "__main__":

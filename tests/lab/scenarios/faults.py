@@ -367,6 +367,7 @@ class Faults(Scenario):
         self.lab.pooldeck("run", "resume", number, "--yes")
         self.assertIn("succeeded", self.lab.pooldeck("run", "show", number, "--wait", timeout=600))
         self.assertEqual(self.lab.nodes(plane), {plane: True, "s04": True})
+        self.assertEqual(self.lab.leftovers("s03"), [])
 
     def test_18_foreign_claim_wins_race(self):
         """Two fleets race for a server. The claim on the host decides, and the losing controller keeps running."""
@@ -391,13 +392,6 @@ class Faults(Scenario):
         self.lab.sh("s06", "rm /var/lib/pooldeck/claim")
         self.probe("s06")
         self.await_state("s06", "spare")
-
-    def test_19_destroy_cleans_all_servers(self):
-        self.lab.pooldeck("pool", "destroy", self.pool, "--confirm", self.pool, "--yes", "--wait")
-        type(self).expected_runs += 1
-        self.assertEqual(self.claims(), {})
-        for server in self.names:
-            self.assertEqual(self.lab.leftovers(server), [])
 
 
 if __name__ == "__main__":

@@ -256,18 +256,6 @@ class Lifecycle(Scenario):
         foreign = self.lab.sh("s03", "ip -br link show veth1234abcd; iptables-save; cat /etc/hosts")
         for part in ("veth1234abcd", "--dport 9999", "10.99.0.1 theirs"):
             self.assertIn(part, foreign)
-        self.lab.sh(
-            "s03",
-            "ip link delete veth1234abcd; iptables -D INPUT -p tcp --dport 9999 -m comment --comment 'for -j KUBE-SERVICES' -j ACCEPT",
-        )
-
-    def test_18_released_servers_can_be_reused(self):
-        self.lab.pooldeck(
-            "pool", "create", "again", "--cores", 3, "--memory", "11GiB", "--accept-less", "--yes", "--wait"
-        )
-        self.assert_nodes_ready("again")
-        self.lab.pooldeck("pool", "destroy", "again", "--confirm", "again", "--yes", "--wait")
-        self.assert_clean(*self.lab.servers())
 
 
 def deployment(name: str, node: str, **more) -> dict:

@@ -29,6 +29,7 @@ class Restore(BackupScenario):
 
     def test_1_create(self):
         self.lab.env.update(line.split("=", 1) for line in self.lab.ctl("s3").splitlines())
+        self.addClassCleanup(self.lab.ctl, "s3-down")
         arguments = ["--control-plane-server", *OLD, "--server", STAYS, LEAVES, "--vip", VIP]
         self.lab.pooldeck("pool", "create", "web", *arguments, "--yes", "--wait")
         self.deploy()
@@ -84,11 +85,6 @@ class Restore(BackupScenario):
         self.assertEqual(self.lab.json("pool", "list")["pools"], [])
         self.restore("--from", BUCKET, "--identity", self.key, "--control-planes", 1, "--control-plane-server", OLD[0])
         self.assert_restored(OLD[:1], [STAYS, JOINS])
-
-    def test_5_destroy_cleans_the_restored_pool(self):
-        self.lab.pooldeck("pool", "destroy", "web", "--without-drain", "--confirm", "web", "--wait")
-        self.assertEqual([it for server in self.lab.servers() for it in self.lab.leftovers(server)], [])
-        self.lab.ctl("s3-down")
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ CANARY = "c4nary"
 
 
 class SudoPassword(Scenario):
-    servers = 5
+    servers, named_servers = 0, ("s02", "s05")
     # s05 logs in as `ops`.
     server, worker = "s05", "s02"
 
