@@ -53,10 +53,14 @@ class Certificates(Scenario):
 
         self.assertEqual(eventually("the run ends", outcome, 900, interval=5), "succeeded")
 
-    def await_expiry(self):
-        self.set_validity("8760h")
-        latest = time.time() + max(self.remaining())
-        eventually("the certificates expire", lambda: time.time() > latest + 1, 600)
+    def expire_certificates(self):
+        """Replaces the control planes' certificates with ones that expire in 20 seconds, and waits for that."""
+        for name in CONTROL_PLANES:
+            config = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: $(kubeadm version -o short)\ncertificateValidityPeriod: 20s"
+            self.lab.sh(name, f'echo "{config}" >/run/kubeadm.yaml; kubeadm certs renew all --config /run/kubeadm.yaml')
+        eventually("the certificates expire", lambda: max(self.remaining()) < 0, interval=5)
+        # The captain knows a real expiry date in advance, but would read these files only at its next probe.
+        self.lab.pooldeck("server", "check", *CONTROL_PLANES, code=None)
 
     def renew_expired(self):
         self.await_preview(lambda text: "have expired on s46, s47, s48" in text and "Skips" not in text)
@@ -92,7 +96,8 @@ class Certificates(Scenario):
         self.assertIn("pool renew-certs web", json.dumps(self.lab.json("alert", "list", "--check", code=2)))
 
     def test_2_renews_after_expiry_and_a_power_cut(self):
-        self.await_expiry()
+        self.set_validity("8760h")
+        self.expire_certificates()
         for name in ("s47", WORKER):
             pem = self.lab.sh("s46", ISSUE_EXPIRED.format(node=name))
             self.lab.ctl("exec", name, "sh", "-c", f"cat >{KUBELET_CERTIFICATE}; sync", stdin=pem + "\n")
@@ -113,12 +118,7 @@ class Certificates(Scenario):
         self.lab.pooldeck("recover", "--from-servers", "--yes")
         self.assertEqual(self.lab.json("pool", "show", "web")["endpoint"], f"{VIP}:8443")
         # Nothing restarts here, as in a pool that was simply forgotten.
-        for name in CONTROL_PLANES:
-            config = "apiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\nkubernetesVersion: $(kubeadm version -o short)\ncertificateValidityPeriod: 20s"
-            self.lab.sh(name, f'echo "{config}" >/run/kubeadm.yaml; kubeadm certs renew all --config /run/kubeadm.yaml')
-        eventually("the certificates expire", lambda: max(self.remaining()) < 0, interval=5)
-        # The captain knows a real expiry date a year ahead, but would read these files only at its next probe.
-        self.lab.pooldeck("server", "check", *CONTROL_PLANES, code=None)
+        self.expire_certificates()
         self.lab.pooldeck("pool", "set", "web", "--renew-certs", "auto")
         eventually("the captain starts a run", lambda: self.lab.json("run", "list")["runs"], interval=3)
         self.await_success()

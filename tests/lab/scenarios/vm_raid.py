@@ -38,7 +38,13 @@ class VmRaid(VmScenario):
 
     def test_3_rebuilt_array_clears_the_alert(self):
         self.lab.sh(VM, "mdadm /dev/md0 --remove /dev/loop1 --add /dev/loop1")
-        eventually("the alert clears", lambda: not self.alert(), 400, 5)
+
+        def is_cleared() -> bool:
+            # The previous test has covered the periodic probe, which takes up to five minutes.
+            self.lab.pooldeck("server", "check", VM, code=None)
+            return not self.alert()
+
+        eventually("the alert clears", is_cleared, 400, 5)
 
 
 if __name__ == "__main__":
