@@ -1,12 +1,14 @@
 """A scenario that starts at the previous Kubernetes minor version. Its first use compiles that version."""
 
 import json
+import re
 import threading
 from contextlib import contextmanager
+from datetime import datetime
 
 import yaml
 
-from .lab import ARTIFACTS, IMAGES, Scenario, eventually, run
+from .lab import ARTIFACTS, IMAGES, CheckFailed, Scenario, eventually, run
 from .observe import processes
 
 # A replica serves only after five seconds, so evicting too early leaves fewer than two httpd processes.
@@ -32,6 +34,36 @@ kind: PodDisruptionBudget
 metadata: {{name: guarded}}
 spec: {{minAvailable: 2, selector: {{matchLabels: {{app: guarded}}}}}}
 """
+# The steps of a rolling upgrade that run for one node at a time.
+NODE_STEPS = {
+    *("gate", "cordon", "await-pods", "drain", "retest-node", "uncordon", "verify-node"),
+    *("upgrade-containerd", "upgrade-packages", "upgrade-control-plane", "upgrade-kubelet"),
+}
+
+
+def added_seconds(run_: dict, log: list[dict], node: str) -> float:
+    """Returns the time that a node's upgrade took beyond its drain and kubeadm, and prints each step's duration.
+
+    `run_` is from `run show`, and `log` has the lines of `run logs`. The node's time lasts from the start of its first
+    step in NODE_STEPS to the end of its last. Two parts are subtracted: the `drain` step, and the time from kubeadm's
+    first line of output to its last. The result therefore includes the wait for the workloads at the gate, the package
+    installation, the kubelet's restart, the node's test, the gaps between steps and kubeadm's own startup. It excludes
+    what runs once for the pool: the checks, the backup, `prepare-upgrade` on all nodes in parallel and the verification.
+    """
+    at = lambda text: datetime.fromisoformat(text).timestamp()
+    steps = [it for it in run_["steps"] if it["server"] == node and it["action"] in NODE_STEPS and it["started"] and it["ended"]]
+    durations = [(it["action"], at(it["ended"]) - at(it["started"])) for it in steps]
+    total = max(at(it["ended"]) for it in steps) - min(at(it["started"]) for it in steps)
+    # kubeadm starts each line with its phase, such as `[upgrade/preflight]`.
+    pattern = rf"  {node}  upgrade-(control-plane|kubelet): \[[a-z][\w/-]*\] "
+    lines = [at(it["at"]) for it in log if re.search(pattern, it["text"])]
+    if not lines:
+        raise CheckFailed(f"the log of run {run_['id']} has no output of kubeadm on {node}")
+    kubeadm, drain = max(lines) - min(lines), sum(seconds for action, seconds in durations if action == "drain")
+    added, gaps = total - drain - kubeadm, total - sum(seconds for _, seconds in durations)
+    print(f"\n{node}: {total:.1f} s = drain {drain:.1f} + kubeadm {kubeadm:.1f} + added {added:.1f}")
+    print("  " + ", ".join(f"{name} {seconds:.1f}" for name, seconds in [*durations, ("between steps", gaps)]), flush=True)
+    return added
 
 
 def api_flags(*flags: str, **fields) -> dict:

@@ -3,11 +3,12 @@
 
 import os
 import signal
+import statistics
 import time
 import unittest
 
 from harness.lab import eventually
-from harness.upgrades import PreviousRelease, api_flags, serving_replicas
+from harness.upgrades import PreviousRelease, added_seconds, api_flags, serving_replicas
 from harness.writer import Writer
 
 VIP = f"{os.environ.get('LAB_NET', '10.77.0')}.221"
@@ -36,6 +37,7 @@ class Upgrade(PreviousRelease):
             os.kill(eventually("a captain is running", self.captain_pid), signal.SIGKILL)
             self.lab.pooldeck("run", "show", self.last_run()["id"], "--wait", timeout=3600)
         self.assertEqual(self.last_run()["outcome"], "succeeded")
+        type(self).upgrade_run = self.last_run()["id"]
         self.assert_upgraded()
         self.assertEqual(min(counts), 2)
         self.assertEqual(writer.lost(), [])
@@ -69,6 +71,12 @@ class Upgrade(PreviousRelease):
         self.assertNotIn("41s", self.kubectl("-n kube-system get configmap kube-proxy -o yaml"))
         self.assertFalse(proxies & self.values("pods -n kube-system -l k8s-app=kube-proxy", "..metadata.uid"))
         self.count("longest_reconfigure_write_gap_ms", round(writer.longest_gap() * 1000))
+
+    def test_5_time_added_to_each_node_is_reported(self):
+        run, log = self.lab.json("run", "show", self.upgrade_run), self.lab.json("run", "logs", self.upgrade_run)["lines"]
+        # The captain was killed during the upgrade of s22, so that node's time includes the takeover.
+        for role, nodes in (("worker", self.workers), ("control_plane", ("s21", "s23"))):
+            self.count(f"added_seconds_per_{role}", round(statistics.median(added_seconds(run, log, it) for it in nodes), 1))
 
 
 if __name__ == "__main__":
