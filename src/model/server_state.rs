@@ -108,11 +108,13 @@ pub fn server_state(
     server: &ServerName,
     now: Timestamp,
 ) -> ServerState {
-    let needs_cleanup = fleet.pending_cleanups.contains_key(server);
-    let managed =
-        needs_cleanup || fleet.busy.contains_key(server) || fleet.pool_of(server).is_some();
+    let is_managed = || {
+        fleet.pending_cleanups.contains_key(server)
+            || fleet.busy.contains_key(server)
+            || fleet.pool_of(server).is_some()
+    };
     let listed = fleet.servers.get(server);
-    if !managed && !listed.is_some_and(|server| server.enabled) {
+    if !listed.is_some_and(|server| server.enabled) && !is_managed() {
         return ServerState::Disabled;
     }
     state_if_enabled(fleet, status, server, now)

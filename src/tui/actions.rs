@@ -72,6 +72,8 @@ impl Group {
 
 /// What choosing an [`Action`] does.
 pub enum Activation {
+    /// Builds the action only when it is chosen, because a form can list thousands of servers.
+    Lazy(Box<dyn FnOnce(&Context) -> Action>),
     Screen(Box<dyn Screen>),
     Effect(Effect),
     /// Explains why the action is not available here.
@@ -103,6 +105,7 @@ impl Action {
 
     pub fn activate(self, ctx: &mut Context) {
         match self.activation {
+            Activation::Lazy(build) => build(ctx).activate(ctx),
             Activation::Screen(screen) => ctx.open(screen),
             Activation::Effect(effect) => _ = ctx.emit(effect),
             Activation::Refusal(reason) => ctx.warn(reason),
@@ -382,7 +385,7 @@ fn for_pool(ctx: &Context, name: &PoolName) -> Vec<Action> {
             .group(Group::Respond)
     }));
     actions.push(resize(status, name));
-    actions.extend(forms::for_pool(ctx, pool));
+    actions.extend(forms::for_pool(pool));
     let addons = Action::new(format!("Add-ons of {name}"), AddonsPage::new(name.clone()));
     actions.extend(Group::Software.of([
         super::upgrades::action(ctx, pool),

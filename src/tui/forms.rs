@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Returns the pool's entries of the action menu. A command has one for each section of its options.
-pub fn for_pool(ctx: &Context, pool: &Pool) -> Vec<Action> {
+pub fn for_pool(pool: &Pool) -> Vec<Action> {
     let mut actions = Vec::new();
     for (spec, verb) in registry().iter().filter_map(|it| Some((it, it.menu?))) {
         let (fields, name) = (spec.fields(), &pool.name);
@@ -46,7 +46,11 @@ pub fn for_pool(ctx: &Context, pool: &Pool) -> Vec<Action> {
             if actions.iter().all(|it: &Action| it.label != label) {
                 let fixed = [("pool", name.to_string())];
                 let (group, shortcut) = placement(spec, section.as_deref());
-                let action = action(ctx, label, spec, &fixed, |it| it.section == *section);
+                let (title, section) = (label.clone(), section.clone());
+                let build = move |ctx: &Context| {
+                    action(ctx, title, spec, &fixed, |field| field.section == section)
+                };
+                let action = Action::with(label, super::actions::Activation::Lazy(Box::new(build)));
                 actions.push(Action {
                     shortcut,
                     ..action.group(group)

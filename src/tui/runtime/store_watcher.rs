@@ -76,7 +76,10 @@ pub fn start(
     };
     thread::Builder::new()
         .name("tui-store".to_owned())
-        .spawn(move || watcher.run(&requests, read_only))?;
+        .spawn(move || {
+            super::worker::yield_to_input();
+            watcher.run(&requests, read_only);
+        })?;
     Ok(())
 }
 

@@ -36,6 +36,14 @@ impl PendingWrites {
     }
 }
 
+/// Lowers the calling thread's priority, so that a key does not wait for it when all cores are busy.
+///
+/// On Linux, each thread has its own nice value; see setpriority(2).
+pub fn yield_to_input() {
+    const NICE_INCREMENT: i32 = 5;
+    rustix::process::nice(NICE_INCREMENT).ok();
+}
+
 /// Runs jobs in order. The thread exits when this is dropped.
 pub struct Worker {
     jobs: Sender<Box<dyn FnOnce() -> Msg + Send>>,
@@ -48,6 +56,7 @@ impl Worker {
         thread::Builder::new()
             .name("tui-worker".to_owned())
             .spawn(move || {
+                yield_to_input();
                 for job in queue {
                     drop(events.send(UiEvent::Msg(job())));
                 }

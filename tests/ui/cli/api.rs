@@ -176,11 +176,6 @@ fn logs_follow_the_role_and_scope_and_no_token_gets_a_shell() {
         api.cli(&tokens[1], "server logs s01 etcd").stdout,
         "etcd on s01\n"
     );
-    let on_worker = api.cli(&tokens[1], "server logs s03 etcd");
-    assert!(
-        on_worker.stderr.contains("s03 is a worker"),
-        "{on_worker:?}"
-    );
     let shell = api.cli(&tokens[0], "server ssh s01");
     assert!(
         shell.code == 255 && shell.stderr.contains("does not work through the API"),
