@@ -325,3 +325,19 @@ fn rejects_unsuitable_named_control_planes() {
         );
     }
 }
+
+#[test]
+fn only_a_single_control_plane_is_tested_after_the_workers() {
+    for (count, waits) in [(1, true), (3, false)] {
+        let plan = lab().plan(&with_control_planes(count, &[])).unwrap();
+        let tests: Vec<_> = plan
+            .steps
+            .iter()
+            .filter(|step| step.action == Action::SmokeTest)
+            .collect();
+        let waits_for_a_test = tests
+            .iter()
+            .any(|test| tests.iter().any(|other| test.needs.contains(&other.id)));
+        assert_eq!(waits_for_a_test, waits);
+    }
+}

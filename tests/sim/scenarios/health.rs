@@ -477,6 +477,10 @@ async fn crashing_api_server_is_explained_by_its_edited_manifest() {
     let log = pooldeck::services::logs::tail(&site.sim, &site.snapshot(), &planes[2], &query)
         .await
         .unwrap();
+    let on_worker =
+        pooldeck::services::logs::tail(&site.sim, &site.snapshot(), &site.workers(POOL)[0], &query)
+            .await;
+    assert!(on_worker.unwrap_err().summary().contains("is a worker"));
     assert_eq!(
         log.lines.last().unwrap().text,
         "Error: unknown flag: --verbose"
