@@ -103,7 +103,7 @@ fn main() -> ExitCode {
     let kib: f64 = peak.unwrap().trim_end_matches("kB").trim().parse().unwrap();
     report.row("peak RSS", kib * 1024.0 / 1e6, [200.0; 2], "MB");
     if readers_passed {
-        report.exit_code()
+        report.finish()
     } else {
         ExitCode::FAILURE
     }

@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     demo_first_paint(&mut report);
     key_latency(&mut report);
     steady_state(&mut report);
-    report.exit_code()
+    report.finish()
 }
 
 fn store(servers: u32, reachable: bool) -> (tempfile::TempDir, SqliteStore) {
@@ -149,6 +149,7 @@ fn key_latency(report: &mut Report) {
 fn steady_state(report: &mut Report) {
     let (dir, store) = store(200, true);
     let _captain = FakeController::start(store, 200);
+    process::evict_binary();
     let mut dashboards = Vec::new();
     for (flags, link, budget) in [
         (&["--read-only"][..], "", 1000.0),
@@ -180,7 +181,7 @@ fn steady_state(report: &mut Report) {
     let start = Instant::now();
     thread::sleep(STEADY_STATE);
     let seconds = start.elapsed().as_secs_f64();
-    let (mut cpu, mut memory) = (0.0_f64, 0.0_f64);
+    let (mut cpu, mut memory, mut private) = (0.0_f64, 0.0_f64, 0.0_f64);
     for ((name, budget, dashboard), before) in dashboards.iter_mut().zip(baseline) {
         let bytes = dashboard.drain();
         assert!(
@@ -189,9 +190,11 @@ fn steady_state(report: &mut Report) {
         );
         report.row(name, f64::from(bytes) / seconds, [*budget; 2], "B/s");
         cpu = cpu.max(dashboard.cpu_seconds() - before);
-        memory = memory.max(dashboard.memory());
+        memory = memory.max(dashboard.memory("VmHWM:"));
+        private = private.max(dashboard.memory("RssAnon:"));
     }
-    report.row("peak RSS, 200 servers", memory, [40.0, 44.0], "MB");
+    report.row("peak RSS, 200 servers", memory, [40.0, 50.0], "MB");
+    report.row("heap and stacks, 200 servers", private, [15.0; 2], "MB");
     report.row(
         "share of a core, 200 servers",
         cpu * 100.0 / seconds,

@@ -24,6 +24,22 @@ pub struct Dashboard {
     _pair: PtyPair,
 }
 
+fn binary() -> std::path::PathBuf {
+    let binary =
+        env::var_os("POOLDECK_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_pooldeck").into());
+    fs::canonicalize(binary).expect("the binary must exist")
+}
+
+/// Removes the executable from the page cache, as a reboot does.
+///
+/// How much of it counts as resident depends on how it got there: the kernel maps a file that was just
+/// written in larger pieces, which adds up to 8 MB that the dashboard never reads.
+pub fn evict_binary() {
+    let file = fs::File::open(binary()).unwrap();
+    file.sync_all().unwrap();
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+}
+
 impl Dashboard {
     pub fn start(dir: &Path, flags: &[&str]) -> Self {
         let pair = native_pty_system()
@@ -33,10 +49,7 @@ impl Dashboard {
                 ..PtySize::default()
             })
             .unwrap();
-        let binary =
-            env::var_os("POOLDECK_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_pooldeck").into());
-        let mut command =
-            CommandBuilder::new(fs::canonicalize(binary).expect("the binary must exist"));
+        let mut command = CommandBuilder::new(binary());
         command.args(flags);
         command.args(["--store", &format!("sqlite:{}/pooldeck.db", dir.display())]);
         command.env("LC_ALL", "C.UTF-8");
@@ -123,13 +136,10 @@ impl Dashboard {
         f64::from(ticks) / 100.0
     }
 
-    /// Returns the peak resident set size in MB.
-    pub fn memory(&self) -> f64 {
+    /// Returns a field of `/proc/PID/status`, such as `VmHWM:`, in MB.
+    pub fn memory(&self, field: &str) -> f64 {
         let status = self.read_proc("status");
-        let line = status
-            .lines()
-            .find(|line| line.starts_with("VmHWM:"))
-            .unwrap();
+        let line = status.lines().find(|line| line.starts_with(field)).unwrap();
         let kb: u32 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
         f64::from(kb) * 1024.0 / 1_000_000.0
     }

@@ -1,6 +1,6 @@
 //! Prints measurements beside their goals and regression limits. See `docs/testing.md`.
 
-use std::process::ExitCode;
+use std::{collections::BTreeSet, hint::black_box, process::ExitCode, time::Instant};
 
 /// A table of results, which `tests/release` reads.
 #[derive(Default)]
@@ -9,8 +9,9 @@ pub struct Report {
 }
 
 impl Report {
-    /// Prints the heading.
+    /// Prints the heading and the machine's speed.
     pub fn start() -> Self {
+        print_speed("before");
         println!("{:>73} {:>7} {:>7}", "measured", "goal", "limit");
         Self::default()
     }
@@ -26,7 +27,29 @@ impl Report {
         println!("{name:<64} {value:>8.1} {goal:>7} {limit:>7} {unit:<4} {result}");
     }
 
+    /// Prints the machine's speed again, and fails if a value was above its limit.
+    pub fn finish(&self) -> ExitCode {
+        print_speed("after");
+        self.exit_code()
+    }
+
     pub fn exit_code(&self) -> ExitCode {
         u8::from(self.has_regression).into()
     }
+}
+
+/// Prints the median time of a fixed task. A shared machine's speed can halve from one minute to the
+/// next, which changes CPU time as much as elapsed time.
+fn print_speed(when: &str) {
+    let mut times = [(); 9].map(|()| {
+        let started = Instant::now();
+        let mut names = BTreeSet::new();
+        for number in 0..200_000_u32 {
+            names.insert(number.wrapping_mul(2_654_435_761).to_string());
+        }
+        drop(black_box(names));
+        started.elapsed()
+    });
+    times.sort_unstable();
+    println!("summary: reference_task_ms_{when}={}", times[4].as_millis());
 }

@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     // The cluster comes first, because peak RSS never falls.
     large_cluster(&mut report);
     large_fleet(&mut report);
-    report.exit_code()
+    report.finish()
 }
 
 /// Reports the median elapsed time and the mean CPU time of a command, whose output must contain `expected`.
@@ -195,7 +195,7 @@ fn large_cluster(report: &mut Report) {
             report,
             &format!("30,000 pods: {name}"),
             (&url, &command),
-            "pods reschedule",
+            "Reschedules",
             300.0,
         );
     }
