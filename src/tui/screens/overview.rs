@@ -245,7 +245,10 @@ impl Overview {
         let columns = [
             Column::text("NAME", cells(names.max().unwrap_or(0)).clamp(5, 24)),
             Column::text("STATUS", cells(badges.max().unwrap_or(0)).clamp(12, 24)),
-            Column::number("NODES", if status.enabled < 100 { 5 } else { 7 }),
+            Column::number(
+                "NODES",
+                cells(2 * status.enabled.to_string().len() + 1).max(5),
+            ),
             Column::text(" CPU cores", 10).grow(44),
             Column::text(" MEMORY GiB", 10).grow(44),
             Column::text("GPU REQ", 10)
