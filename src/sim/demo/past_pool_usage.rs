@@ -30,20 +30,32 @@ pub fn entries(
     let now = world.clock.start();
     let nodes = api::status(cluster, now).nodes;
     let merged = one_pod_per_workload(cluster);
-    let mut entries = BTreeMap::new();
-    for range in HistoryRange::ALL {
-        let ages = (0..).take_while(|it| i64::from(*it) < POINTS);
-        for age in ages
-            .map(|it| step(range) * it)
-            .filter(|it| !GAP.contains(it))
-        {
-            let past = as_it_was(&merged, age);
+    let of_range = |range| {
+        let ages = (0..)
+            .take_while(|index| i64::from(*index) < POINTS)
+            .map(|index| step(range) * index);
+        let points = ages.filter(|age| !GAP.contains(age)).map(|age| {
             let mut point = HistoryPoint::default();
-            point.record(range, &sample(world, pool, &past, &nodes, now - age));
-            entries.extend([pool_usage::point_entry(&pool.name, range, &point)?]);
-        }
-    }
-    Ok(entries)
+            point.record(
+                range,
+                &sample(world, pool, &as_it_was(&merged, age), &nodes, now - age),
+            );
+            pool_usage::point_entry(&pool.name, range, &point)
+        });
+        points.collect::<Vec<_>>()
+    };
+    // This is the longest task before the demo's first frame.
+    std::thread::scope(|scope| {
+        let threads = HistoryRange::ALL.map(|range| scope.spawn(move || of_range(range)));
+        threads
+            .into_iter()
+            .flat_map(|thread| {
+                thread
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+            .collect()
+    })
 }
 
 /// Keeps the cost of the history independent of the number of pods.
