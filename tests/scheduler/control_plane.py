@@ -113,7 +113,8 @@ def control_plane(controllers=True):
                 f"--etcd-servers={client} --secure-port={port} --bind-address=127.0.0.1 --cert-dir=. --token-auth-file=tokens",
                 "--advertise-address=192.0.2.1 --endpoint-reconciler-type=none --service-cluster-ip-range=10.96.0.0/24",
                 "--service-account-key-file=key --service-account-signing-key-file=key --service-account-issuer=test",
-                "--disable-admission-plugins=ServiceAccount,StorageObjectInUseProtection",
+                # Only a controller removes the taint that TaintNodesByCondition gives a new node.
+                "--disable-admission-plugins=ServiceAccount,StorageObjectInUseProtection" + ("" if controllers else ",TaintNodesByCondition"),
             )
             api = Api(port, token, work / "kubeconfig")
             wait_for("the API server", api.is_ready)
