@@ -30,10 +30,9 @@ fn binary() -> std::path::PathBuf {
     fs::canonicalize(binary).expect("the binary must exist")
 }
 
-/// Removes the executable from the page cache, as a reboot does.
+/// Evicts the executable from the page cache, so that RSS is comparable between runs.
 ///
-/// How much of it counts as resident depends on how it got there: the kernel maps a file that was just
-/// written in larger pieces, which adds up to 8 MB that the dashboard never reads.
+/// RSS includes the executable's mapped pages, and is several MB higher if the file was just written.
 pub fn evict_binary() {
     let file = fs::File::open(binary()).unwrap();
     file.sync_all().unwrap();

@@ -38,8 +38,9 @@ impl Report {
     }
 }
 
-/// Prints the median time of a fixed task. A shared machine's speed can halve from one minute to the
-/// next, which changes CPU time as much as elapsed time.
+/// Prints the median duration of a fixed CPU-bound task, as a measure of the machine's current speed.
+///
+/// On a shared virtual machine, both elapsed time and CPU time can double between runs.
 fn print_speed(when: &str) {
     let mut times = [(); 9].map(|()| {
         let started = Instant::now();

@@ -41,8 +41,10 @@ use tokio::runtime::Runtime;
 
 use self::{api::LocalApi, report::Report};
 
-/// Longer than `MAX_FACTS_AGE`, so that every preview has the captain probe its servers first, as
-/// an operator's does. After a shorter pause only some would, and the median would jump.
+/// The pause before each measured command.
+///
+/// A preview probes its servers again if their facts are older than `MAX_FACTS_AGE` (3 s). This pause
+/// is longer, so every measurement includes those probes.
 const PAUSE: Duration = Duration::from_secs(4);
 const REPETITIONS: usize = 7;
 /// How many times its goal a time may be before it counts as a regression. Machines differ by a factor of two.

@@ -157,7 +157,8 @@ impl CommandQueue {
         Ok(())
     }
 
-    /// Returns, once, whether the next tick should not wait for its timer.
+    /// Returns whether a command's last pending probe or inspection has finished since the previous call.
+    /// The event loop then processes commands at once, instead of at the next timer tick.
     pub fn take_due(&mut self) -> bool {
         std::mem::take(&mut self.is_due)
     }

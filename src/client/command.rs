@@ -46,13 +46,14 @@ pub fn stale_before_preview(
     request: &Request,
     now: Timestamp,
 ) -> std::collections::BTreeSet<crate::model::ServerName> {
-    let outline = crate::ops::outline(
-        &snapshot.fleet,
-        &snapshot.observed,
-        request,
+    let context = crate::plan::context::PlanContext {
+        fleet: &snapshot.fleet,
+        observed: &snapshot.observed,
         now,
-        &site(snapshot),
-    );
+        site: &site(snapshot),
+        simulates_drains: false,
+    };
+    let outline = crate::ops::plan_in(&context, request);
     super::stale_for_preview(
         snapshot,
         Some(request),

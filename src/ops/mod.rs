@@ -66,25 +66,12 @@ pub fn plan(
         site,
         simulates_drains: true,
     };
-    plan::complete(request.operation().plan(&context)?, &context)
+    plan_in(&context, request)
 }
 
-/// Like [`plan`], but simulates no drain. The result shows which servers to probe, and must not be applied.
-pub(crate) fn outline(
-    fleet: &Fleet,
-    observed: &Observed,
-    request: &Request,
-    now: Timestamp,
-    site: &Site,
-) -> Result<Plan, PlanError> {
-    let context = PlanContext {
-        fleet,
-        observed,
-        now,
-        site,
-        simulates_drains: false,
-    };
-    plan::complete(request.operation().plan(&context)?, &context)
+/// Like [`plan`], with the inputs in `context`.
+pub(crate) fn plan_in(context: &PlanContext<'_>, request: &Request) -> Result<Plan, PlanError> {
+    plan::complete(request.operation().plan(context)?, context)
 }
 
 /// Implemented by the arguments of each operation.

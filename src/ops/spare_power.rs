@@ -184,7 +184,8 @@ impl Operation for StartSpares {
 }
 
 impl StartSpares {
-    /// Returns whether the server is a spare, is off on purpose, or is offline and was not in use.
+    /// Returns whether `server start` may power the server on: it is a spare, pooldeck powered it off, or it
+    /// is unreachable and its last probe found no other workload or cluster on it.
     ///
     /// A spare that seems to be running is included, because its last probe may be from before an outage.
     pub(crate) fn is_startable(context: &PlanContext<'_>, name: &ServerName) -> bool {

@@ -51,7 +51,9 @@ pub enum WatcherRequest {
     PollFast,
 }
 
-/// Starts the thread, which exits when the sender of `requests` is dropped. `reader` has read the first status.
+/// Starts the thread that polls the store. It exits when the sender of `requests` is dropped.
+///
+/// Pass the `reader` that read the first frame's status, so that the store is not decoded twice.
 pub fn start(
     store: Arc<dyn Store>,
     reader: StatusReader,
