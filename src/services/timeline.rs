@@ -9,7 +9,11 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::notifications::Evaluation;
 use crate::{
-    model::{PoolName, ServerName, health::FaultKind},
+    model::{
+        PoolName, ServerName,
+        health::FaultKind,
+        power::{BOOT_TIME, PowerAction},
+    },
     run::Run,
     status::{self, Alert, AlertKind, AlertTarget, ServerCondition, ServerRow, format},
     steps::NodeEffect,
@@ -88,6 +92,17 @@ impl Recorder {
                         .map_or(run.is_open(), |it| last_seen <= it)
             })
         });
+        let power_change =
+            (snapshot.records.get(server)).and_then(|record| record.last_power_change);
+        let message = match (run, power_change) {
+            (Some(run), _) => format!("rebooted by run {}", run.id()),
+            (None, Some((PowerAction::On | PowerAction::Cycle, sent_at)))
+                if (SignedDuration::ZERO..BOOT_TIME).contains(&at.duration_since(sent_at)) =>
+            {
+                "booted after a power command".to_owned()
+            }
+            (None, _) => "rebooted outside a run".to_owned(),
+        };
         let target = AlertTarget::Server(server.clone());
         // Bounds the buffer while the store rejects commits.
         self.buffered.truncate(MAX_INCIDENTS - 1);
@@ -96,10 +111,7 @@ impl Recorder {
             pool: pool_of(snapshot, &target),
             target,
             severity: Severity::Warning,
-            message: run.map_or_else(
-                || "rebooted outside a run".to_owned(),
-                |run| format!("rebooted by run {}", run.id()),
-            ),
+            message,
             started_at: at,
             ended_at: Some(at),
             cleared: true,

@@ -9,7 +9,10 @@ use pooldeck::{
     },
     sim::bmc,
     status::{AlertKind, FleetStatus, power::PowerPreview},
-    store::command::{Command, CommandKind, CommandResult},
+    store::{
+        command::{Command, CommandKind, CommandResult},
+        incident::IncidentKind,
+    },
 };
 use tokio::time::sleep;
 
@@ -133,6 +136,29 @@ async fn bmc_of_another_server_is_reported_and_never_used() {
     );
     assert!(!site.sim.powered_off().contains(&other));
     assert!(matches!(fenced(&site, &worker), Fencing::Unavailable(_)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeline_attributes_only_the_next_boot_to_a_power_command() {
+    let site = TestSite::new(12, 3);
+    let (worker, _captain) = (member(&site, Role::Worker), site.captain());
+    sleep(Duration::from_mins(1)).await;
+    site.submit(confirmed(&worker, PowerAction::Cycle)).await;
+    sleep(Duration::from_mins(15)).await;
+    site.sim.power_off(&worker);
+    sleep(Duration::from_mins(1)).await;
+    site.sim.power_on(&worker);
+    sleep(Duration::from_mins(3)).await;
+
+    let incidents = site.snapshot().incidents.clone();
+    let reboots: Vec<_> = (incidents.values())
+        .filter(|incident| incident.kind == IncidentKind::Reboot(None))
+        .map(|incident| &incident.message)
+        .collect();
+    assert_eq!(
+        reboots,
+        ["booted after a power command", "rebooted outside a run"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
