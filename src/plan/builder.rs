@@ -444,7 +444,8 @@ pub(crate) fn join_servers(
     let mut tests = if change.awaits_cni {
         Vec::new()
     } else {
-        smoke_tests(builder, change, ready.split_at(etcd.len() - voters.len()))
+        let ready = ready.split_at(etcd.len() - voters.len());
+        smoke_tests(builder, change, ready, init.is_some())
     };
     // A new pool gets its device plugin later, with its other add-ons.
     for test in tests.iter_mut().filter(|_| init.is_none()) {
@@ -473,21 +474,27 @@ pub(crate) fn join_servers(
 /// Adds a smoke test after each of the steps that wait for a node to be Ready.
 ///
 /// A test needs a CoreDNS replica on another node. For a single control plane that node is a worker,
-/// which takes no pods until it has passed its own test. All other tests run at once.
+/// which takes no pods until it has passed its own test. The several control planes of a new pool
+/// wait until all of them are Ready. All other tests run at once.
 fn smoke_tests(
     builder: &mut StepBuilder,
     change: &MembershipChange<'_>,
     (control_planes, workers): (&[StepId], &[StepId]),
+    is_new_pool: bool,
 ) -> Vec<StepId> {
     let mut add = |ready: StepId, peers: &[StepId]| {
         let name = builder.steps[ready.0 as usize].target.clone();
-        let needs = [&[ready], peers].concat();
+        let others = peers.iter().copied().filter(|peer| *peer != ready);
+        let needs: Vec<_> = [ready].into_iter().chain(others).collect();
         let variables = env::smoke_test(change.context, change.pool, &name);
         builder.add(Action::SmokeTest, &name, &needs, variables)
     };
     let mut tests: Vec<_> = workers.iter().map(|it| add(*it, &[])).collect();
-    let is_alone = change.pool.with_role(Role::ControlPlane).count() == 1;
-    let peers = if is_alone { tests.clone() } else { Vec::new() };
+    let peers = match change.pool.with_role(Role::ControlPlane).count() {
+        1 => tests.clone(),
+        _ if is_new_pool => control_planes.to_vec(),
+        _ => Vec::new(),
+    };
     tests.extend(control_planes.iter().map(|it| add(*it, &peers)));
     tests
 }

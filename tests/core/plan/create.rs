@@ -341,3 +341,24 @@ fn only_a_single_control_plane_is_tested_after_the_workers() {
         assert_eq!(waits_for_a_test, waits);
     }
 }
+
+#[test]
+fn first_control_plane_is_tested_once_others_can_run_coredns() {
+    let plan = lab().plan(&with_control_planes(3, &[])).unwrap();
+    let step = |action: Action, target: &pooldeck::model::ServerName| {
+        let mut steps = plan.steps.iter();
+        steps
+            .find(|step| step.action == action && step.target == *target)
+            .unwrap()
+    };
+    let init = plan
+        .steps
+        .iter()
+        .find(|step| step.action == Action::Init)
+        .unwrap();
+    let needs = &step(Action::SmokeTest, &init.target).needs;
+    let others = (plan.steps.iter()).filter(|step| {
+        step.action == Action::AwaitReady && step.target != init.target && needs.contains(&step.id)
+    });
+    assert_eq!(others.count(), 2);
+}
