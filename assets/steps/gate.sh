@@ -19,6 +19,7 @@ work=/run/pooldeck/gate-$POOLDECK_RUN
 state_name=${POOLDECK_GATE_STATE:-pooldeck-gate}
 stored() { k -n kube-system get configmap "$state_name" --ignore-not-found -o "jsonpath={.data.$1}"; }
 is_final() { [ -n "${POOLDECK_FINAL:-}" ]; }
+is_first() { ! is_final && [ "${opened%% *}" != "$POOLDECK_RUN" ]; }
 # Whether the final check has nothing to compare with: the ConfigMap was deleted, or every gate was skipped.
 lacks_record() { is_final && [ "${opened%% *}" != "$POOLDECK_RUN" ]; }
 
@@ -66,7 +67,7 @@ closed_gates() {
     closed=$(closed_conditions)
     # Controllers take a moment to report what the previous batch has disrupted, and a crashing pod is briefly Ready.
     for pause in 5 ${POOLDECK_FINAL:+4}; do
-        [ -n "$closed" ] || [ "${opened%% *}" != "$POOLDECK_RUN" ] || { sleep "$pause"; closed=$(closed_conditions); }
+        [ -n "$closed" ] || is_first || { sleep "$pause"; closed=$(closed_conditions); }
     done
     [ -n "$closed" ] || { each_gate job job_state; return; }
     # A Job's result would be outdated by the time that the other gates open.

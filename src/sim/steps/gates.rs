@@ -61,11 +61,19 @@ fn is_final(call: &ScriptCall) -> bool {
     !call.env("POOLDECK_FINAL").is_empty()
 }
 
-/// Returns what the run's earlier gates have recorded for a workload.
-fn recorded(cluster: &SimCluster, call: &ScriptCall, workload: &str) -> (usize, usize) {
-    let gate = stored(cluster, call).filter(|gate| gate.run == call.env("POOLDECK_RUN"));
-    let counts = gate.and_then(|gate| gate.available.get(workload));
-    counts.copied().unwrap_or_default()
+/// Returns what the run's earlier gates have recorded for a workload. Without any record, the final
+/// check expects the `wanted` pods.
+fn recorded(
+    cluster: &SimCluster,
+    call: &ScriptCall,
+    workload: &str,
+    wanted: usize,
+) -> (usize, usize) {
+    match stored(cluster, call).filter(|gate| gate.run == call.env("POOLDECK_RUN")) {
+        Some(gate) => gate.available.get(workload).copied().unwrap_or_default(),
+        None if is_final(call) => (wanted, wanted),
+        None => (0, 0),
+    }
 }
 
 /// Returns the workloads that have lost pods during the run, each with the pods that this step requires.
@@ -76,7 +84,7 @@ fn unavailable(
 ) -> Vec<(UnavailableWorkload, u32)> {
     let count = |pods: usize| u32::try_from(pods).unwrap_or(u32::MAX);
     let assess = |(workload, (available, wanted)): (String, (usize, usize))| {
-        let (previous, most) = recorded(cluster, call, &workload);
+        let (previous, most) = recorded(cluster, call, &workload, wanted);
         let mut losses = call.env("POOLDECK_PREDICTED_LOSSES").split(' ');
         let lost =
             losses.find_map(|it| it.strip_prefix(&workload)?.strip_prefix('=')?.parse().ok());
@@ -171,8 +179,8 @@ pub async fn gate(shell: &Shell) -> Result<(), ScriptExit> {
         let cluster = cluster(world, call).map_err(super::node::retryable)?;
         let counts = workloads(cluster, now)
             .into_iter()
-            .map(|(name, (available, _))| {
-                let (_, most) = recorded(cluster, call, &name);
+            .map(|(name, (available, wanted))| {
+                let (_, most) = recorded(cluster, call, &name, wanted);
                 (name, (available, most.max(available)))
             });
         let gate = SimGate {

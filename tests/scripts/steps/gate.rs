@@ -251,6 +251,19 @@ fn final_check_without_a_record_expects_every_pod() {
 }
 
 #[test]
+fn final_check_without_a_record_notices_a_pod_that_was_briefly_ready() {
+    let mut host = after_drain(3);
+    (host.system.cluster.objects).retain(|object| object["kind"] != "ConfigMap");
+    host.fake(|call, system, _| {
+        if call.matches("sleep") {
+            set_available(system, 1);
+        }
+        None
+    });
+    assert_eq!(final_result(&mut host, "").len(), 1);
+}
+
+#[test]
 fn final_check_remembers_a_loss_that_a_forced_gate_let_pass() {
     let mut host = after_drain(1);
     host.execute(&gate(&[]).with("STEP", "2").with("FORCED", "1"))
