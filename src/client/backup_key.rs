@@ -1,15 +1,13 @@
 //! Creates the key pair that backups are encrypted to.
 
-use std::{
-    fs::{self, OpenOptions},
-    io::Write,
-    os::unix::fs::OpenOptionsExt,
-    path::Path,
+use std::{io, path::Path};
+
+use age::secrecy::{ExposeSecret, zeroize::Zeroizing};
+
+use crate::{
+    model::{Diagnostic, ErrorKind, Recipient},
+    store::atomic_write::{self, WriteOptions},
 };
-
-use age::secrecy::ExposeSecret;
-
-use crate::model::{Diagnostic, ErrorKind, Recipient};
 
 /// Writes a new private key to `path`, with mode 0600 and in the format of `age-keygen`. Returns its public key.
 ///
@@ -19,29 +17,31 @@ use crate::model::{Diagnostic, ErrorKind, Recipient};
 pub fn create_backup_key(path: &Path) -> Result<Recipient, Diagnostic> {
     let identity = age::x25519::Identity::generate();
     let recipient: Recipient = identity.to_public().to_string().parse()?;
-    let failed = |error| {
+    let secret = identity.to_string();
+    let text = Zeroizing::new(format!(
+        "# public key: {recipient}\n{}\n",
+        secret.expose_secret()
+    ));
+    let options = WriteOptions {
+        mode: 0o600,
+        group: None,
+        overwrite: false,
+        // Backups can be encrypted to the key as soon as this returns.
+        sync: true,
+    };
+    atomic_write::write(path, text.as_bytes(), options).map_err(|error| {
+        let hint = match error.kind() {
+            io::ErrorKind::AlreadyExists => {
+                "choose another file; an existing key is never replaced"
+            }
+            _ => "check that the directory exists and that you can write to it",
+        };
         Diagnostic::new(
             ErrorKind::Io,
             format!("failed to create {}", path.display()),
         )
         .with_cause(error)
-        .with_hint("choose another file; an existing key is never replaced")
-    };
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(failed)?;
-    let secret = identity.to_string();
-    writeln!(
-        file,
-        "# public key: {recipient}\n{}",
-        secret.expose_secret()
-    )
-    // Backups can be encrypted to the key as soon as this returns.
-    .and_then(|()| file.sync_all())
-    .inspect_err(|_| drop(fs::remove_file(path)))
-    .map_err(failed)?;
+        .with_hint(hint)
+    })?;
     Ok(recipient)
 }

@@ -22,6 +22,8 @@ fn scheduled_backup_is_listed_verified_and_restored() {
     );
     // The restore below proves that this leaves the key unchanged.
     assert_eq!(fleet.run("pool create-backup-key key").code, 1);
+    let error = fleet.run("pool create-backup-key missing/key").stderr;
+    assert!(error.contains("check that the directory exists"), "{error}");
     assert_eq!(fleet.run("pool create web --cores 8 --yes --wait").code, 0);
     let schedule = format!("--backup-to backups --backup-recipient {}", key.trim());
     for (options, code) in [
