@@ -78,7 +78,7 @@ pub fn current_plan(
     if let Some(error) = snapshot.inventory.blocking_error() {
         return Err(CliError::Usage(error));
     }
-    // Simulating the drains of a large cluster takes long, so that waits for the first probes.
+    // Probe first, because simulating drains is slow on a large cluster.
     let is_probed_first = !ctx.global.read_only && opened.store.remote().is_none();
     let mut plan =
         (!is_probed_first).then(|| client::plan(&*opened.store, snapshot, request, ctx.now()));
@@ -99,11 +99,12 @@ pub fn current_plan(
         let due = stale
             .difference(&checked)
             .filter(|name| snapshot.fleet.servers.contains_key(*name));
-        if !check_servers(ctx, opened, due.cloned().collect())? {
+        if check_servers(ctx, opened, due.cloned().collect())? {
+            checked.extend(stale);
+            reader.refresh(&*opened.store)?;
+        } else if plan.is_some() {
             break;
         }
-        checked.extend(stale);
-        reader.refresh(&*opened.store)?;
         plan = Some(client::plan(
             &*opened.store,
             reader.snapshot(),

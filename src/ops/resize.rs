@@ -350,7 +350,7 @@ fn select_and_assess<'a>(
         .rescheduling
         .as_ref()
         .is_none_or(|result| result.pending > 0);
-    if context.simulates_drains && has_choice && may_not_fit {
+    if context.simulates_drains && request.fit.is_none() && has_choice && may_not_fit {
         return select(true);
     }
     Ok((resolution, near_match, pods))

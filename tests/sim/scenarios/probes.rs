@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
-    client::{MAX_FACTS_AGE, stale_for_preview},
+    client::{MAX_FACTS_AGE, stale_before_preview, stale_for_preview},
     model::{ConnectErrorKind, MachineId, Role, ServerName, ServerStatus},
     run::Outcome,
     sim::{LinkFault, host::SimHost},
@@ -182,4 +182,33 @@ async fn preview_refreshes_joining_affected_and_rejected_servers() {
     );
     let without_plan = stale_for_preview(&snapshot, Some(&request), None, MAX_FACTS_AGE, now);
     assert!(without_plan.contains(&in_use) && without_plan.contains(&worker));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shrink_probes_its_targets_before_drains_are_simulated() {
+    let (site, _, _) = start().await;
+    let request = resize("batch", "-4");
+    let plan = site.plan(&request).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let stale = stale_before_preview(&site.snapshot(), &request, site.sim.clock.now());
+    let targets = plan.targets();
+    assert!(
+        targets.iter().all(|target| stale.contains(*target)),
+        "{targets:?} {stale:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_ends_with_its_last_probe_instead_of_the_next_tick() {
+    let mut site = TestSite::new(24, 7).at_production_rates();
+    site.rates.tick = Duration::from_secs(10);
+    site.captain();
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    let fleet = FleetStatus::new(site.snapshot(), site.sim.clock.now());
+    let spare = fleet.spares().next().unwrap().name.clone();
+    let submitted_at = site.sim.clock.now();
+    site.submit(CommandKind::Check(vec![spare.clone()])).await;
+    let probed_at = status(&site, &spare).facts_at.unwrap();
+    assert!(submitted_at <= probed_at);
+    assert!(site.sim.clock.now().duration_since(probed_at).as_secs() < 5);
 }
