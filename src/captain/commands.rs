@@ -47,7 +47,7 @@ const MAX_CLUSTER_STATUS_AGE: SignedDuration = SignedDuration::from_secs(30);
 #[derive(Default)]
 pub struct CommandQueue {
     progress: BTreeMap<String, Progress>,
-    /// Whether a command may have got the last observation that it waits for.
+    /// Whether a probe or inspection that a command waits for has finished since the last pass.
     is_due: bool,
 }
 

@@ -92,7 +92,7 @@ pub struct Subscription {
     pub history: BTreeSet<UsageScope>,
     pub output: Vec<(RunId, StepId)>,
     pub pool_usage: Option<(PoolName, HistoryRange)>,
-    /// The usage of all pools by team, over this much of the past.
+    /// The period of the usage totals by team, which ends now.
     pub usage_totals: Option<jiff::SignedDuration>,
 }
 

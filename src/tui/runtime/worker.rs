@@ -36,7 +36,7 @@ impl PendingWrites {
     }
 }
 
-/// Lowers the calling thread's priority, so that a key does not wait for it when all cores are busy.
+/// Lowers the calling thread's priority, so that it does not delay keyboard input when all cores are busy.
 ///
 /// On Linux, each thread has its own nice value; see setpriority(2).
 pub fn yield_to_input() {
