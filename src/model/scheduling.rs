@@ -125,7 +125,7 @@ impl PodTemplate {
     pub fn tolerates_cordon(&self) -> bool {
         self.tolerations
             .iter()
-            .any(|it| it.matches("node.kubernetes.io/unschedulable", "", "NoSchedule"))
+            .any(|it| it.matches(Taint::UNSCHEDULABLE, "", "NoSchedule"))
     }
 
     /// Returns whether the pod is never evicted from a node that stops responding.
@@ -299,6 +299,8 @@ pub struct Taint {
 
 impl Taint {
     pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+    /// The key of the taint that the node controller keeps on a cordoned node.
+    pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
     pub fn no_schedule(key: &str) -> Self {
         Self {

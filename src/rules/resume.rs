@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use crate::{
-    model::{Diagnostic, ErrorKind, Pool, ServerName},
+    model::{Diagnostic, ErrorKind, Pool, ServerName, scheduling::Taint},
     ops::Request,
     plan::{PlanContext, Site, pods::PodImpact, skip},
     run::{Event, EventKind, ResumePreview, Run},
@@ -129,6 +129,8 @@ fn regressions(context: &PlanContext<'_>, pool: &Pool, run: &Run) -> Vec<String>
             for name in run.current_servers() {
                 if let Some(node) = cluster.nodes.get_mut(name.as_str()) {
                     node.cordoned = false;
+                    node.taints
+                        .retain(|taint| taint.key != Taint::UNSCHEDULABLE);
                 }
             }
         }

@@ -194,6 +194,7 @@ fn nodes(
         let taints = [
             (node.control_plane && !node.runs_workloads).then_some(Taint::CONTROL_PLANE),
             node.startup_taint.then_some(STARTUP_TAINT),
+            node.cordoned.is_some().then_some(Taint::UNSCHEDULABLE),
         ];
         let status = NodeStatus {
             ready: node.ready,

@@ -139,6 +139,32 @@ async fn resume_asks_again_if_pods_no_longer_fit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn resume_expects_the_current_server_to_take_pods_again() {
+    let site = TestSite::uniform(&[("web", 2)], 0);
+    let workers = site.workers("web");
+    cluster(&site, |cluster| {
+        let pod = cluster.add_pod("shop/api", PodController::Deployment, 4000, Bytes::gib(1));
+        (pod.node, pod.ready_at) = (Some(workers[1].to_string()), jiff::Timestamp::MIN);
+    });
+    let _captain = site.captain();
+    (site.sim).inject_fault(
+        &workers[0],
+        "reboot",
+        ScriptVerb::Apply,
+        ScriptFault::Fails(1),
+        1,
+    );
+    let run = site.start(reboot(&workers)).await;
+    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+        .await;
+    sleep_minutes(1).await;
+    assert_eq!(
+        site.submit(CommandKind::Resume(run)).await,
+        CommandResult::Run(run)
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn auto_heal_does_not_pass_its_own_paused_repair() {
     let (site, workers) = site();
     let _captain = site.captain();
