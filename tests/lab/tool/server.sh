@@ -26,10 +26,11 @@ address() { echo "$(subnet_of "$1").$(host_octet "$1")"; }
 
 # Prints the host PID of the server's init process, or of its QEMU.
 init_pid() {
-  local pid
+  local pid command
   ! is_vm "$1" || { cgroup_pids "$1/box" | tail -n 1; return; }
-  for pid in $(cgroup_pids "$1/box"); do
-    [ "$(awk '/^NSpid/ {print $NF}' "/proc/$pid/status" 2>/dev/null)" != 1 ] || [ "$(cat "/proc/$pid/comm" 2>/dev/null)" != systemd ] || { echo "$pid"; return; }
+  # Every `lab exec` calls this, so one grep reads the status of all processes.
+  for pid in $(cgroup_pids "$1/box" | sed 's|.*|/proc/&/status|' | xargs -r grep -lsE '^NSpid:.*\s1$' | cut -d/ -f3); do
+    ! read -r command 2>/dev/null <"/proc/$pid/comm" || [ "$command" != systemd ] || { echo "$pid"; return; }
   done
 }
 
