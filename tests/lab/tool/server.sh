@@ -80,7 +80,8 @@ provision() {
   printf '127.0.0.1\tlocalhost\n' >"$root/etc/hosts"
   [ "$in_hosts" != yes ] || printf '127.0.1.1\t%s.lab\t%s\n' "$name" "$name" >>"$root/etc/hosts"
   echo "nameserver $external" >"$root/etc/resolv.conf"
-  printf '[Match]\nName=host0 eth0\n\n[Network]\nAddress=%s/24\nGateway=%s.1\n' "$(address "$name")" "$(subnet_of "$name")" >"$root/etc/systemd/network/10-rack.network"
+  # Waiting for an IPv6 router would delay network-online.target, and so the kubelet, by 12 s on every boot.
+  printf '[Match]\nName=host0 eth0\n\n[Network]\nIPv6AcceptRA=no\nAddress=%s/24\nGateway=%s.1\n' "$(address "$name")" "$(subnet_of "$name")" >"$root/etc/systemd/network/10-rack.network"
   [ "$extra_nic" = - ] || printf '[Match]\nName=%s0\n\n[Link]\nRequiredForOnline=no\n\n[Network]\nAddress=%s.%s/24\n' \
     "$extra_nic" "$storage" "$(host_octet "$name")" >"$root/etc/systemd/network/20-$extra_nic.network"
   # Debian 12 servers cannot reach their sources and get dependencies from the Kubernetes repository, as in an
