@@ -99,6 +99,11 @@ async fn quarter(seed: u64) {
         site.sim.break_down(&broken);
     }
     automate(&site, &dir).await;
+    // The next captain would delay the retry of an interrupted backup.
+    site.wait_until("backed up", |snapshot| {
+        snapshot.captain.as_ref()?.backups.get("web")?.last.clone()
+    })
+    .await;
     captain.abort();
 
     let first_window: Timestamp = "2026-01-11T01:58:00Z".parse().unwrap();
