@@ -104,8 +104,11 @@ fn invariants_hold_under_random_faults() {
                         return;
                     };
                     // Simulate before taking the lock, so that the threads run in parallel.
-                    let result = check_seed(seed, verbose, &totals);
-                    violations.lock().unwrap().extend(result);
+                    if let Some(report) = check_seed(seed, verbose, &totals) {
+                        // Thousands of seeds may follow before the test fails.
+                        println!("{report}");
+                        violations.lock().unwrap().push(report);
+                    }
                 }
             });
         }
