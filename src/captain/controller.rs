@@ -54,7 +54,10 @@ use crate::{
         ScriptVerb, ServerName, ServerStatus,
     },
     plan::Site,
-    rules::hold::{Hold, JobKind},
+    rules::{
+        hold::{Hold, JobKind},
+        resume::require_turn,
+    },
     run::{Direction, EventKind, Run},
     services::{automation::Scanner, notifications::Notifier, timeline::Recorder},
     store::{
@@ -62,6 +65,7 @@ use crate::{
         heartbeat::{ControllerStatus, GatewayStatus},
         incident::INCIDENT_PREFIX,
         json,
+        snapshot::Snapshot,
     },
 };
 
@@ -693,12 +697,12 @@ impl Controller {
                 self.state.sync_capacity(server, capacity)?;
             }
             let owner = self.state.snapshot.fleet.busy.get(server).copied();
-            self.record_for_open_runs(now, |run| {
+            self.record_for_open_runs(now, |snapshot, run| {
                 // A run that has passed this one may reboot the server.
                 let held = (rebooted && owner == Some(run.id()))
                     .then(|| external_change::rebooted(run, server))
                     .flatten();
-                held.or_else(|| resume_event(run, server))
+                held.or_else(|| resume_event(snapshot, run, server))
                     .into_iter()
                     .collect()
             })?;
@@ -736,7 +740,7 @@ impl Controller {
             self.prober
                 .expire_changed_nodes(pool.members.keys(), &before, status);
         }
-        self.record_for_open_runs(now, |run| {
+        self.record_for_open_runs(now, |_, run| {
             let same_pool = run.plan().pool.as_ref().is_some_and(|it| it.name == *pool);
             if same_pool {
                 external_change::uncordoned(run, &before, status)
@@ -765,7 +769,7 @@ impl Controller {
     ) -> Result<(), StoreError> {
         // The server rejects all our scripts, so fencing it cannot succeed.
         self.state.unfenced.remove(server);
-        self.record_for_open_runs(now, |run| {
+        self.record_for_open_runs(now, |_, run| {
             let is_control_plane = run.plan().control_planes.contains(server);
             let involved = is_control_plane || run.plan().targets().contains(&server);
             let id = run.id();
@@ -875,7 +879,7 @@ impl Controller {
         if disabled.is_empty() {
             return Ok(());
         }
-        self.record_for_open_runs(now, |run| {
+        self.record_for_open_runs(now, |_, run| {
             let held = |server: &ServerName| external_change::disabled(run, server);
             disabled.iter().filter_map(held).collect()
         })
@@ -900,12 +904,13 @@ impl Controller {
     fn record_for_open_runs(
         &mut self,
         now: Timestamp,
-        events_for: impl Fn(&Run) -> Vec<EventKind>,
+        events_for: impl Fn(&Snapshot, &Run) -> Vec<EventKind>,
     ) -> Result<(), StoreError> {
         let runs = self.state.snapshot.runs.values();
         let open = runs.filter(|run| run.is_open());
-        let all: Vec<(RunId, Vec<EventKind>)> =
-            open.map(|run| (run.id(), events_for(run))).collect();
+        let all: Vec<(RunId, Vec<EventKind>)> = open
+            .map(|run| (run.id(), events_for(&self.state.snapshot, run)))
+            .collect();
         for (run, events) in all {
             if !events.is_empty() {
                 self.state.record(run, &events, now)?;
@@ -921,9 +926,17 @@ fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {
 }
 
 /// Resumes a server that is reachable again, unless it awaits the operator.
-fn resume_event(run: &Run, server: &ServerName) -> Option<EventKind> {
+///
+/// Its interrupted step then continues even if the run is paused. The wait therefore lasts until any
+/// run that has passed this one has ended, and its changes to the members are journaled.
+fn resume_event(snapshot: &Snapshot, run: &Run, server: &ServerName) -> Option<EventKind> {
     let waits = run.waiting.contains_key(server) && !run.awaiting_operator.contains(server);
-    waits.then(|| EventKind::WaitEnded {
+    let is_passed = || {
+        run.paused.is_some()
+            && (require_turn(snapshot, run).is_err()
+                || run.member_changes(&snapshot.fleet).is_some())
+    };
+    (waits && !is_passed()).then(|| EventKind::WaitEnded {
         server: server.clone(),
     })
 }

@@ -2,10 +2,10 @@
 
 use jiff::SignedDuration;
 use pooldeck::{
-    model::{AutomationMode, Bytes, ErrorKind, RunId, ScriptVerb, ServerName},
+    model::{AutomationMode, Bytes, ConnectErrorKind, ErrorKind, RunId, ScriptVerb, ServerName},
     ops::{Replace, Request},
     plan::Action,
-    run::{Outcome, Run},
+    run::{Outcome, Run, StepState},
     sim::{ScriptFault, cluster::PodController},
     store::command::{CommandKind, CommandResult},
 };
@@ -303,4 +303,41 @@ async fn cancelled_run_keeps_the_size_that_was_set_meanwhile() {
     site.submit(CommandKind::Cancel(run)).await;
     site.wait_for_outcome(run).await;
     assert_eq!(site.pool("web").unwrap().desired, pool.desired);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_login_does_not_continue_a_step_beside_urgent_work() {
+    let (site, workers) = site();
+    let (locked_out, replaced) = (&workers[0], &workers[1]);
+    let _captain = site.captain();
+    (site.sim).inject_fault(
+        locked_out,
+        "reboot",
+        ScriptVerb::Check,
+        ScriptFault::Slow(20),
+        1,
+    );
+    let waiting = site.start(reboot(&workers[..1])).await;
+    site.wait_for_step(waiting, Action::Drain, locked_out, &StepState::Verified)
+        .await;
+    (site.sim).set_connect_error(locked_out, Some(ConnectErrorKind::Authentication));
+    site.wait_until("the run waits for the login", |snapshot| {
+        snapshot.runs[&waiting].waiting.get(locked_out).cloned()
+    })
+    .await;
+    for server in site.snapshot().fleet.servers.keys() {
+        let fault = ScriptFault::Slow(300);
+        (site.sim).inject_fault(server, "prepare", ScriptVerb::Apply, fault, 1);
+    }
+    let urgent = site.start(replace(replaced)).await;
+
+    let boot_id = || site.sim.machine(locked_out, |host| host.boot.id.clone());
+    let first_boot = boot_id();
+    site.sim.set_connect_error(locked_out, None);
+    sleep_minutes(4).await;
+    assert!(site.run(urgent).is_open());
+    assert_eq!(boot_id(), first_boot);
+    assert_eq!(site.wait_for_outcome(urgent).await, Outcome::Succeeded);
+    site.expect_success(waiting).await;
+    assert_ne!(boot_id(), first_boot);
 }
