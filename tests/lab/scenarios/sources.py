@@ -74,7 +74,9 @@ class Sources(Scenario):
         run("grep", "-rlE", f"{PASSWORD}|{AUTH}", self.lab.state, code=1)
         search = f"grep -rlE '{PASSWORD}|{AUTH}' /etc /var/lib/pooldeck /var/log /run/pooldeck | xargs stat -c '%a %n'"
         for server in (self.worker, self.spare):
-            self.assertEqual(self.lab.sh(server, search), "600 /etc/containerd/config.toml")
+            # `server repair` restores the file from the second one.
+            expected = [f"600 {prefix}/etc/containerd/config.toml" for prefix in ("", "/var/lib/pooldeck/installed")]
+            self.assertEqual(self.lab.sh(server, search).splitlines(), expected)
 
 
 if __name__ == "__main__":
