@@ -927,8 +927,8 @@ fn boot_identity(status: &ServerStatus) -> Option<(Option<MachineId>, BootId)> {
 
 /// Resumes a server that is reachable again, unless it awaits the operator.
 ///
-/// Its interrupted step then continues even if the run is paused. The wait therefore lasts until any
-/// run that has passed this one has ended, and its changes to the members are journaled.
+/// Ending the wait restarts the interrupted step, even in a paused run. A run that was paused for an
+/// urgent run therefore keeps waiting until that has ended and its membership changes are journaled.
 fn resume_event(snapshot: &Snapshot, run: &Run, server: &ServerName) -> Option<EventKind> {
     let waits = run.waiting.contains_key(server) && !run.awaiting_operator.contains(server);
     let is_passed = || {
