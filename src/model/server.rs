@@ -77,6 +77,20 @@ impl Server {
     pub fn inventory_name(&self) -> &str {
         self.inventory_name.as_deref().unwrap_or(self.name.as_str())
     }
+
+    /// Returns a taint from the inventory that keeps CoreDNS off the server's node.
+    ///
+    /// The tolerations are those of kubeadm's Deployment, in `phases/addons/dns/manifests.go`.
+    pub fn taint_against_dns(&self) -> Option<&Taint> {
+        self.taints.iter().find(|taint| {
+            !matches!(
+                (taint.key.as_str(), taint.effect.as_str()),
+                (_, "PreferNoSchedule")
+                    | ("CriticalAddonsOnly", _)
+                    | (Taint::CONTROL_PLANE, "NoSchedule")
+            )
+        })
+    }
 }
 
 /// SSH connection settings. Unset values fall back to the user's SSH configuration.

@@ -473,9 +473,9 @@ pub(crate) fn join_servers(
 
 /// Adds a smoke test after each of the steps that wait for a node to be Ready.
 ///
-/// A test needs a CoreDNS replica on another node. For a single control plane that node is a worker,
-/// which takes no pods until it has passed its own test. The several control planes of a new pool
-/// wait until all of them are Ready. All other tests run at once.
+/// A test needs a CoreDNS replica on another node. If only one control plane can run CoreDNS, that
+/// node is a worker, which takes no pods until it has passed its own test. The control planes of a
+/// new pool wait until all of them are Ready. All other tests run at once.
 fn smoke_tests(
     builder: &mut StepBuilder,
     change: &MembershipChange<'_>,
@@ -490,11 +490,15 @@ fn smoke_tests(
         builder.add(Action::SmokeTest, &name, &needs, variables)
     };
     let mut tests: Vec<_> = workers.iter().map(|it| add(*it, &[])).collect();
-    let peers = match change.pool.with_role(Role::ControlPlane).count() {
-        1 => tests.clone(),
-        _ if is_new_pool => control_planes.to_vec(),
-        _ => Vec::new(),
-    };
+    let dns_nodes = (change.pool.with_role(Role::ControlPlane))
+        .filter(|(name, _)| env::admits_dns(change.context, name));
+    let mut peers = Vec::new();
+    if dns_nodes.count() < 2 {
+        peers.extend(&tests);
+    }
+    if is_new_pool {
+        peers.extend(control_planes);
+    }
     tests.extend(control_planes.iter().map(|it| add(*it, &peers)));
     tests
 }

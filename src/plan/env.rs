@@ -206,6 +206,12 @@ pub(crate) fn labels(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) 
     variables
 }
 
+/// Returns whether the inventory's taints allow CoreDNS on the server.
+pub(super) fn admits_dns(context: &PlanContext<'_>, name: &ServerName) -> bool {
+    let server = context.fleet.servers.get(name);
+    server.is_none_or(|server| server.taint_against_dns().is_none())
+}
+
 pub(crate) fn smoke_test(context: &PlanContext<'_>, pool: &Pool, name: &ServerName) -> Env {
     let mut env = node(pool, name);
     env.insert(
@@ -213,11 +219,9 @@ pub(crate) fn smoke_test(context: &PlanContext<'_>, pool: &Pool, name: &ServerNa
         smoke_image(&pool.repos).to_owned(),
     );
     env.extend(flannel::port_env(&pool.repos));
-    // If no other node can run CoreDNS, the test uses the replicas on its own node. kubeadm's
-    // CoreDNS pods tolerate only the taint of control planes.
-    let servers = &context.fleet.servers;
+    // If no other node can run CoreDNS, the test uses the replicas on its own node.
     let mut others = pool.members.keys().filter(|it| *it != name);
-    let has_peer = others.any(|it| servers.get(it).is_none_or(|it| it.taints.is_empty()));
+    let has_peer = others.any(|other| admits_dns(context, other));
     if !has_peer || pool.members.keys().all(|it| pool.is_control_plane(it)) {
         env.insert("POOLDECK_LOCAL_PEER".to_owned(), "1".to_owned());
     }

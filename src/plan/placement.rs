@@ -148,7 +148,7 @@ pub(crate) fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> 
     chosen.iter().any(|other| other.name() == candidate.name())
 }
 
-/// Extends `named` to `count` servers from `eligible`, which is sorted by size. Prefers distinct
+/// Extends `named` to `count` servers from `eligible`, which has the best first. Prefers distinct
 /// zones so that a zone failure keeps quorum. `occupied` has the zone of each existing control plane.
 pub(crate) fn spread_over_zones<'b, 'a>(
     named: &[&'b Candidate<'a>],
@@ -159,7 +159,8 @@ pub(crate) fn spread_over_zones<'b, 'a>(
 ) -> Option<Vec<&'b Candidate<'a>>> {
     let mut chosen = named.to_vec();
     while chosen.len() < count {
-        let largest = MAX_OVERSIZE_FOR_ZONE * size(eligible.get(count - named.len() - 1)?);
+        let preferred = eligible.get(..count - named.len())?.iter();
+        let largest = MAX_OVERSIZE_FOR_ZONE * preferred.map(|candidate| size(candidate)).max()?;
         let zone_count = |candidate: &&&Candidate<'_>| {
             let zone = &candidate.server.zone;
             let same = chosen.iter().filter(|other| other.server.zone == *zone);

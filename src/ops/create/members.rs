@@ -148,6 +148,24 @@ pub(super) struct Placement<'a> {
     pub sources: Repos,
 }
 
+impl Placement<'_> {
+    /// Fails unless CoreDNS can start on a control plane. Workers take no pods until they have passed
+    /// their smoke tests, which need CoreDNS.
+    pub fn require_dns_node(&self) -> Result<(), PlanError> {
+        let describe = |candidate: &Candidate<'_>| {
+            let taint = candidate.server.taint_against_dns()?;
+            Some(format!("{} has the taint `{taint}`", candidate.name()))
+        };
+        let reasons: Option<Vec<_>> = self.control_planes.iter().map(describe).collect();
+        reasons.map_or(Ok(()), |reasons| {
+            Err(PlanError::precondition(
+                format!("CoreDNS cannot start on any control plane: {}", reasons.join(", ")),
+                "remove `pooldeck_taints` from one control plane in the inventory, or choose an untainted server",
+            ))
+        })
+    }
+}
+
 /// Returns the Kubernetes version that the request names, or else the inventory, or else the default.
 fn version_for(
     context: &PlanContext<'_>,
@@ -184,8 +202,11 @@ pub(super) fn place<'a>(
         })
         .collect();
     let weights = CapacityWeights::of(Capacity::default());
-    eligible.sort_by_key(|it| (it.capacity.gpus, weights.score(it.capacity), it.name()));
     let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
+    eligible.sort_by_key(|spare| {
+        let is_tainted = spare.server.taint_against_dns().is_some();
+        (spare.capacity.gpus, is_tainted, size(spare), spare.name())
+    });
     let count = usize::from(request.control_planes);
     if let Some(vip) = vip
         && named.is_empty()

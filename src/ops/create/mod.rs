@@ -284,6 +284,9 @@ fn finish(
     let addons = with_required_addons(context, request, &pool)?.resolve(context, &mut pool)?;
     let desired = pool.desired;
     let awaits_cni = pool.cni == Cni::None;
+    if !awaits_cni {
+        placement.require_dns_node()?;
+    }
     let steps = builder::change(&builder::MembershipChange {
         pool: &pool,
         context,

@@ -362,3 +362,48 @@ fn first_control_plane_is_tested_once_others_can_run_coredns() {
     });
     assert_eq!(others.count(), 2);
 }
+
+const TAINT: &str = "team=ml:NoSchedule";
+
+#[test]
+fn untainted_server_is_preferred_as_control_plane() {
+    let fleet = fleet_of([
+        server("s01").size(2, 4).taint(TAINT),
+        server("s02"),
+        server("s03"),
+    ]);
+    let plan = fleet.plan(&with_control_planes(1, &[])).unwrap();
+    assert_eq!(plan.control_planes, [name("s02")]);
+}
+
+#[test]
+fn create_is_refused_if_taints_keep_coredns_off_every_control_plane() {
+    let plan = |taint| {
+        fleet_of([server("s01").taint(taint), server("s03")]).plan(&with_control_planes(1, &[]))
+    };
+    let error = plan(TAINT).err().unwrap().to_string();
+    assert!(
+        error.contains("CoreDNS") && error.contains(TAINT),
+        "{error}"
+    );
+    assert!(plan("team=ml:PreferNoSchedule").is_ok());
+    assert!(plan("CriticalAddonsOnly=true:NoExecute").is_ok());
+}
+
+#[test]
+fn only_untainted_control_plane_is_tested_after_the_workers() {
+    let fleet = fleet_of([
+        server("s01").taint(TAINT),
+        server("s02").taint(TAINT),
+        server("s03"),
+        server("s04"),
+    ]);
+    let plan = fleet.plan(&with_control_planes(3, &[])).unwrap();
+    let [worker, control_plane] = ["s03", "s04"].map(|target| {
+        let mut steps = plan.steps.iter();
+        steps
+            .find(|step| step.action == Action::SmokeTest && step.target == name(target))
+            .unwrap()
+    });
+    assert!(control_plane.needs.contains(&worker.id));
+}

@@ -113,6 +113,10 @@ impl TestServer {
         self.server.zone = Some(zone.to_owned());
         self
     }
+    pub fn taint(mut self, taint: &str) -> Self {
+        self.server.taints.push(taint.parse().unwrap());
+        self
+    }
     pub fn disabled(mut self) -> Self {
         self.server.enabled = false;
         self
