@@ -77,8 +77,12 @@ impl Run {
             .env
             .get(BATCH)
             .map_or(step.target.as_str(), String::as_str);
+        // The only gate of a pool without gates records the available pods for all batches.
+        let pool = self.plan().pool.as_ref();
+        let is_baseline = step.is_gate() && pool.is_some_and(|pool| !pool.patching.has_gates());
         // A skipped server may have lost some of its pods before it was skipped.
         step.action != FINAL_CHECK
+            && !is_baseline
             && batch
                 .split(' ')
                 .all(|name| self.reverted.contains_key(name) || self.left.contains(name))

@@ -336,6 +336,7 @@ async fn restored_login_does_not_continue_a_step_beside_urgent_work() {
     site.sim.set_connect_error(locked_out, None);
     sleep_minutes(4).await;
     assert!(site.run(urgent).is_open());
+    assert!(site.run(waiting).waiting.contains_key(locked_out));
     assert_eq!(boot_id(), first_boot);
     assert_eq!(site.wait_for_outcome(urgent).await, Outcome::Succeeded);
     site.expect_success(waiting).await;

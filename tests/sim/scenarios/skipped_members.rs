@@ -180,3 +180,20 @@ async fn captain_host_is_skipped_only_by_a_reboot() {
         []
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_gate_of_a_pool_without_gates_is_needed_although_its_batch_has_left() {
+    for has_gates in [true, false] {
+        let (site, workers) = site();
+        let _captain = site.captain();
+        configure(&site, |settings| settings.workload_gate = Some(has_gates)).await;
+        let mut run = site.run(site.start(reboot(&workers)).await);
+        let mut steps = run.plan().steps.iter();
+        let gate = steps
+            .find(|step| step.action == Action::Gate)
+            .unwrap()
+            .clone();
+        run.left.insert(gate.target.clone());
+        assert_eq!(run.is_unneeded(&gate), has_gates);
+    }
+}
