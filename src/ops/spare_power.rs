@@ -150,7 +150,13 @@ impl Operation for StartSpares {
                         "to power it on anyway, run {}",
                         suggest!("server power", "{name} on")
                     );
-                    return Err(PlanError::cannot("start", name, state, hint));
+                    let reason = match (&state, last_use(context, name)) {
+                        (ServerState::Unknown(_), Some(last)) => {
+                            format!("at its last probe, it was {last}")
+                        }
+                        _ => state.to_string(),
+                    };
+                    return Err(PlanError::cannot("start", name, reason, hint));
                 }
             }
         }
@@ -183,6 +189,14 @@ impl Operation for StartSpares {
     }
 }
 
+/// Returns the server's state at its last probe, if that found another workload or cluster.
+fn last_use(context: &PlanContext<'_>, name: &ServerName) -> Option<ServerState> {
+    let status = context.observed.servers.get(name)?;
+    let facts = status.facts.as_ref()?;
+    let state = crate::model::server_state::state_from_facts(context.fleet, None, facts, status);
+    matches!(state, ServerState::InUse(_) | ServerState::Foreign(_)).then_some(state)
+}
+
 impl StartSpares {
     /// Returns whether `server start` may power the server on: it is a spare, pooldeck powered it off, or it
     /// is unreachable and its last probe found no other workload or cluster on it.
@@ -192,22 +206,11 @@ impl StartSpares {
         let status = context.observed.servers.get(name);
         let error = status.and_then(|status| status.error.as_ref());
         let may_be_off = error.is_none_or(|error| error.kind.is_offline());
-        let was_in_use = status.is_some_and(|status| {
-            status.facts.as_ref().is_some_and(|facts| {
-                let last = crate::model::server_state::state_from_facts(
-                    context.fleet,
-                    None,
-                    facts,
-                    status,
-                );
-                matches!(last, ServerState::InUse(_) | ServerState::Foreign(_))
-            })
-        });
         match state(context, name) {
             Ok(ServerState::Spare | ServerState::Standby | ServerState::ShutDown) => true,
             Ok(ServerState::Unknown(_)) => {
                 may_be_off
-                    && !was_in_use
+                    && last_use(context, name).is_none()
                     && may_start(context, name)
                     && !context.fleet.duplicates.contains_key(name)
             }

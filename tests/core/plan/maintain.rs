@@ -224,5 +224,6 @@ fn start_omits_an_unreachable_server_that_was_in_use() {
         )
     };
     assert!(start("s01").is_ok());
-    assert!(start("s02").is_err());
+    let error = start("s02").unwrap_err().to_string();
+    assert!(error.contains("postgres"), "{error}");
 }
