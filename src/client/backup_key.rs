@@ -32,7 +32,7 @@ pub fn create_backup_key(path: &Path) -> Result<Recipient, Diagnostic> {
     atomic_write::write(path, text.as_bytes(), options).map_err(|error| {
         let hint = match error.kind() {
             io::ErrorKind::AlreadyExists => {
-                "choose another file; an existing key is never replaced"
+                "an existing key is never replaced; choose another file, or use the public key in its comment"
             }
             _ => "check that the directory exists and that you can write to it",
         };
