@@ -52,6 +52,8 @@ require_manifests() {
             "put it back, or stop the kubelet and run \`pooldeck server replace $POOLDECK_NODE\`"
     done
 }
+# A node whose service is disabled would fail again at its next boot.
+enable_unit() { systemctl -q is-enabled "$1" || systemctl enable "$1"; }
 restart() {
     [ -z "${POOLDECK_ETCD:-}" ] || require_manifests
     for unit in containerd kubelet; do say "$unit is $(systemctl is-active "$unit")"; done
@@ -67,7 +69,8 @@ $reason" "fix /etc/containerd/config.toml on $POOLDECK_NODE"
     systemctl reset-failed containerd kubelet 2>/dev/null || :
     # One transaction would fail as a whole if a unit is masked.
     for unit in containerd kubelet; do
-        reason=$(timeout 120 systemctl restart "$unit" 2>&1) || fail "failed to restart $unit
+        reason=$(enable_unit "$unit" 2>&1 && timeout 120 systemctl restart "$unit" 2>&1) ||
+            fail "failed to restart $unit
 $reason" "check \`journalctl -u $unit\` on $POOLDECK_NODE"
     done
     limit=60

@@ -107,6 +107,20 @@ fn restarts_both_services_after_any_fault() {
 }
 
 #[test]
+fn restarted_services_also_start_at_the_next_boot() {
+    let mut host = node_to_restart(Reply::ok());
+    host.system.systemd.enabled.clear();
+    host.execute(&restart()).assert_done();
+    assert!(
+        host.system
+            .systemd
+            .enabled
+            .iter()
+            .eq(["containerd", "kubelet"])
+    );
+}
+
+#[test]
 fn running_containerd_with_an_invalid_configuration_is_not_restarted() {
     let mut host = node_to_restart(Reply::error("containerd: failed to load TOML"));
     host.execute(&restart()).assert_stopped("is invalid");
