@@ -22,6 +22,7 @@ use crate::{
         access::{AccessChange, AccessRequest, Grant, GrantRecord},
         checksum, script_output,
     },
+    ops::Request,
     plan::{RunsOn, script::RunEnv},
     store::{
         Commit, Store,
@@ -256,6 +257,29 @@ impl PoolAccess<'_> {
         run(self.snapshot, self.pool, action, &variables, parse)
     }
 
+    /// Fails while the run that creates the pool has not started its first control plane.
+    fn require_cluster(&self) -> Result<(), Diagnostic> {
+        let name = &self.pool.name;
+        let creation = self.snapshot.runs.values().find(|run| {
+            let plan = run.plan();
+            run.is_open()
+                && matches!(&plan.request, Request::Create(create) if create.pool == *name)
+                && !plan
+                    .control_planes
+                    .iter()
+                    .any(|server| run.serves_api(server))
+        });
+        creation.map_or(Ok(()), |run| {
+            let id = run.id();
+            let message = format!("run {id} is still creating pool \"{name}\"");
+            Err(
+                Diagnostic::new(ErrorKind::InProgress, message).with_hint(format!(
+                    "try again when it has ended; see `pooldeck run show {id}`"
+                )),
+            )
+        })
+    }
+
     /// Has the change authorized, recorded and audited, before any of it is made.
     fn admit(&self, change: AccessChange, typed: Option<String>) -> Result<(), Diagnostic> {
         let (kind, now) = (
@@ -273,6 +297,7 @@ impl PoolAccess<'_> {
             }
             .submission(&kind, now)?;
         }
+        self.require_cluster()?;
         commands::execute(
             self.store,
             &Command::new(self.by.clone(), now, kind.typed(typed)),

@@ -590,3 +590,18 @@ async fn token_cannot_displace_its_entries_from_the_exported_audit_log() {
     assert_eq!(exported.matches("grant access").count(), 300);
     assert!(site.snapshot().audit_log.len() < 300 && !site.has_alert("fleet/audit-export"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn kubeconfig_of_a_pool_without_an_api_names_its_run() {
+    let site = TestSite::uniform(&[("web", 1)], 2);
+    let _captain = site.captain();
+    let run = site.start(crate::support::site::create("new", 1, 1)).await;
+    let access = pooldeck::client::access::PoolAccess {
+        store: &*site.store,
+        snapshot: &site.snapshot(),
+        pool: &site.pool("new").unwrap(),
+        by: &"ops1@jump1".into(),
+    };
+    let error = access.admin(None).err().unwrap().to_string();
+    assert!(error.contains(&format!("run {run}")), "{error}");
+}
