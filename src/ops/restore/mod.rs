@@ -302,7 +302,8 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
     summary.title = format!("restore {name} to {} on {onto}", time(archive));
     summary.quorum.lowest = (0, count);
     summary.quorum.after = (count, count);
-    if context.cluster(&old.pool).is_ok() {
+    // The last status of a cluster briefly outlasts its destroyed pool.
+    if context.fleet.pools.contains_key(name) && context.cluster(&old.pool).is_ok() {
         summary.cautions.push("the pool's API is responding; a failed control plane needs only `pooldeck server replace`".to_owned());
     } else {
         summary.quorum.before.0 = 0;
@@ -322,7 +323,7 @@ fn describe(draft: &mut Draft, restoration: &Restoration<'_>, old: &OldCluster) 
     );
     summary.notes.push("volume data is not restored".to_owned());
     summary
-        .notes
+        .cautions
         .push("every grant is revoked, so issue kubeconfigs again afterwards".to_owned());
 
     let changed: Vec<_> = pool

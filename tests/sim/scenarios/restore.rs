@@ -442,3 +442,10 @@ async fn returning_control_plane_with_a_volume_is_stopped_but_not_wiped() {
             .any(|it| it.plan().deletes_local_volumes())
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn preview_warns_that_grants_are_revoked() {
+    let fixture = Fixture::new(1, 0).await;
+    let plan = fixture.site.plan(&fixture.request().await).await.unwrap();
+    assert!(plan.summary.cautions.concat().contains("grant is revoked"));
+}
