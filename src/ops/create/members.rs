@@ -134,6 +134,14 @@ fn suits_control_plane(request: &Create, candidate: &Candidate<'_>) -> bool {
         && (candidate.capacity.gpus == 0 || uses_gpus)
 }
 
+/// Returns the candidate's GPUs and whether it is tainted. Either makes it a worse control plane.
+fn specialization(candidate: &Candidate<'_>) -> (u32, bool) {
+    (
+        candidate.capacity.gpus,
+        candidate.server.taint_against_dns().is_some(),
+    )
+}
+
 /// The initial members and settings of a new pool.
 pub(super) struct Placement<'a> {
     /// Sorted by name. The first runs `kubeadm init`.
@@ -203,10 +211,7 @@ pub(super) fn place<'a>(
         .collect();
     let weights = CapacityWeights::of(Capacity::default());
     let size = |candidate: &Candidate<'_>| weights.score(candidate.capacity);
-    eligible.sort_by_key(|spare| {
-        let is_tainted = spare.server.taint_against_dns().is_some();
-        (spare.capacity.gpus, is_tainted, size(spare), spare.name())
-    });
+    eligible.sort_by_key(|spare| (specialization(spare), size(spare), spare.name()));
     let count = usize::from(request.control_planes);
     if let Some(vip) = vip
         && named.is_empty()
