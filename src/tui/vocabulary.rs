@@ -27,6 +27,7 @@ const SYNONYMS: &[(&str, &[&str])] = &[
     ("journal kubelet containerd tail", &["follow logs"]),
     ("heal", &["repair", "fix"]),
     ("backup snapshot", &["back up"]),
+    ("schedule backups retention", &["configure"]),
     ("silence snooze mute", &["acknowledge"]),
     ("report chargeback billing", &["usage", "capacity"]),
     ("autoscale", &["autoscaling"]),
