@@ -26,6 +26,8 @@ use crate::{
 };
 
 const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
+/// How often the destination is listed to see that the last backup is still there.
+const CHECK_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
 /// Timeout of a backup attempt on one control plane.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_hours(1);
 /// Each backup takes a CPU core and temporary disk space on the captain's host.
@@ -39,6 +41,13 @@ type Outcome = (Option<(StoredBackup, Option<u64>)>, Option<Diagnostic>);
 pub struct BackupSchedule {
     pub status: BTreeMap<PoolName, ScheduleStatus>,
     running: BTreeMap<PoolName, (BackupTarget, Option<Job<Outcome>>)>,
+    checks: BTreeMap<PoolName, LossCheck>,
+}
+
+/// The latest search for a pool's last backup at its destination.
+struct LossCheck {
+    started: Timestamp,
+    job: Option<Job<Option<Diagnostic>>>,
 }
 
 impl BackupSchedule {
@@ -56,6 +65,7 @@ impl BackupSchedule {
         Self {
             status,
             running: BTreeMap::new(),
+            checks: BTreeMap::new(),
         }
     }
 
@@ -75,6 +85,7 @@ impl BackupSchedule {
                 .is_some_and(|it| it.target == status.target)
         });
         let backed_up = self.collect(now);
+        self.check_for_losses(state, now);
         let started = self.status.values().filter_map(|it| it.started);
         let mut used_slots = started
             .filter(|at| !has_passed(*at, SLOT_TIME, now))
@@ -91,7 +102,13 @@ impl BackupSchedule {
                 started: None,
                 free_bytes: None,
                 failure: None,
+                loss: None,
+                rejected_test: None,
             });
+            status.rejected_test = (snapshot.commands.values())
+                .filter_map(|command| command.rejected_restore_test(&pool.name))
+                .chain(status.rejected_test.take())
+                .max_by_key(|test| test.at);
             if self.running.contains_key(&pool.name)
                 || used_slots >= MAX_CONCURRENT_BACKUPS
                 || state.room_for(JobKind::ScheduledBackup) == 0
@@ -128,6 +145,39 @@ impl BackupSchedule {
         control_planes.map(|(name, _)| name.clone()).collect()
     }
 
+    /// Collects finished checks and starts those that are due.
+    ///
+    /// A loss does not bring the next backup forward, because a job that moves the files elsewhere
+    /// would then cause a backup after every check.
+    fn check_for_losses(&mut self, state: &ControllerState, now: Timestamp) {
+        self.checks.retain(|pool, _| self.status.contains_key(pool));
+        for (pool, status) in &mut self.status {
+            if let Some(check) = self.checks.get_mut(pool) {
+                // A failed listing proves nothing. The next backup reports a lasting failure.
+                if let Some(Ok(loss)) = Job::take(&mut check.job) {
+                    status.loss = loss;
+                }
+                if check.job.is_some() || !has_passed(check.started, CHECK_INTERVAL, now) {
+                    continue;
+                }
+            }
+            let Some(last) = status.last.clone() else {
+                continue;
+            };
+            let (name, destination) = (pool.clone(), status.target.destination.clone());
+            let job = state.start_job(JobKind::BackupListing, async move {
+                match Storage::open(&destination) {
+                    Err(error) if error.kind == ErrorKind::NotFound => Ok(Some(error)),
+                    storage => storage?.find_loss(&name, &last).await,
+                }
+            });
+            if job.is_some() {
+                self.checks
+                    .insert(pool.clone(), LossCheck { started: now, job });
+            }
+        }
+    }
+
     /// Records the finished backups, and returns the pools whose backup was stored.
     fn collect(&mut self, now: Timestamp) -> Vec<PoolName> {
         let mut backed_up = Vec::new();
@@ -140,6 +190,14 @@ impl BackupSchedule {
             if let Some(status) = self.status.get_mut(pool).filter(|it| it.target == *target) {
                 if let Some((backup, free_bytes)) = stored {
                     (status.last, status.free_bytes) = (Some(backup), free_bytes);
+                    status.loss = None;
+                    self.checks.insert(
+                        pool.clone(),
+                        LossCheck {
+                            started: now,
+                            job: None,
+                        },
+                    );
                 }
                 finish_attempt(status, error, now);
             }

@@ -257,7 +257,7 @@ impl Apply<'_> {
                     Effect::Update(_) => None,
                 };
                 let risks = match (&change.effect, projection.fleet.pools.get(&diff.pool)) {
-                    (Effect::Update(update), Some(pool)) => update.automation_risks(pool),
+                    (Effect::Update(update), Some(pool)) => update.warnings(pool),
                     _ => Vec::new(),
                 };
                 changes.push(PlannedChange {

@@ -132,7 +132,7 @@ pub(super) fn prepare(
             preview
                 .warnings
                 .extend(check_selectors(snapshot, pool, update)?);
-            let risks = update.automation_risks(pool);
+            let risks = update.warnings(pool);
             preview.confirm = (!risks.is_empty()).then_some(Confirmation::Yes);
             preview.warnings.extend(risks);
             preview

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{DesiredJson, automation::AutomationJson, server::ServerJson};
 use crate::{
     model::{
-        BackupFailure, BackupStatus, Cni, Pool, Repos, StoredBackup, SuggestedCommand,
+        BackupFailure, BackupStatus, Cni, Diagnostic, Pool, Repos, StoredBackup, SuggestedCommand,
         cluster_health::WarningEvent,
         etcd::EtcdStatus,
         health::{Fault, FaultKind},
@@ -243,14 +243,7 @@ impl PoolDetailJson {
             schedule_on_control_planes: pool.scheduling.schedule_on_control_planes,
             automation: AutomationJson::new(&status.snapshot, pool, now),
             backup_schedule: BackupScheduleJson::new(status, pool),
-            restore_test: backups::last_verification(status, pool).map(|(run, backup_at)| {
-                RestoreTestJson {
-                    run: run.id().0,
-                    at: run.last_event_at,
-                    backup_at,
-                    succeeded: run.outcome == Some(crate::run::Outcome::Succeeded),
-                }
-            }),
+            restore_test: backups::last_verification(status, pool).map(Into::into),
             settings: pool.repos.clone(),
             servers: members.map(Into::into).collect(),
             last_seen: cluster.and_then(|it| it.last_seen),
@@ -373,6 +366,8 @@ struct BackupScheduleJson {
     last: Option<StoredBackup>,
     /// Set if the latest attempt failed.
     failure: Option<BackupFailure>,
+    /// Set while `last` is missing or has another size, and the destination has no newer backup.
+    loss: Option<Diagnostic>,
 }
 
 impl BackupScheduleJson {
@@ -387,17 +382,38 @@ impl BackupScheduleJson {
             keep: settings.keep,
             last: schedule.and_then(|it| it.last.clone()),
             failure: schedule.and_then(|it| it.failure.clone()),
+            loss: schedule.and_then(|schedule| schedule.loss.clone()),
         })
     }
 }
 
 #[derive(Serialize, JsonSchema)]
 struct RestoreTestJson {
-    run: u64,
+    /// Null if the backup could not be read.
+    run: Option<u64>,
     at: Timestamp,
-    /// When the tested backup was taken.
-    backup_at: Timestamp,
+    /// When the tested backup was taken. Null if it could not be read.
+    backup_at: Option<Timestamp>,
     succeeded: bool,
+    /// Why the backup could not be read.
+    error: Option<Diagnostic>,
+}
+
+impl From<backups::RestoreTest<'_>> for RestoreTestJson {
+    fn from(test: backups::RestoreTest<'_>) -> Self {
+        let at = test.at();
+        let (run, backup_at, error) = match test {
+            backups::RestoreTest::Ran(run, taken_at) => (Some(run), Some(taken_at), None),
+            backups::RestoreTest::Rejected(test) => (None, None, Some(test.error)),
+        };
+        Self {
+            run: run.map(|run| run.id().0),
+            at,
+            backup_at,
+            succeeded: run.is_some_and(|run| run.outcome == Some(crate::run::Outcome::Succeeded)),
+            error,
+        }
+    }
 }
 
 /// Output of `pool list-backups`.

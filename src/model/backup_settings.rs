@@ -154,6 +154,15 @@ pub struct BackupTarget {
 }
 
 impl BackupTarget {
+    /// Lists the start of each public key. A whole post-quantum key has about 2,000 characters.
+    pub fn describe_keys(&self) -> String {
+        let keys = self
+            .recipients
+            .iter()
+            .map(|key| format!("{:.20}...", key.0));
+        keys.collect::<Vec<_>>().join(", ")
+    }
+
     /// Fails unless the destination is a directory or S3 prefix and there is a recipient.
     pub fn validate(&self) -> Result<(), Diagnostic> {
         if matches!(self.destination, BackupLocation::Server(_)) {
@@ -264,6 +273,19 @@ pub struct ScheduleStatus {
     pub free_bytes: Option<u64>,
     /// Set if the latest attempt failed.
     pub failure: Option<BackupFailure>,
+    /// Set while `last` is missing or has another size, and the destination has no newer backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Diagnostic>,
+    /// Kept here because its command is deleted soon afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected_test: Option<RejectedRestoreTest>,
+}
+
+/// A `pool restore --verify-only` that could not read its backup, and so started no run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectedRestoreTest {
+    pub at: Timestamp,
+    pub error: Diagnostic,
 }
 
 /// A scheduled backup that failed.

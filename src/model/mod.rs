@@ -90,8 +90,8 @@ pub use self::{
     automation::{Automation, AutomationMode, AutomationSettings},
     backup::BackupStatus,
     backup_settings::{
-        BackupFailure, BackupLocation, BackupSettings, BackupTarget, Recipient, ScheduleStatus,
-        StoredBackup,
+        BackupFailure, BackupLocation, BackupSettings, BackupTarget, Recipient,
+        RejectedRestoreTest, ScheduleStatus, StoredBackup,
     },
     capacity::{Bytes, Capacity, SizeChange},
     claim::Claim,

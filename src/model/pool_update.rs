@@ -135,11 +135,9 @@ impl PoolUpdate {
         (!risks.is_empty()).then(|| risks.join("; "))
     }
 
-    /// Returns a warning for each kind of unconfirmed action that this update enables.
-    ///
-    /// The list is empty unless the update changes auto-heal, autoscaling or auto-patch of
-    /// `current` to `auto`.
-    pub fn automation_risks(&self, current: &Pool) -> Vec<String> {
+    /// Returns the effects on `current` that need confirmation: those of changing auto-heal,
+    /// autoscaling or auto-patch to `auto`, of other backup keys, and of keeping fewer backups.
+    pub fn warnings(&self, current: &Pool) -> Vec<String> {
         let turns_on = |new, old| new == Some(AutomationMode::Auto) && old != AutomationMode::Auto;
         let heal = turns_on(self.automation.auto_heal, current.automation.auto_heal);
         let scale = turns_on(self.automation.autoscale, current.automation.autoscale);
@@ -171,7 +169,14 @@ impl PoolUpdate {
             ),
         ];
         let risks = risks.into_iter().filter(|it| it.0);
-        risks.map(|it| it.1.to_owned()).collect()
+        let of_backups = current
+            .backups
+            .iter()
+            .flat_map(|old| self.backups.warnings(old));
+        risks
+            .map(|(_, warning)| warning.to_owned())
+            .chain(of_backups)
+            .collect()
     }
 }
 
@@ -195,8 +200,11 @@ impl Pool {
             );
             format!("; auto-patch {mode}; gates: {gates}; drains wait for: {wait}")
         });
+        let keys = self.backups.as_ref().map_or_else(String::new, |backups| {
+            format!(", encrypted to {}", backups.target.describe_keys())
+        });
         format!(
-            "{}: {env}, {protection}; {}; backups {}{label}{patching}",
+            "{}: {env}, {protection}; {}; backups {}{keys}{label}{patching}",
             self.name,
             self.automation.summary(),
             BackupSettings::describe(self.backups.as_ref())
@@ -361,6 +369,22 @@ impl BackupUpdate {
             backup_to: settings.as_ref().map(|it| it.target.destination.clone()),
             backup_recipient: settings.map(|it| it.target.recipients).unwrap_or_default(),
         }
+    }
+
+    fn warnings(&self, old: &BackupSettings) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !self.backup_recipient.is_empty() && self.backup_recipient != old.target.recipients {
+            warnings.push(format!(
+                "the backup keys change; existing backups still need the private key of {}",
+                old.target.describe_keys()
+            ));
+        }
+        if let Some(keep) = self.backup_keep.filter(|keep| *keep < old.keep) {
+            warnings.push(format!(
+                "the next backup deletes all but the newest {keep} of each kind"
+            ));
+        }
+        warnings
     }
 
     fn apply(&self, old: Option<BackupSettings>) -> Result<Option<BackupSettings>, Diagnostic> {

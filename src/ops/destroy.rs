@@ -111,7 +111,10 @@ fn describe_contents(context: &PlanContext<'_>, pool: &Pool) -> String {
         BackupStatus::Unknown => "backup status unknown".to_owned(),
         BackupStatus::Never { .. } => "no backup".to_owned(),
         BackupStatus::Taken { at, .. } => {
-            format!("last backup {}", at.strftime("%-d %b %H:%M UTC"))
+            let (at, name) = (at.strftime("%-d %b %H:%M UTC"), &pool.name);
+            format!(
+                "last backup {at} (`pooldeck pool list-backups {name}` shows whether it still exists)"
+            )
         }
     };
     format!("{pods}; {backup}")

@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{FleetStatus, format};
 use crate::{
-    model::{Hint, Pool, ScheduleStatus},
+    model::{Hint, Pool, RejectedRestoreTest, ScheduleStatus},
     ops::Request,
     run::Run,
     store::snapshot::Snapshot,
@@ -20,18 +20,38 @@ pub fn schedule<'a>(snapshot: &'a Snapshot, pool: &Pool) -> Option<&'a ScheduleS
     (status.target == pool.backups.as_ref()?.target).then_some(status)
 }
 
-/// Returns the pool's latest finished `pool restore --verify-only`, and when its backup was taken.
-pub fn last_verification<'a>(
-    status: &'a FleetStatus,
-    pool: &'a Pool,
-) -> Option<(&'a Run, Timestamp)> {
+/// A finished `pool restore --verify-only`.
+pub enum RestoreTest<'a> {
+    /// The run, and when its backup was taken.
+    Ran(&'a Run, Timestamp),
+    Rejected(RejectedRestoreTest),
+}
+
+impl RestoreTest<'_> {
+    pub const fn at(&self) -> Timestamp {
+        match self {
+            Self::Ran(run, _) => run.last_event_at,
+            Self::Rejected(test) => test.at,
+        }
+    }
+}
+
+/// Returns the pool's latest restore test.
+pub fn last_verification<'a>(status: &'a FleetStatus, pool: &'a Pool) -> Option<RestoreTest<'a>> {
     let mut finished = status.runs_of(&pool.name).filter(|run| !run.is_open());
-    finished.find_map(|run| match &run.plan().request {
+    let ran = finished.find_map(|run| match &run.plan().request {
         Request::Restore(request) if request.verify_only => {
-            Some((run, request.archive.as_ref()?.taken_at))
+            Some(RestoreTest::Ran(run, request.archive.as_ref()?.taken_at))
         }
         _ => None,
-    })
+    });
+    let snapshot = &status.snapshot;
+    let rejected = (snapshot.commands.values())
+        .filter_map(|command| command.rejected_restore_test(&pool.name))
+        .chain(schedule(snapshot, pool).and_then(|schedule| schedule.rejected_test.clone()));
+    ran.into_iter()
+        .chain(rejected.map(RestoreTest::Rejected))
+        .max_by_key(RestoreTest::at)
 }
 
 /// Describes why the schedule needs attention, with a hint.
@@ -49,6 +69,7 @@ pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(Stri
         let hint = "check that a captain is running, and the pool's open runs";
         return overdue
             .map(|message| (message, hint.into()))
+            .or_else(|| loss(pool, status))
             .or_else(|| low_space(status));
     };
     let state = overdue.as_deref().unwrap_or("scheduled backup failed");
@@ -62,6 +83,15 @@ pub fn problem(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Option<(Stri
         format!("{state}: {}", error.summary()),
         error.hint.clone().unwrap_or_else(retry),
     ))
+}
+
+fn loss(pool: &Pool, status: &ScheduleStatus) -> Option<(String, Hint)> {
+    let message = status.loss.as_ref()?.summary();
+    let hint = hint!(
+        "check the backup destination, then run {}",
+        suggest!("pool backup", "{}", pool.name)
+    );
+    Some((message, hint))
 }
 
 /// Describes a destination that has room for only a few more backups.

@@ -267,22 +267,29 @@ pub fn pool_state(
             format!("{} {}: {}", row.name, row.installed.version, row.describe()),
         ));
     }
-    let failure =
-        backups::schedule(&status.snapshot, pool).and_then(|schedule| schedule.failure.as_ref());
-    let verification = backups::last_verification(status, pool).map(|(run, taken_at)| {
-        let (result, id) = (or_dash(run.result_label()), run.id());
-        let (tested, taken) = (exact_age(run.last_event_at, now), exact_age(taken_at, now));
-        format!("{result} {tested} ago (run {id}), with the backup from {taken} ago")
+    let error = backups::schedule(&status.snapshot, pool).and_then(|schedule| {
+        let failure = schedule.failure.as_ref().map(|failure| &failure.error);
+        Some(failure.or(schedule.loss.as_ref())?.summary())
+    });
+    let verification = backups::last_verification(status, pool).map(|test| {
+        let tested = exact_age(test.at(), now);
+        match test {
+            backups::RestoreTest::Ran(run, taken_at) => {
+                let (result, id) = (or_dash(run.result_label()), run.id());
+                let taken = exact_age(taken_at, now);
+                format!("{result} {tested} ago (run {id}), with the backup from {taken} ago")
+            }
+            backups::RestoreTest::Rejected(test) => {
+                format!("failed {tested} ago: {}", test.error.summary())
+            }
+        }
     });
     fields.extend(present([
         (
             "Last backup",
             Some(describe_backup(&row.backup, verbose, now)),
         ),
-        (
-            "Backup error",
-            failure.map(|failure| failure.error.summary()),
-        ),
+        ("Backup error", error),
         ("Restore test", verification),
     ]));
     fields
@@ -325,6 +332,11 @@ pub fn pool_settings(snapshot: &Snapshot, pool: &Pool, now: Timestamp) -> Vec<Fi
         ("Usage label", pool.usage_label().to_owned()),
         ("Backups", BackupSettings::describe(pool.backups.as_ref())),
     ];
+    fields.extend(
+        pool.backups
+            .as_ref()
+            .map(|backups| ("Backup keys", backups.target.describe_keys())),
+    );
     fields.extend(pool.adopted.then(|| ("Adopted", adopted.to_owned())));
     fields.extend(hardware::scheduling_fields(pool));
     fields.extend(automation::fields(snapshot, pool, now));

@@ -13,8 +13,8 @@ use crate::ops::shutdown::ShutdownOptions;
 use crate::ops::start::StartOptions;
 use crate::{
     model::{
-        Actor, BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, PoolUpdate, RunId,
-        ServerName, StoredBackup,
+        Actor, BackupLocation, Diagnostic, FleetSettingsUpdate, PoolName, PoolUpdate,
+        RejectedRestoreTest, RunId, ServerName, StoredBackup,
         access::AccessChange,
         addon::{AddonDefinition, AddonName, Assignment},
         logs::LogRequest,
@@ -72,6 +72,21 @@ impl From<CommandKind> for Submission {
 }
 
 impl Command {
+    /// Returns the failure if this is a restore test of `pool` that could not read its backup.
+    pub fn rejected_restore_test(&self, pool: &PoolName) -> Option<RejectedRestoreTest> {
+        match (&self.kind, &self.result) {
+            (
+                CommandKind::ReadBackups(BackupQuery::Inspect(request)),
+                Some(CommandResult::Rejected(error)),
+            ) if request.verify_only && request.pool == *pool => {
+                let mut error = error.clone();
+                error.truncate();
+                Some(RejectedRestoreTest { at: self.at, error })
+            }
+            _ => None,
+        }
+    }
+
     /// Returns a pending command.
     pub fn new(by: Actor, at: Timestamp, submission: impl Into<Submission>) -> Self {
         let Submission { kind, typed } = submission.into();

@@ -134,6 +134,38 @@ impl Storage {
         Ok(backups)
     }
 
+    /// Describes the loss of `backup` if it is missing or has another size, unless its cluster has
+    /// a newer one.
+    ///
+    /// # Errors
+    /// If the destination cannot be listed.
+    pub async fn find_loss(
+        &self,
+        pool: &PoolName,
+        backup: &StoredBackup,
+    ) -> Result<Option<Diagnostic>, Diagnostic> {
+        let mut listed = self.list(pool).await?;
+        // A file name has whole seconds.
+        listed.retain(|other| {
+            other.cluster == backup.cluster && other.at.as_second() >= backup.at.as_second()
+        });
+        let problem = match listed.as_slice() {
+            [] => "is missing".to_owned(),
+            [only] if only.location == backup.location && only.size_bytes != backup.size_bytes => {
+                format!(
+                    "has {} bytes instead of {}",
+                    only.size_bytes, backup.size_bytes
+                )
+            }
+            _ => return Ok(None),
+        };
+        let loss = Diagnostic::new(
+            ErrorKind::NotFound,
+            format!("the last scheduled backup {problem}"),
+        );
+        Ok(Some(loss.with_cause(&backup.location)))
+    }
+
     /// Stores `file` as a backup, then reads it back and compares it.
     pub(super) async fn put(
         &self,

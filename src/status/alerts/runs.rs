@@ -54,6 +54,7 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
     if now.duration_since(run.last_event_at) >= FAILURE_RETENTION
         || was_cleaned_up(snapshot, run)
         || was_retested(snapshot, run)
+        || was_backed_up(snapshot, run)
     {
         return Vec::new();
     }
@@ -150,6 +151,14 @@ fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
         Alert::new(AlertTarget::Run(id), AlertKind::Incomplete, message, hint)
             .since(Some(run.last_event_at))
     })
+}
+
+/// Returns whether the run is a `pool backup`, and the same request has since succeeded.
+fn was_backed_up(snapshot: &Snapshot, run: &Run) -> bool {
+    let request = &run.plan().request;
+    let mut later = snapshot.runs.range(run.id()..).skip(1);
+    matches!(request, Request::Backup(_))
+        && later.any(|(_, later)| later.plan().request == *request && later.is_complete())
 }
 
 /// Returns whether the run is a `pool test`, and a later one has passed on all of its nodes.

@@ -9,10 +9,10 @@ use pooldeck::{
         BackupLocation, BackupSettings, BackupStatus, PoolUpdate, Role, ScriptVerb, ServerName,
         pool_update::BackupUpdate,
     },
-    ops::Upgrade,
+    ops::{Restore, Upgrade},
     run::Outcome,
     sim::{LinkFault, ScriptFault, prng::CANARY},
-    status::{AlertKind, FleetStatus},
+    status::{AlertKind, FleetStatus, details},
     store::{
         command::{BackupQuery, CommandKind, CommandResult},
         snapshot::Snapshot,
@@ -22,6 +22,7 @@ use pooldeck::{
 use crate::{
     crash::scenario::Scenario,
     support::{
+        automation::sleep_minutes,
         backups::BackupDir,
         site::{TestSite, reboot},
     },
@@ -112,6 +113,13 @@ async fn backup_fails_if_its_directory_is_missing() {
     };
     assert!(error.to_string().contains("is not a directory"), "{error}");
     assert!(!dir.path().exists());
+
+    let alert = format!("run-{run}/failed");
+    assert!(site.has_alert(&alert));
+    fs::create_dir(dir.path()).unwrap();
+    site.expect_success(site.start(dir.request("web")).await)
+        .await;
+    assert!(!site.has_alert(&alert));
     captain.abort();
 }
 
@@ -364,4 +372,103 @@ async fn schedule_warns_unless_the_captain_is_permanent() {
         let warnings = preview.unwrap().warnings.join("\n");
         assert_eq!(warnings.contains("no permanent captain"), is_temporary);
     }
+}
+
+fn set_backups(backups: BackupUpdate) -> CommandKind {
+    CommandKind::SetPool(Box::new(PoolUpdate {
+        backups,
+        ..PoolUpdate::new("web".parse().unwrap())
+    }))
+}
+
+/// Returns a site whose pool has the default schedule and its first backup.
+async fn backed_up_site() -> (TestSite, BackupDir) {
+    let (site, dir) = (TestSite::uniform(&[("web", 1)], 0), BackupDir::new());
+    site.captain();
+    let settings = BackupSettings::new(dir.target.clone());
+    site.submit(set_backups(BackupUpdate::to(Some(settings))))
+        .await;
+    site.wait_until("a backup", last_scheduled).await;
+    (site, dir)
+}
+
+#[tokio::test(start_paused = true)]
+async fn truncated_or_deleted_backup_is_reported_until_there_is_a_newer_one() {
+    let (site, dir) = backed_up_site().await;
+    let next_alert = async || {
+        sleep_minutes(11).await;
+        backup_alert(&site).unwrap_or_default()
+    };
+    assert_eq!(next_alert().await, "");
+    fs::write(&dir.files()[0], "age").unwrap();
+    assert!(next_alert().await.contains("has 3 bytes instead of"));
+    fs::remove_file(&dir.files()[0]).unwrap();
+    assert!(next_alert().await.contains("is missing"));
+    site.expect_success(site.start(dir.request("web")).await)
+        .await;
+    assert_eq!(next_alert().await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreadable_backup_replaces_the_result_of_an_earlier_restore_test() {
+    let (site, dir) = backed_up_site().await;
+    let test = async || {
+        let request = Restore {
+            verify_only: true,
+            ..dir.restore("web")
+        };
+        if let Ok(request) = site.inspect(request).await {
+            site.expect_success(site.start(request.into()).await).await;
+        }
+        sleep_minutes(1).await;
+        let (mut snapshot, now) = (site.snapshot(), site.sim.clock.now());
+        // The result must outlast its command.
+        snapshot.commands.clear();
+        let (status, pool) = (FleetStatus::new(snapshot, now), site.pool("web").unwrap());
+        let fields = details::pool_state(&status, &pool, &status.pools[0], false, now);
+        fields
+            .into_iter()
+            .find(|(name, _)| *name == "Restore test")
+            .unwrap()
+            .1
+    };
+    assert!(test().await.starts_with("succeeded"));
+    let file = &dir.files()[0];
+    let intact = fs::read(file).unwrap();
+    fs::write(file, &intact[..intact.len() - 1]).unwrap();
+    let result = test().await;
+    assert!(
+        result.starts_with("failed") && result.contains("corrupt"),
+        "{result}"
+    );
+    fs::write(file, intact).unwrap();
+    assert!(test().await.starts_with("succeeded"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_keys_and_a_shorter_retention_need_confirmation() {
+    let (site, dir) = backed_up_site().await;
+    let other = BackupDir::new().target.recipients;
+    for (backup_recipient, keep, warning) in [
+        (dir.target.recipients.clone(), 29, None),
+        (other, 28, Some("existing backups still need")),
+        (Vec::new(), 1, Some("deletes all but the newest 1")),
+    ] {
+        let update = set_backups(BackupUpdate {
+            backup_recipient,
+            backup_keep: Some(keep),
+            ..BackupUpdate::default()
+        });
+        let preview =
+            pooldeck::commands::preview(&site.snapshot(), &update, site.sim.clock.now()).unwrap();
+        assert_eq!(preview.confirm.is_some(), warning.is_some());
+        assert!(
+            preview
+                .warnings
+                .concat()
+                .contains(warning.unwrap_or_default())
+        );
+    }
+    let settings = site.pool("web").unwrap().describe_settings();
+    assert!(settings.contains(&dir.target.recipients[0].to_string()[..16]));
 }
