@@ -73,9 +73,9 @@ class Automation(Scenario):
         self.lab.pooldeck("pool", "create", "web", *servers, "--yes", "--wait")
         self.lab.pooldeck("pool", "set", "web", "--auto-heal", "auto", "--heal-after", f"{GRACE_SECONDS}s", "--yes")
 
-    def test_2_powered_off_worker_is_replaced_with_one_ticket(self):
+    def test_2_unreachable_worker_is_replaced_with_one_ticket(self):
         started = time.monotonic()
-        self.lab.ctl("off", "s02")
+        self.lab.ctl("disconnect", "s02")
         self.await_run("remove replaced s02")
         self.count("seconds_to_replace", round(time.monotonic() - started))
         self.assertNotIn("s02", self.workers())
@@ -129,8 +129,15 @@ class Automation(Scenario):
         self.await_decision("the minimum is 4 cores")
         self.assertEqual(len(self.workers()), 2)
 
-    def test_6_cutting_half_the_servers_triggers_no_repair(self):
+    def test_6_powered_off_worker_is_powered_on(self):
         self.lab.pooldeck("fleet", "set", "--max-repairs-per-hour", 10)
+        workers = self.workers()
+        self.lab.ctl("off", workers[1])
+        self.await_decision(f"{workers[1]} is powered off: power it on")
+        self.await_state(workers[1], "ok")
+        self.assertEqual(self.workers(), workers)
+
+    def test_7_cutting_half_the_servers_triggers_no_repair(self):
         workers, before = self.workers(), len(self.runs())
         spares = sorted(set(self.lab.servers()) - {"s01", *workers})
         for server in (workers[0], *spares[:2]):

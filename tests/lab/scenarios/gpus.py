@@ -74,14 +74,14 @@ class Gpus(Scenario):
     def test_3_dead_gpu_worker_is_replaced_by_another(self):
         self.lab.pooldeck("pool", "set", "web", "--autoscale", "off", "--auto-heal", "auto", "--heal-after", "10s", "--yes")
         [first] = self.gpu_nodes()
-        self.lab.ctl("off", first)
+        self.lab.ctl("disconnect", first)
         self.await_run(f"remove replaced {first}")
         self.assertEqual({first, *self.gpu_nodes()}, GPU_SERVERS)
         eventually("the pod moves", lambda: self.pod_nodes() == self.gpu_nodes())
 
     def test_4_alert_says_that_no_gpu_server_is_free(self):
         [last] = self.gpu_nodes()
-        self.lab.ctl("off", last)
+        self.lab.ctl("disconnect", last)
         alerts = lambda: {it["id"]: it["message"] for it in self.lab.json("alert", "list", code=None)["alerts"]}
         eventually("auto-heal alerts", lambda: "2 GPUs" in alerts().get(f"{last}/heal-blocked", ""), 300, 3)
         self.assertEqual(len(self.lab.nodes("s01")), 3)
