@@ -278,7 +278,7 @@ struct PoolEvidence<'a> {
 
 enum ControlPlaneState<'a> {
     Responding(&'a ClusterDescription),
-    /// It may still exist. Holds the reason why it did not respond.
+    /// The API server was unreachable; contains the connection error.
     Unreachable(String),
     /// The hosts confirm that it no longer exists.
     Gone,
