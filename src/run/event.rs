@@ -47,7 +47,7 @@ pub enum EventKind {
         reason: Diagnostic,
         /// Earliest time of the next attempt.
         after: Timestamp,
-        /// Time the server was unreachable, which does not count toward the deadline.
+        /// Time the server was unreachable or no captain ran, which does not count toward the deadline.
         #[serde(default, skip_serializing_if = "SignedDuration::is_zero")]
         unreachable_for: SignedDuration,
     },

@@ -46,6 +46,7 @@ use crate::{
     },
     plan::{
         RunsOn, Step,
+        gates::WORKLOAD_REPORTERS,
         health::quorum_error,
         script::{self, RunEnv},
     },
@@ -396,6 +397,24 @@ impl StepTask {
 
     /// Chooses between retry and failure when the step is unsatisfied after its script ran.
     fn on_unsatisfied(&self, code: Option<i32>, output: &str, check: &str) -> EventKind {
+        // An open gate counts for only a minute, which may have passed without a captain. It is
+        // then repeated, with its whole timeout.
+        if self.resumed && code == Some(exit::OK) && WORKLOAD_REPORTERS.contains(&self.step.action)
+        {
+            let now = (self.clock)();
+            let reason = Diagnostic::new(
+                ErrorKind::Unavailable,
+                "its result expired while no captain was running",
+            );
+            return self
+                .fail_if_journal_full(&reason)
+                .unwrap_or(EventKind::Retrying {
+                    step: self.step.id,
+                    reason,
+                    after: now,
+                    unreachable_for: now.duration_since(self.started_at),
+                });
+        }
         let reason = if output.is_empty() {
             self.diagnose(check)
         } else {

@@ -150,6 +150,8 @@ class Recovery(FaultScenario):
         self.assertEqual(run.outcome(), "cancelled" if roll_back else "succeeded")
         again = {event["step"] for name, event in run.events()[known:] if name == "started" and event["changes"]}
         again = {step for step in again if (run.steps[step]["action"], False) not in LEFT_TO_CONTROLLER}
+        # These only observe, and their results expire after a minute.
+        again = {step for step in again if run.steps[step]["action"] not in ("gate", "verify-workloads")}
         self.assert_no_violations(again, f"the captain repeated manual steps: {run.describe(again)}")
         self.count("manual")
         self.assert_pool_members(*(sorted({*before} - self.past_point_of_no_return(run)) if roll_back else after))

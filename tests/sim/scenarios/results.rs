@@ -1,14 +1,16 @@
 //! What a run verifies after its changes: each node, and the workloads that it evicted.
 
 use pooldeck::{
-    model::{Bytes, PoolUpdate, RunId, ServerName},
+    model::{Bytes, PoolUpdate, RunId, ScriptVerb, ServerName},
     ops::{Reboot, Request, Resize, TestPool},
     plan::Action,
     run::{AnswerRequest, Outcome, StepState},
+    sim::ScriptFault,
     status::{FleetStatus, PoolState, doctor},
     store::command::CommandKind,
 };
 
+use super::patching::{configure, started};
 use crate::support::{
     automation::sleep_minutes,
     backups::BackupDir,
@@ -258,4 +260,31 @@ async fn ended_run_reports_the_skipped_node_that_it_leaves_cordoned() {
         cluster.nodes.get_mut(server.as_str()).unwrap().cordoned = None;
     });
     await_alert(&site, &alert, false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn gate_that_opened_without_a_captain_is_repeated() {
+    for (action, minutes) in [
+        (Action::Gate, 2),
+        (Action::VerifyWorkloads, 2),
+        (Action::VerifyWorkloads, 8),
+    ] {
+        let site = TestSite::uniform(&[(POOL, 3)], 0);
+        let captain = site.captain();
+        configure(&site, |settings| {
+            settings.gate_timeout = Some("4m".parse().unwrap())
+        })
+        .await;
+        for server in site.control_planes(POOL) {
+            (site.sim).inject_fault(&server, "gate", ScriptVerb::Apply, ScriptFault::Slow(20), 2);
+        }
+        let run = site.start(reboot(&site.workers(POOL)[..1])).await;
+        site.wait_until("the step starts", |_| started(&site, run, action).pop())
+            .await;
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        captain.abort();
+        sleep_minutes(minutes).await;
+        let _captain = site.captain();
+        site.expect_success(run).await;
+    }
 }
