@@ -272,7 +272,7 @@ async fn gate_that_opened_without_a_captain_is_repeated() {
         let site = TestSite::uniform(&[(POOL, 3)], 0);
         let captain = site.captain();
         configure(&site, |settings| {
-            settings.gate_timeout = Some("4m".parse().unwrap())
+            settings.gate_timeout = Some("4m".parse().unwrap());
         })
         .await;
         for server in site.control_planes(POOL) {
