@@ -74,6 +74,8 @@ install_control_plane() {
         rm -f "/etc/kubernetes/pki/$name.crt" "/etc/kubernetes/pki/$name.key"
     done
     install_control_plane_files "$RESTORE/files"
+    # A backup lacks this directory if none of its flags named a file there.
+    ! grep -qF /etc/kubernetes/apiserver/ "$RESTORE/init.yaml" || install -d -m 700 /etc/kubernetes/apiserver
     write_security_files
     [ -e /var/lib/kubelet/config.yaml ] ||
         write_file /etc/kubernetes/kubelet.conf.d/50-pooldeck.conf 600 "$POOLDECK_KUBELET_PATCH"

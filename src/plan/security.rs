@@ -270,11 +270,16 @@ pub(crate) fn restore_env(pool: &Pool, generated: &Value) -> Env {
     if pool.security == PoolSecurity::UNKNOWN {
         return Env::new();
     }
+    let mut settings = own_overrides(pool);
+    // The edit sets the admission flag even if it was removed by hand, so its file must be mounted.
+    if !pool.adopted {
+        settings["apiServer"]["extraVolumes"] = json!([kubeadm::api_server_files_volume()]);
+    }
     let mut variables = edit(
         pool,
         generated,
         &Overrides(Value::Null),
-        &Overrides(own_overrides(pool)),
+        &Overrides(settings),
     );
     variables.extend(files_env(pool));
     variables

@@ -449,3 +449,15 @@ async fn preview_warns_that_grants_are_revoked() {
     let plan = fixture.site.plan(&fixture.request().await).await.unwrap();
     assert!(plan.summary.cautions.concat().contains("grant is revoked"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn restore_mounts_the_file_of_the_admission_flag_that_it_sets() {
+    let fixture = Fixture::new(1, 0).await;
+    let plan = fixture.site.plan(&fixture.request().await).await.unwrap();
+    let mut steps = plan.steps.iter();
+    let edits = steps
+        .find_map(|step| step.env.get("POOLDECK_LIST_EDITS"))
+        .unwrap();
+    assert!(edits.contains("/etc/kubernetes/apiserver/admission.yaml"));
+    assert!(edits.contains(r#""mountPath":"/etc/kubernetes/apiserver""#));
+}
