@@ -135,8 +135,10 @@ impl PoolUpdate {
         (!risks.is_empty()).then(|| risks.join("; "))
     }
 
-    /// Returns the effects on `current` that need confirmation: those of changing auto-heal,
-    /// autoscaling or auto-patch to `auto`, of other backup keys, and of keeping fewer backups.
+    /// Returns the warnings that the operator must confirm before this update is applied to `current`.
+    ///
+    /// It warns if the update sets auto-heal, autoscaling or auto-patch to `auto`, changes the
+    /// backup keys, or lowers the backup retention.
     pub fn warnings(&self, current: &Pool) -> Vec<String> {
         let turns_on = |new, old| new == Some(AutomationMode::Auto) && old != AutomationMode::Auto;
         let heal = turns_on(self.automation.auto_heal, current.automation.auto_heal);

@@ -80,7 +80,8 @@ impl Server {
 
     /// Returns a taint from the inventory that keeps CoreDNS off the server's node.
     ///
-    /// The tolerations are those of kubeadm's Deployment, in `phases/addons/dns/manifests.go`.
+    /// kubeadm's CoreDNS pods tolerate only `CriticalAddonsOnly` and the control-plane taint. See
+    /// `cmd/kubeadm/app/phases/addons/dns/manifests.go` in Kubernetes.
     pub fn taint_against_dns(&self) -> Option<&Taint> {
         self.taints.iter().find(|taint| {
             !matches!(

@@ -189,7 +189,8 @@ impl Operation for StartSpares {
     }
 }
 
-/// Returns the server's state at its last probe, if that found another workload or cluster.
+/// Returns `InUse` or `Foreign` if the last successful probe found an unmanaged service or cluster
+/// on the server.
 fn last_use(context: &PlanContext<'_>, name: &ServerName) -> Option<ServerState> {
     let status = context.observed.servers.get(name)?;
     let facts = status.facts.as_ref()?;

@@ -148,7 +148,9 @@ pub(crate) fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> 
     chosen.iter().any(|other| other.name() == candidate.name())
 }
 
-/// Extends `named` to `count` servers from `eligible`, which has the best first. Prefers distinct
+/// Selects `count` control planes: all of `named`, and the rest from `eligible`.
+///
+/// `eligible` must be sorted with the most suitable server first. The selection prefers distinct
 /// zones so that a zone failure keeps quorum. `occupied` has the zone of each existing control plane.
 pub(crate) fn spread_over_zones<'b, 'a>(
     named: &[&'b Candidate<'a>],

@@ -157,8 +157,10 @@ pub(super) struct Placement<'a> {
 }
 
 impl Placement<'_> {
-    /// Fails unless CoreDNS can start on a control plane. Workers take no pods until they have passed
-    /// their smoke tests, which need CoreDNS.
+    /// Checks that at least one control plane has only taints that CoreDNS tolerates.
+    ///
+    /// CoreDNS cannot start on a new worker, which keeps its startup taint until it passes a smoke
+    /// test that itself needs DNS.
     pub fn require_dns_node(&self) -> Result<(), PlanError> {
         let describe = |candidate: &Candidate<'_>| {
             let taint = candidate.server.taint_against_dns()?;

@@ -153,7 +153,7 @@ fn incomplete(snapshot: &Snapshot, run: &Run) -> Option<Alert> {
     })
 }
 
-/// Returns whether the run is a `pool backup`, and the same request has since succeeded.
+/// Returns whether `run` is a manual backup that was later repeated successfully with the same options.
 fn was_backed_up(snapshot: &Snapshot, run: &Run) -> bool {
     let request = &run.plan().request;
     let mut later = snapshot.runs.range(run.id()..).skip(1);
