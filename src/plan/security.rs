@@ -253,7 +253,11 @@ pub(crate) fn files_env(pool: &Pool) -> Env {
 pub(crate) fn edit(pool: &Pool, generated: &Value, old: &Overrides, new: &Overrides) -> Env {
     let admission = (!pool.adopted).then(|| ("apiServer", ADMISSION_FLAG, String::new()));
     let old = Overrides(old.apply(flags_of(pool, admission.into_iter())));
-    let mut variables = config_patch::between(generated, &old, new);
+    // The edit sets the admission flag even if it was removed by hand, so its file must be mounted.
+    let volume = (!pool.adopted)
+        .then(|| json!({"apiServer": {"extraVolumes": [kubeadm::api_server_files_volume()]}}));
+    let new = Overrides(new.apply(volume.unwrap_or_default()));
+    let mut variables = config_patch::between(generated, &old, &new);
     // An adopted cluster can have this flag with a file of its own, so the value decides.
     if overridden(&pool.repos, "apiServer").all(|flag| flag != AUTHENTICATION_FLAG) {
         let others = &variables["POOLDECK_LIST_EDITS"];
@@ -270,16 +274,11 @@ pub(crate) fn restore_env(pool: &Pool, generated: &Value) -> Env {
     if pool.security == PoolSecurity::UNKNOWN {
         return Env::new();
     }
-    let mut settings = own_overrides(pool);
-    // The edit sets the admission flag even if it was removed by hand, so its file must be mounted.
-    if !pool.adopted {
-        settings["apiServer"]["extraVolumes"] = json!([kubeadm::api_server_files_volume()]);
-    }
     let mut variables = edit(
         pool,
         generated,
         &Overrides(Value::Null),
-        &Overrides(settings),
+        &Overrides(own_overrides(pool)),
     );
     variables.extend(files_env(pool));
     variables

@@ -173,3 +173,17 @@ fn unknown_settings_are_removed_from_the_cluster_and_recorded_only_at_the_end() 
     }
     assert!(!pool.security.is_unverified);
 }
+
+#[test]
+fn reconfigure_mounts_the_file_of_the_admission_flag_that_it_sets() {
+    let fixture = with_provider(web(), &["event-ttl"]);
+    let plan = plan(&fixture, &reconfigure(None, None));
+    let edits =
+        &script_for(&plan, Action::UpdateConfigMap, "c1", &env()).env["POOLDECK_LIST_EDITS"];
+    for part in [
+        "/etc/kubernetes/apiserver/admission.yaml",
+        r#""mountPath":"/etc/kubernetes/apiserver""#,
+    ] {
+        assert!(edits.contains(part), "{edits}");
+    }
+}
