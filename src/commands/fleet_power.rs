@@ -88,16 +88,31 @@ pub(super) fn start(
             && !fleet.is_in_standby(name)
             && (has_bmc || fleet.powered_off.contains_key(*name))
     };
-    let servers: Vec<_> = fleet.servers.keys().filter(is_wanted).cloned().collect();
+    let (servers, mut omitted): (Vec<_>, Vec<_>) = fleet.servers.keys().partition(is_wanted);
+    let servers: Vec<_> = servers.into_iter().cloned().collect();
+    omitted.retain(|name| {
+        let status = observed.servers.get(*name);
+        let error = status.and_then(|status| status.error.as_ref());
+        let state = server_state(fleet, status, name, context.now);
+        matches!(state, ServerState::Unknown(_))
+            && error.is_some_and(|error| error.kind.is_offline())
+    });
     let pools = fleet.pools.keys().cloned();
     let pools = pools.map(|pool| ops::Start { pool, options }.into());
     let spares = (!servers.is_empty()).then(|| ops::StartSpares { servers, options }.into());
-    plan_all(
+    let (mut preview, work) = plan_all(
         context,
         pools.chain(spares),
         Vec::new(),
         "the fleet has no pool, and no spare is off",
-    )
+    )?;
+    if !omitted.is_empty() {
+        let names = format::list(omitted, LISTED_SERVERS);
+        preview.warnings.push(format!(
+            "these unreachable servers are not started, because they have no BMC or were not spare: {names}"
+        ));
+    }
+    Ok((preview, work))
 }
 
 /// Plans each request. `open` has the runs that already do a part of the work. `idle` is the message if there is nothing to do.

@@ -371,6 +371,30 @@ async fn fleet_shutdown_warns_of_a_missing_backup_also_in_a_pool_named_api() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn fleet_start_names_an_unreachable_server_that_it_omits() {
+    let site = site(&[], 2);
+    site.captain();
+    sleep_minutes(1).await;
+    let servers: Vec<_> = site.fleet.inventory.keys().collect();
+    servers.iter().for_each(|name| site.sim.power_off(name));
+    sleep_minutes(2).await;
+    let mut snapshot = site.snapshot();
+    let status = snapshot.observed.servers.get_mut(servers[1]).unwrap();
+    let facts = status.facts.as_mut().unwrap();
+    facts.listeners.push("postgres".to_owned());
+    let Ok(Intent::Command(kind)) = site.resolve("fleet start", &[]) else {
+        panic!("not a command")
+    };
+    let preview = pooldeck::commands::preview(&snapshot, &kind, site.sim.clock.now()).unwrap();
+    assert_eq!(preview.details, [format!("start {}", servers[0])]);
+    let warnings = preview.warnings.concat();
+    assert!(
+        warnings.ends_with(&format!(": {}", servers[1])),
+        "{warnings}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn silence_does_not_outweigh_a_bmc_that_has_reported_the_power_on() {
     let site = site(&[("web", 1)], 0);
     let worker = site.workers("web")[0].clone();
