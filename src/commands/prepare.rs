@@ -144,12 +144,11 @@ pub(super) fn prepare(
                 preview.require_name(&update.pool, &risk);
                 preview.warnings.push(risk);
             }
-            super::schedule::preview(
-                context,
-                &update.applied_to(pool.clone())?,
-                update,
-                &mut preview,
-            )?;
+            let updated = update.applied_to(pool.clone())?;
+            if updated.backups.is_some() && updated.backups != pool.backups {
+                preview.explain(&format!("Backups: {}", updated.describe_backups()));
+            }
+            super::schedule::preview(context, &updated, update, &mut preview)?;
             writer.set_pool(update)?
         }
         CommandKind::SetFleet(update) => writer.set_fleet(*update)?,

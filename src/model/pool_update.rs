@@ -202,15 +202,20 @@ impl Pool {
             );
             format!("; auto-patch {mode}; gates: {gates}; drains wait for: {wait}")
         });
+        format!(
+            "{}: {env}, {protection}; {}; backups {}{label}{patching}",
+            self.name,
+            self.automation.summary(),
+            self.describe_backups()
+        )
+    }
+
+    /// Formats the backup schedule with the start of each public key, or `off`.
+    pub fn describe_backups(&self) -> String {
         let keys = self.backups.as_ref().map_or_else(String::new, |backups| {
             format!(", encrypted to {}", backups.target.describe_keys())
         });
-        format!(
-            "{}: {env}, {protection}; {}; backups {}{keys}{label}{patching}",
-            self.name,
-            self.automation.summary(),
-            BackupSettings::describe(self.backups.as_ref())
-        )
+        BackupSettings::describe(self.backups.as_ref()) + &keys
     }
 }
 

@@ -24,9 +24,10 @@ use super::{
     fixture::{self, name},
 };
 
+const BACKUP_KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+
 #[test]
 fn backup_schedule_needs_a_recipient() {
-    const KEY: &str = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
     let mut ui = Driver::at("jj");
     ui.choose("Configure backups of web")
         .send(Msg::Paste("/backups".to_owned()))
@@ -34,12 +35,30 @@ fn backup_schedule_needs_a_recipient() {
         .shows("Create a backup key")
         .wrote_nothing();
     ui.press("Esc Tab")
-        .send(Msg::Paste(KEY.to_owned()))
+        .send(Msg::Paste(BACKUP_KEY.to_owned()))
         .press("Enter");
     let mut update = PoolUpdate::new("web".parse().unwrap());
     update.backups.backup_to = Some("/backups".parse().unwrap());
-    update.backups.backup_recipient = vec![KEY.parse().unwrap()];
+    update.backups.backup_recipient = vec![BACKUP_KEY.parse().unwrap()];
     assert_eq!(ui.submitted(), CommandKind::SetPool(Box::new(update)));
+}
+
+#[test]
+fn confirmation_of_a_backup_schedule_shows_its_settings() {
+    let status = fixture::changed(|snapshot| {
+        let target = BackupTarget {
+            destination: "/backups".parse().unwrap(),
+            recipients: vec![BACKUP_KEY.parse().unwrap()],
+        };
+        snapshot.fleet.pools.get_mut("web").unwrap().backups = Some(BackupSettings::new(target));
+    });
+    Driver::on(status, "jj")
+        .choose("Configure backups of web")
+        .press("Up Up Backspace Enter")
+        .shows("deletes all but the newest 2")
+        .shows("to /backups, keeping 2")
+        .shows(&BACKUP_KEY[..20])
+        .wrote_nothing();
 }
 
 #[test]
