@@ -54,7 +54,7 @@ fn confirmation_of_a_backup_schedule_shows_its_settings() {
     });
     Driver::on(status, "jj")
         .choose("Configure backups of web")
-        .press("Up Up Backspace Enter")
+        .press("Up Up 2 Enter")
         .shows("deletes all but the newest 2")
         .shows("to /backups, keeping 2")
         .shows(&BACKUP_KEY[..20])
