@@ -217,10 +217,12 @@ impl Pty {
         })
     }
 
-    pub fn memory_mib(&self) -> u64 {
+    /// Returns the resident heap and stacks in MiB. The RSS would include pages of the executable,
+    /// whose number depends on the page cache.
+    pub fn anonymous_memory_mib(&self) -> u64 {
         let pid = self.pid();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let line = status.lines().find(|line| line.starts_with("VmRSS:"));
+        let line = status.lines().find(|line| line.starts_with("RssAnon:"));
         let kib = line.and_then(|line| line.split_whitespace().nth(1));
         kib.unwrap().parse::<u64>().unwrap() >> 10
     }

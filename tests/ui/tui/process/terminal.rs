@@ -218,7 +218,7 @@ fn absurd_terminal_size_is_capped() {
     ] {
         pty.resize(cols, rows);
         thread::sleep(Duration::from_millis(120));
-        let memory = pty.memory_mib();
+        let memory = pty.anonymous_memory_mib();
         assert!(memory < 100, "{memory} MiB at {cols}x{rows}");
     }
     pty.press("2\x0c");
