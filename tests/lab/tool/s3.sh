@@ -1,7 +1,8 @@
 # shellcheck shell=bash disable=SC2154  # sourced after host.sh
 # An S3 server for backups: SeaweedFS on the loopback interface of the lab's network.
 
-seaweedfs_version=4.18
+# From 4.12 to 4.20, an idle `weed server` uses a whole core: https://github.com/seaweedfs/seaweedfs/issues/9045
+seaweedfs_version=4.09
 seaweedfs=$cache/seaweedfs-$seaweedfs_version
 
 # Prints the path of `weed`, from PATH or else from conda-forge.
