@@ -376,7 +376,9 @@ async fn fleet_start_names_an_unreachable_server_that_it_omits() {
     site.captain();
     sleep_minutes(1).await;
     let servers: Vec<_> = site.fleet.inventory.keys().collect();
-    servers.iter().for_each(|name| site.sim.power_off(name));
+    for name in &servers {
+        site.sim.power_off(name);
+    }
     sleep_minutes(2).await;
     let mut snapshot = site.snapshot();
     let status = snapshot.observed.servers.get_mut(servers[1]).unwrap();
