@@ -40,6 +40,8 @@ class Etcd:
         signer = ("-CA", self.pki / "ca.crt", "-CAkey", self.pki / "ca.key") if extensions else ()
         run(
             *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", *signer),
+            # The default of 30 days is so short that a captain warns of the expiry.
+            *("-days", "365"),
             *("-subj", f"/CN={name}", "-keyout", self.pki / f"{name}.key", "-out", self.pki / f"{name}.crt"),
             *(word for extension in extensions for word in ("-addext", extension)),
         )
