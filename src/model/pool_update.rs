@@ -210,7 +210,10 @@ impl Pool {
         )
     }
 
-    /// Formats the backup schedule with the start of each public key, or `off`.
+    /// Formats the backup schedule and its abbreviated encryption keys, such as
+    /// `every 6h to /backups, keeping 28, encrypted to age1ql3z7hjy54pw3hyw...`.
+    ///
+    /// Returns `off` if the pool has no scheduled backups.
     pub fn describe_backups(&self) -> String {
         let keys = self.backups.as_ref().map_or_else(String::new, |backups| {
             format!(", encrypted to {}", backups.target.describe_keys())

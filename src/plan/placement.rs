@@ -148,7 +148,8 @@ pub(crate) fn contains(chosen: &[&Candidate<'_>], candidate: &Candidate<'_>) -> 
     chosen.iter().any(|other| other.name() == candidate.name())
 }
 
-/// Selects `count` control planes: all of `named`, and the rest from `eligible`.
+/// Selects `count` servers to become control planes. It takes every server that the operator
+/// requested (`named`), and fills the remaining places from `eligible`.
 ///
 /// `eligible` must be sorted with the most suitable server first. The selection prefers distinct
 /// zones so that a zone failure keeps quorum. `occupied` has the zone of each existing control plane.

@@ -217,8 +217,9 @@ impl Pty {
         })
     }
 
-    /// Returns the resident heap and stacks in MiB. The RSS would include pages of the executable,
-    /// whose number depends on the page cache.
+    /// Returns the process's anonymous resident memory (`RssAnon` in proc(5)), in MiB.
+    ///
+    /// Total RSS also counts the mapped executable, which varies with the state of the page cache.
     pub fn anonymous_memory_mib(&self) -> u64 {
         let pid = self.pid();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
