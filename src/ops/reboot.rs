@@ -120,6 +120,9 @@ impl Operation for Reboot {
             let caution =
                 "OS packages are upgraded, except Kubernetes and containerd; this cannot be undone";
             summary.cautions.push(caution.to_owned());
+            summary
+                .cautions
+                .extend(package_source_caution(context, &targets));
         }
         removal::note_if_blocked(summary, draft.policy.if_blocked);
         if let Some(first) = control_planes.first() {
@@ -292,6 +295,19 @@ impl Reboot {
         }
         notes
     }
+}
+
+/// Returns a caution that names the `targets` whose last package check could not list their updates.
+fn package_source_caution(context: &PlanContext<'_>, targets: &[ServerName]) -> Option<String> {
+    let failures = targets.iter().filter_map(|name| {
+        let report = context.observed.servers.get(name)?.packages.as_ref()?;
+        Some((name, report.updates.as_ref().err()?))
+    });
+    let (first, error) = failures.clone().next()?;
+    let names = format::list(failures.map(|(name, _)| name), LISTED_SERVERS);
+    Some(format!(
+        "the update may fail after the drain on {names}, whose OS updates could not be listed ({first}: {error})"
+    ))
 }
 
 /// Limits the run to the window that ends at `until`. The run is unattended, so a failure uncordons

@@ -1,7 +1,7 @@
 //! Planning a rolling reboot.
 
 use pooldeck::{
-    model::NodeStatus,
+    model::{NodeStatus, packages::PackageReport},
     ops::{Create, Plan, Reboot, Request},
     plan::{Action, Confirmation, OnFailure, WarningKind, lint::lint},
 };
@@ -54,6 +54,26 @@ fn order(plan: &Plan) -> Vec<String> {
             format!("{}<{}", cordon.target, names.join(","))
         })
         .collect()
+}
+
+#[test]
+fn update_preview_names_the_servers_whose_package_check_failed() {
+    let mut fixture = web(1);
+    let report = PackageReport::parse(
+        "updates-error mirror timed out",
+        jiff::Timestamp::UNIX_EPOCH,
+    );
+    fixture.observed.servers.get_mut("w5").unwrap().packages = Some(report.into());
+    let cautions = |servers| {
+        fixture
+            .plan(&reboot(1, servers))
+            .unwrap()
+            .summary
+            .cautions
+            .concat()
+    };
+    assert!(cautions(&[]).contains("w5: mirror timed out"));
+    assert!(!cautions(&["w4"]).contains("mirror"));
 }
 
 #[test]
