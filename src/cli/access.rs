@@ -188,6 +188,8 @@ pub fn list(ctx: &mut CliContext<'_>, name: &PoolName, subject: &str) -> CliResu
     let cells = |it: &Grant| {
         let expires = if it.expires <= now {
             "expired".to_owned()
+        } else if found.pending_revocations.contains(&it.id) {
+            "revocation pending".to_owned()
         } else {
             it.expires.to_string()
         };

@@ -3,6 +3,8 @@
 //! A file's name depends on its content. A change to it is therefore a change of a flag, which
 //! `pool reconfigure` rolls through the control planes, and reverts on one that does not start.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::{
@@ -428,5 +430,15 @@ pub(crate) fn describe(
             .filter(|group| without.groups().all(|other| other != *group));
         let groups = format::list(groups, usize::MAX);
         lines.extend((!groups.is_empty()).then(|| format!("{verb} {groups}")));
+    }
+    let added = new
+        .groups()
+        .filter(|group| old.groups().all(|other| other != *group));
+    let namespaces: BTreeSet<_> = added.filter_map(|group| group.namespace.as_ref()).collect();
+    if !namespaces.is_empty() {
+        let namespaces = format::list(namespaces, usize::MAX);
+        lines.push(format!(
+            "creates these namespaces if they are missing: {namespaces}"
+        ));
     }
 }

@@ -7,7 +7,7 @@ mod capture;
 mod kubeconfig;
 pub mod merge;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -49,6 +49,8 @@ pub struct GrantListJson {
     pub grants: Vec<Grant>,
     /// Who issued each grant, by its ID. Omits those that the store has no record of.
     pub issuers: BTreeMap<String, String>,
+    /// The IDs of the grants that were revoked, but work until they are deleted from the cluster.
+    pub pending_revocations: BTreeSet<String>,
 }
 
 /// Manages the access to one pool.
@@ -204,7 +206,7 @@ impl PoolAccess<'_> {
 
     /// Lists the grants of `subject`, a user or a grant ID. Lists all if it is empty.
     pub fn list(&self, subject: &str) -> Result<GrantListJson, Diagnostic> {
-        Ok(self.with_issuers(self.select("list", "list the grants of", subject)?))
+        Ok(self.with_records(self.select("list", "list the grants of", subject)?))
     }
 
     /// Revokes the grants of `subject`, a user or a grant ID, and returns them. If the cluster is
@@ -226,7 +228,11 @@ impl PoolAccess<'_> {
             self.select("revoke", "revoke access to", subject)
                 .map(|_| grants)
         });
-        revoked.map(|grants| self.with_issuers(grants)).map_err(|error| {
+        let describe = |grants| GrantListJson {
+            pending_revocations: BTreeSet::new(),
+            ..self.with_records(grants)
+        };
+        revoked.map(describe).map_err(|error| {
             if !is_recorded {
                 return error;
             }
@@ -234,17 +240,20 @@ impl PoolAccess<'_> {
         })
     }
 
-    fn with_issuers(&self, grants: Vec<Grant>) -> GrantListJson {
-        let issuer = |grant: &Grant| {
-            let record = self
-                .snapshot
-                .grants
-                .get(&grant.id)
-                .filter(|record| record.pool == self.pool.name)?;
-            Some((grant.id.clone(), record.by.to_string()))
-        };
+    /// Adds what the store has recorded about `grants`.
+    fn with_records(&self, grants: Vec<Grant>) -> GrantListJson {
+        let records = grants.iter().filter_map(|grant| {
+            let record = self.snapshot.grants.get(&grant.id)?;
+            (record.pool == self.pool.name).then_some((&grant.id, record))
+        });
+        let revoked = records
+            .clone()
+            .filter(|(_, record)| record.revoked.is_some());
         GrantListJson {
-            issuers: grants.iter().filter_map(issuer).collect(),
+            pending_revocations: revoked.map(|(id, _)| id.clone()).collect(),
+            issuers: records
+                .map(|(id, record)| (id.clone(), record.by.to_string()))
+                .collect(),
             grants,
         }
     }

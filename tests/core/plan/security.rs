@@ -80,6 +80,8 @@ fn single_sign_on_changes_the_flags_only_when_the_provider_changes() {
     }
     assert_eq!(count(&enabled, Action::UpdateConfigMap), 1);
     assert_eq!(count(&enabled, Action::Drain), 0);
+    let creates = "creates these namespaces if they are missing: shop".to_owned();
+    assert!(enabled.summary.cautions.contains(&creates));
 
     let fixture = fixture.apply(&enabled);
     let regrouped = plan(&fixture, &reconfigure(None, Some("dev=view")));

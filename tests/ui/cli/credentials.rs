@@ -113,8 +113,17 @@ fn token_is_printed_only_on_stdout_and_grants_are_audited() {
             "{variable}"
         );
     }
+    let is_pending = || {
+        fleet
+            .run("pool list-grants web")
+            .stdout
+            .contains("revocation pending")
+    };
+    assert!(!is_pending());
     let revoked = fleet.json("pool revoke-grant web ann");
     assert_eq!(revoked["grants"].as_array().unwrap().len(), 1);
+    // The fake cluster keeps the grant.
+    assert!(is_pending());
     let history = fleet.run("timeline").stdout;
     for entry in [
         &format!("access to web as {id}"),
