@@ -108,7 +108,7 @@ fn server_lines(progress: &RunProgress, limit: usize) -> Vec<StyledLine> {
             None => (Tone::Plain, "  ".to_owned()),
         }));
         let status = match cell.state {
-            PhaseState::Done | PhaseState::Undone | PhaseState::Skipped => {
+            PhaseState::Done | PhaseState::Forced | PhaseState::Undone | PhaseState::Skipped => {
                 format!(" {}", cell.state.label())
             }
             _ => format!(" {} {}", phase.label(), describe(cell)),

@@ -88,15 +88,22 @@ impl Run {
                 .all(|name| self.reverted.contains_key(name) || self.left.contains(name))
     }
 
+    /// Returns each time at which an operator forced this gate, wait for pods or node test.
+    pub fn force_times(&self, step: &Step) -> impl Iterator<Item = Timestamp> {
+        let forces = self.answers.iter().filter(|answer| {
+            matches!(&answer.reply, Reply::Force(keys) if keys.contains(&step.override_key()))
+        });
+        forces.map(|answer| answer.at)
+    }
+
     /// Returns whether the running attempt of a gate or a wait for pods should end now.
     pub(super) fn should_end_hold(&self, step: &Step) -> bool {
         let started = self
             .progress_of(step.id)
             .and_then(|it| it.attempt_times.last());
-        let is_forced = self.answers.iter().any(|it| {
-            matches!(&it.reply, Reply::Force(keys) if keys.contains(&step.override_key()))
-                && started.is_some_and(|at| *at <= it.at)
-        });
+        let is_forced = self
+            .force_times(step)
+            .any(|forced| started.is_some_and(|started| *started <= forced));
         self.paused.is_some() || self.rollback.is_some() || self.is_unneeded(step) || is_forced
     }
 

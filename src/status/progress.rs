@@ -22,6 +22,8 @@ pub enum PhaseState {
     /// Blocked until an operator acts or an external condition changes.
     Waiting,
     Done,
+    /// An operator skipped the phase's gate, wait or test.
+    Forced,
     /// Also after the failed step was undone.
     Failed,
     Undoing,
@@ -38,6 +40,7 @@ impl PhaseState {
             Self::Running => "◐",
             Self::Retrying | Self::Waiting => "▲",
             Self::Done => "✓",
+            Self::Forced => "!",
             Self::Failed => "✕",
             Self::Undoing | Self::Undone => "↶",
             Self::Skipped => "-",
@@ -51,6 +54,7 @@ impl PhaseState {
             Self::Retrying => "retrying",
             Self::Waiting => "waiting",
             Self::Done => "done",
+            Self::Forced => "forced",
             Self::Failed => "failed",
             Self::Undoing => "undoing",
             Self::Undone => "undone",
@@ -62,7 +66,7 @@ impl PhaseState {
         match self {
             Self::Pending | Self::Undone | Self::Skipped => Health::Disabled,
             Self::Running | Self::Undoing => Health::Changing,
-            Self::Retrying | Self::Waiting => Health::Degraded,
+            Self::Retrying | Self::Waiting | Self::Forced => Health::Degraded,
             Self::Done => Health::Ok,
             Self::Failed => Health::Down,
         }
@@ -72,14 +76,15 @@ impl PhaseState {
     pub const fn priority(self) -> u8 {
         match self {
             Self::Done => 0,
-            Self::Skipped => 1,
-            Self::Pending => 2,
-            Self::Undone => 3,
-            Self::Running => 4,
-            Self::Undoing => 5,
-            Self::Retrying => 6,
-            Self::Waiting => 7,
-            Self::Failed => 8,
+            Self::Forced => 1,
+            Self::Skipped => 2,
+            Self::Pending => 3,
+            Self::Undone => 4,
+            Self::Running => 5,
+            Self::Undoing => 6,
+            Self::Retrying => 7,
+            Self::Waiting => 8,
+            Self::Failed => 9,
         }
     }
 
@@ -264,6 +269,7 @@ impl<'a> StepView<'a> {
         let state = match progress.state {
             StepState::Failed { .. } | StepState::UndoFailed { .. } => PhaseState::Failed,
             _ if progress.has_failed => PhaseState::Failed,
+            StepState::Verified if run.force_times(step).next().is_some() => PhaseState::Forced,
             StepState::Verified => PhaseState::Done,
             StepState::Undone => PhaseState::Undone,
             _ if !run.is_open() => PhaseState::Skipped,

@@ -169,11 +169,13 @@ fn repair_hint(snapshot: &Snapshot, row: &ServerRow, now: Timestamp) -> Hint {
         && row.active_run().is_none()
         && snapshot.observed.is_lost(pool, name)
     {
-        return hint!(
-            "restore it, or run {} or {}",
-            suggest!("server replace", "{name}"),
-            suggest!("pool resize", "{pool} --remove {name}")
-        );
+        let replace = suggest!("server replace", "{name}");
+        // A replacement can start beside a paused run, but a resize cannot.
+        if snapshot.open_run_of(pool).is_some() {
+            return hint!("restore it, or run {}", replace);
+        }
+        let remove = suggest!("pool resize", "{pool} --remove {name}");
+        return hint!("restore it, or run {} or {}", replace, remove);
     }
     let observed = snapshot.observed.servers.get(name);
     let error = observed.and_then(|it| it.error.as_ref());

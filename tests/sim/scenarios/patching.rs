@@ -12,7 +12,11 @@ use pooldeck::{
     plan::Action,
     run::{AnswerRequest, Outcome},
     sim::cluster::{PodController, SimCluster},
-    status::upgrades::AvailableUpgrades,
+    status::{
+        FleetStatus,
+        progress::{PhaseState, RunProgress},
+        upgrades::AvailableUpgrades,
+    },
     store::{
         command::{CommandKind, CommandResult},
         decision::DecisionState,
@@ -116,6 +120,35 @@ async fn next_batch_waits_for_a_workload_until_it_is_forced() {
     let outcome = site.wait_for_outcome(run).await;
     assert!(matches!(outcome, Outcome::Degraded(_)), "{outcome:?}");
     assert_eq!(started(&site, run, Action::Reboot), servers);
+
+    let progress = RunProgress::new(&site.run(run), site.sim.clock.now());
+    let forced = progress.servers.iter().filter(|server| {
+        let mut cells = server.cells.iter().flatten();
+        cells.any(|cell| cell.state == PhaseState::Forced)
+    });
+    assert!(forced.map(|server| &server.name).eq(&servers[1..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn alert_for_a_dead_worker_suggests_no_resize_beside_a_paused_run() {
+    let site = TestSite::new(24, 7);
+    let _captain = site.captain();
+    configure(&site, |update| update.gates = Some(vec![GATE.to_owned()])).await;
+    close_gate(&site);
+    let servers = workers(&site);
+    let run = site.start(reboot(&servers[..1])).await;
+    site.wait_until("paused", |snapshot| snapshot.runs[&run].paused.clone())
+        .await;
+    site.sim.power_off(&servers[1]);
+    let replace = format!("server replace {}", servers[1]);
+    let hint = site
+        .wait_until("the alert", |_| {
+            let alerts = FleetStatus::new(site.snapshot(), site.sim.clock.now()).alerts;
+            let mut hints = alerts.iter().map(|alert| alert.hint.to_string());
+            hints.find(|hint| hint.contains(&replace))
+        })
+        .await;
+    assert!(!hint.contains("pool resize"), "{hint}");
 }
 
 #[tokio::test(start_paused = true)]
