@@ -732,6 +732,18 @@ impl Run {
         })
     }
 
+    /// Returns those of [`Self::failed_to_join`] that may have caused the failure: they were skipped,
+    /// one of their steps failed, or their node was started.
+    pub fn suspect_spares(&self) -> impl Iterator<Item = &ServerName> {
+        self.failed_to_join().filter(|server| {
+            self.skipped.contains_key(*server)
+                || self.steps_on(server).any(|(step, progress)| {
+                    progress.has_failed
+                        || step.effect() == NodeEffect::Starts && progress.started_at.is_some()
+                })
+        })
+    }
+
     /// Returns whether the server's removal is past the drain and can no longer be reverted.
     pub fn has_left(&self, server: &ServerName) -> bool {
         self.is_leaving(server) && self.is_committed(server)

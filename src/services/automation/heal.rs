@@ -352,6 +352,16 @@ impl<'a> Failure<'_, 'a> {
         }
         let Some(with) = spares else {
             if !is_worker {
+                // Without a spare, only another restart can restore the pool's fault tolerance.
+                if let Some(restart @ NodeRemedy::Restart) = remedy
+                    && self.has_recovered_since_last_attempt()
+                {
+                    return Ok(Verdict::run(
+                        is_auto,
+                        explain(restart.label()),
+                        repair(restart),
+                    ));
+                }
                 let reason = format!("{symptom}, and no available spare can be a control plane");
                 return Ok(Verdict::blocked(
                     reason,
@@ -428,6 +438,12 @@ impl<'a> Failure<'_, 'a> {
                 && (self.reported_at <= run.last_event_at
                     || self.scan.is_within(run.last_event_at, HISTORY))
         })
+    }
+
+    /// Returns whether the last attempt to heal the server succeeded before this failure began.
+    fn has_recovered_since_last_attempt(&self) -> bool {
+        let last = self.attempts().next();
+        last.is_some_and(|run| run.is_complete() && run.last_event_at < self.reported_at)
     }
 
     /// Returns whether someone has run `kubeadm reset` on the server, which they may have a reason for.

@@ -303,7 +303,7 @@ impl<'a> Scan<'a> {
     pub fn spares(&self, pool: &Pool, automation: Automation) -> Vec<Candidate<'a>> {
         let mut survey = self.context.survey();
         placement::retain_compatible(&self.context, pool, &mut survey);
-        let failed: BTreeSet<_> = self.recent_runs().flat_map(Run::failed_to_join).collect();
+        let failed: BTreeSet<_> = self.recent_runs().flat_map(Run::suspect_spares).collect();
         survey.candidates.retain(|spare| {
             !failed.contains(spare.name())
                 && self

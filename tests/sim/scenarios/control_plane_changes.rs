@@ -227,6 +227,59 @@ async fn control_plane_that_recovers_before_its_removal_stays() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn auto_heal_reuses_the_spare_of_a_replacement_that_became_unnecessary() {
+    let site = start(3, Some(VIP)).await;
+    let members = site.control_planes("web");
+    let mut plan = site.plan(&replace(&members[0])).await.unwrap();
+    let spare = plan.policy.joining.pop_first().unwrap();
+    let delay = ScriptFault::Slow(180);
+    site.sim
+        .inject_fault(&spare, "prepare", ScriptVerb::Apply, delay, 1);
+    enable_healing(&site);
+    site.sim.break_down(&members[0]);
+    let id = site
+        .wait_until("a replacement", |snapshot| {
+            Some(snapshot.open_run_of(&"web".parse().unwrap())?.id())
+        })
+        .await;
+    site.wait_for_step(id, Action::Prepare, &spare, &StepState::Running)
+        .await;
+    site.sim.power_on(&members[0]);
+    site.wait_for_outcome(id).await;
+    assert_eq!(site.control_planes("web"), members);
+
+    site.sim.break_down(&members[1]);
+    site.expect_runs(&["heal: control plane"; 2]).await;
+    assert!(site.control_planes("web").contains(&spare));
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_spare_auto_heal_restarts_a_control_plane_again_if_that_helped() {
+    let site = TestSite::uniform(&[], 4);
+    site.captain();
+    site.wait_until("inventory loaded", |snapshot| {
+        (!snapshot.fleet.servers.is_empty()).then_some(())
+    })
+    .await;
+    run(&site, create_with("web", 3, None)).await;
+    enable_healing(&site);
+    let failed = site.control_planes("web").remove(0);
+    for count in 1..=2 {
+        site.sim.machine(&failed, |host| host.boot.kubelet = false);
+        site.expect_runs(&["heal: restart"; 2][..count]).await;
+        site.wait_for_ready_control_planes("web", 3).await;
+    }
+
+    let fault = ScriptFault::Fails(1);
+    site.sim
+        .inject_fault(&failed, "restart-kubelet", ScriptVerb::Apply, fault, 1);
+    site.sim.machine(&failed, |host| host.boot.kubelet = false);
+    site.expect_runs(&["heal: restart"; 3]).await;
+    site.expect_decision(AutoHeal, DecisionState::Blocked, "no available spare")
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn auto_heal_replaces_two_failed_control_planes_of_five() {
     let site = start(5, Some(VIP)).await;
     enable_healing(&site);
