@@ -732,8 +732,10 @@ impl Run {
         })
     }
 
-    /// Returns those of [`Self::failed_to_join`] that may have caused the failure: they were skipped,
-    /// one of their steps failed, or their node was started.
+    /// Returns the new servers that may have caused this run to fail, which automation then avoids.
+    ///
+    /// A server in [`Self::failed_to_join`] counts if the run continued without it, if one of its
+    /// steps failed, or if it had started to join the cluster.
     pub fn suspect_spares(&self) -> impl Iterator<Item = &ServerName> {
         self.failed_to_join().filter(|server| {
             self.skipped.contains_key(*server)

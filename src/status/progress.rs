@@ -22,7 +22,7 @@ pub enum PhaseState {
     /// Blocked until an operator acts or an external condition changes.
     Waiting,
     Done,
-    /// An operator skipped the phase's gate, wait or test.
+    /// An operator skipped a check in this phase with `run resolve ... force`, so it was not verified.
     Forced,
     /// Also after the failed step was undone.
     Failed,

@@ -49,7 +49,8 @@ pub struct GrantListJson {
     pub grants: Vec<Grant>,
     /// Who issued each grant, by its ID. Omits those that the store has no record of.
     pub issuers: BTreeMap<String, String>,
-    /// The IDs of the grants that were revoked, but work until they are deleted from the cluster.
+    /// The IDs of revoked grants that have not been deleted from the cluster yet. Their kubeconfigs
+    /// still work until they expire.
     pub pending_revocations: BTreeSet<String>,
 }
 

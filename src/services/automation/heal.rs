@@ -440,7 +440,7 @@ impl<'a> Failure<'_, 'a> {
         })
     }
 
-    /// Returns whether the last attempt to heal the server succeeded before this failure began.
+    /// Returns whether the server's latest repair run succeeded before the Node became NotReady again.
     fn has_recovered_since_last_attempt(&self) -> bool {
         let last = self.attempts().next();
         last.is_some_and(|run| run.is_complete() && run.last_event_at < self.reported_at)
