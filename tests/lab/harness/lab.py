@@ -92,8 +92,8 @@ class Lab:
         self.state.mkdir(mode=0o700)
 
     def diagnostics(self) -> str:
-        """Returns pooldeck's status and logs for a failure report."""
-        output = []
+        """Returns the host's load, pooldeck's status and logs, and each kubelet's last errors, for a failure report."""
+        output = [f"load average: {pathlib.Path('/proc/loadavg').read_text()}"]
         for args in (["pool", "list"], ["alert", "list"], ["run", "list"]):
             output.append(f"$ pooldeck {' '.join(args)}\n" + self.pooldeck(*args, code=None, timeout=60))
         for run_ in self.json("run", "list", code=None).get("runs", []):
@@ -104,7 +104,16 @@ class Lab:
                         + self.pooldeck("run", subcommand, run_["id"], code=None, timeout=60)[-6000:]
                     )
         output.append("captain.log:\n" + (self.state / "captain.log").read_text()[-4000:])
+        output += [self.kubelet_errors(line.split()[0]) for line in self.ctl("list").splitlines() if line.split()[2:3] == ["on"]]
         return "\n".join(output)
+
+    def kubelet_errors(self, server: str) -> str:
+        """Returns the last errors that a server's kubelet logged, under a heading."""
+        script = "journalctl -u kubelet -n 2000 -o cat | grep -E '^[EF][0-9]{4} |NotReady' | tail -n 15 | cut -c 1-400"
+        try:
+            return f"kubelet errors on {server}:\n" + self.ctl("exec", server, "sh", "-c", script, code=None, timeout=20)
+        except subprocess.TimeoutExpired:
+            return f"kubelet errors on {server}: no response"
 
     def command(self, *args, inventory=None, state=None):
         """Returns the argv that runs pooldeck in the lab's network."""
