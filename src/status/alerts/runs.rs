@@ -55,6 +55,7 @@ pub(super) fn detect(snapshot: &Snapshot, run: &Run, now: Timestamp) -> Vec<Aler
         || was_cleaned_up(snapshot, run)
         || was_retested(snapshot, run)
         || was_backed_up(snapshot, run)
+        || is_obsolete_replacement(snapshot, run)
     {
         return Vec::new();
     }
@@ -159,6 +160,28 @@ fn was_backed_up(snapshot: &Snapshot, run: &Run) -> bool {
     let mut later = snapshot.runs.range(run.id()..).skip(1);
     matches!(request, Request::Backup(_))
         && later.any(|(_, later)| later.plan().request == *request && later.is_complete())
+}
+
+/// Returns whether `run` is an automatic replacement that was rolled back instead of removing an
+/// etcd member, and whose server has since been Ready or was replaced by a later run.
+///
+/// The removal refuses a node that is Ready again, so a slow reboot is enough to fail such a run.
+fn is_obsolete_replacement(snapshot: &Snapshot, run: &Run) -> bool {
+    let Request::Replace(replace) = &run.plan().request else {
+        return false;
+    };
+    let mut failed = run.progress().filter(|(_, progress)| progress.has_failed);
+    let only_removal_failed = matches!(run.outcome, Some(Outcome::Failed(_)))
+        && failed.all(|(step, _)| step.action == Action::RemoveEtcdMember);
+    let cluster = snapshot.observed.pools.get(&replace.pool);
+    let node = cluster.and_then(|cluster| cluster.nodes.get(replace.server.as_str()));
+    let has_recovered =
+        node.is_some_and(|node| node.ready || node.not_ready_since > Some(run.last_event_at));
+    let was_replaced = snapshot.runs.range(run.id()..).any(|(_, later)| {
+        later.is_complete()
+            && matches!(&later.plan().request, Request::Replace(other) if other.server == replace.server)
+    });
+    run.automation().is_some() && only_removal_failed && (has_recovered || was_replaced)
 }
 
 /// Returns whether the run is a `pool test`, and a later one has passed on all of its nodes.

@@ -223,7 +223,36 @@ async fn control_plane_that_recovers_before_its_removal_stays() {
     ));
     site.assert_control_planes("web", 3);
     assert!(site.snapshot().fleet.quarantined.is_empty());
+    assert!(site.has_alert(&format!("run-{id}/failed")));
     site.assert_consistent();
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_automatic_replacement_is_reported_until_a_later_one_succeeds() {
+    let site = start(3, Some(VIP)).await;
+    let failed = site.control_planes("web").remove(0);
+    for name in site.control_planes("web") {
+        let fault = ScriptFault::Fails(1);
+        site.sim
+            .inject_fault(&name, "remove-etcd-member", ScriptVerb::Apply, fault, 1);
+    }
+    enable_healing(&site);
+    site.sim.break_down(&failed);
+    let id = site
+        .wait_until("a replacement", |snapshot| {
+            Some(snapshot.open_run_of(&"web".parse().unwrap())?.id())
+        })
+        .await;
+    site.wait_for_outcome(id).await;
+    let alert = format!("run-{id}/failed");
+    assert!(site.has_alert(&alert));
+
+    site.wait_until("a complete replacement", |snapshot| {
+        let mut later = snapshot.runs.range(id..);
+        later.any(|(_, run)| run.is_complete()).then_some(())
+    })
+    .await;
+    assert!(!site.has_alert(&alert));
 }
 
 #[tokio::test(start_paused = true)]
@@ -247,6 +276,8 @@ async fn auto_heal_reuses_the_spare_of_a_replacement_that_became_unnecessary() {
     site.sim.power_on(&members[0]);
     site.wait_for_outcome(id).await;
     assert_eq!(site.control_planes("web"), members);
+    site.wait_for_ready_control_planes("web", 3).await;
+    assert!(!site.has_alert(&format!("run-{id}/failed")));
 
     site.sim.break_down(&members[1]);
     site.expect_runs(&["heal: control plane"; 2]).await;
