@@ -4,6 +4,7 @@
 # Then waits until they and Flannel have rolled out on the Ready nodes.
 # Facts: kubeadm names the CoreDNS image coredns/coredns on registry.k8s.io, and coredns elsewhere. `kubeadm upgrade`
 # reads the repository from the kubeadm-config ConfigMap.
+# include: rollout-lib
 workloads='daemonset/kube-proxy deployment/coredns'
 
 # current_image KIND/NAME: prints nothing if the operator has removed the workload.
@@ -20,23 +21,29 @@ moved_image() {
 }
 
 # unfinished_pods NAMESPACE KIND/NAME SELECTOR: prints `POD [REASON...]` for each pod on ready_nodes that is outdated or
-# not Ready.
+# not Ready, or is about to be scheduled. Prints KIND/NAME for each pod that has ended and has no replacement yet.
 # `kubectl rollout status` would also wait for pods on other nodes, and for a CoreDNS replica that cannot be scheduled.
 unfinished_pods() {
     fields='{.spec.template.spec.initContainers[*].image} {.spec.template.spec.containers[*].image}'
     fields="$fields {.spec.template.metadata.annotations.pooldeck/routing}"
+    fields="$fields|{.status.desiredNumberScheduled}{.spec.replicas}"
     wanted=$(k -n "$1" get "$2" --ignore-not-found -o "jsonpath=$fields") || return
     [ -n "$wanted" ] || return 0
     fields='{.metadata.name}|{.spec.nodeName}'
     fields="$fields|{.spec.initContainers[*].image} {.spec.containers[*].image}"
     fields="$fields {.metadata.annotations.pooldeck/routing}"
     fields="$fields|{.status.conditions[?(@.type==\"Ready\")].status}"
+    fields="$fields|{.status.conditions[?(@.type==\"PodScheduled\")].status}"
     reasons='{.status.initContainerStatuses[*].state.waiting.reason}'
     reasons="$reasons {.status.containerStatuses[*].state.waiting.reason}"
     pods=$(k -n "$1" get pods -l "$3" --field-selector 'status.phase!=Failed,status.phase!=Succeeded' \
         -o "jsonpath={range .items[*]}$fields|$reasons{\"\\n\"}{end}") || return
-    say "$pods" | awk -F '|' -v nodes=" $ready_nodes " -v wanted="$wanted" \
-        '$2 != "" && index(nodes, " " $2 " ") && ($3 != wanted || $4 != "True") {print $1, $5}'
+    say "$pods" | awk -F '|' -v nodes=" $ready_nodes " -v owner="$2" \
+        -v wanted="${wanted%|*}" -v missing="${wanted##*|}" '
+        NF == 0 { next }
+        { missing-- }
+        $2 == "" ? $5 != "False" : index(nodes, " " $2 " ") && ($3 != wanted || $4 != "True") { print $1, $6 }
+        END { while (missing-- > 0) print owner, "" }'
 }
 list_unfinished() {
     fields='{.status.conditions[?(@.type=="Ready")].status} {.metadata.name}'
@@ -77,7 +84,7 @@ check() {
         [ "$image" = "$(moved_image "$image")" ] || { unsatisfied "$workload uses $image"; return; }
     done
     unfinished=$(list_unfinished) || inconclusive 'cannot read from the API server'
-    [ -z "$unfinished" ] || unsatisfied "pod ${unfinished%% *} is not updated and Ready"
+    [ -z "$unfinished" ] || unsatisfied "${unfinished%% *} is not updated and Ready"
 }
 
 apply() {
@@ -91,4 +98,5 @@ apply() {
         k replace -f - ||
         retry_later 'failed to update the kubeadm-config ConfigMap'
     await_rollouts
+    verify_again
 }

@@ -1,6 +1,6 @@
 //! `update-sources.sh` and `update-images.sh`: moving a pool to another proxy and registry.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::rollout::worker_step;
 use crate::{
@@ -78,6 +78,9 @@ fn cluster() -> Host {
             "spec": {"template": {"spec": {"containers": [container]}}},
         }));
     }
+    let proxy = system.cluster.get_mut("DaemonSet", "kube-proxy").unwrap();
+    proxy["status"] = json!({"desiredNumberScheduled": 1});
+    system.cluster.get_mut("Deployment", "coredns").unwrap()["spec"]["replicas"] = json!(1);
     roll_out(system);
     host.fake(set_image);
     host
@@ -151,4 +154,36 @@ fn pods_use_the_new_registry_after_any_fault() {
 fn is_not_done_while_a_pod_has_the_old_image() {
     let outcome = cluster().attempt(&update_images());
     outcome.assert_stopped("pods that are not updated and Ready: 2");
+}
+
+/// Returns a cluster whose pods have the new images, after `change` has been applied to one pod.
+fn rolled_out_except(pod: &str, change: impl FnOnce(&mut Value)) -> Host {
+    let mut host = cluster();
+    host.attempt(&update_images());
+    roll_out(&mut host.system);
+    change(host.system.cluster.get_mut("Pod", pod).unwrap());
+    host
+}
+
+#[test]
+fn is_not_done_between_the_end_of_a_pod_and_the_start_of_its_replacement() {
+    let changes: [fn(&mut Value); 2] = [
+        |pod| pod["status"] = json!({"phase": "Succeeded"}),
+        |pod| (pod["spec"]["nodeName"], pod["status"]) = (json!(""), json!({"phase": "Pending"})),
+    ];
+    for [_, name, ..] in WORKLOADS {
+        for change in changes {
+            let outcome = rolled_out_except(name, change).attempt(&update_images());
+            outcome.assert_stopped("pods that are not updated and Ready: 1");
+        }
+    }
+}
+
+#[test]
+fn does_not_wait_for_an_unschedulable_replica() {
+    let mut host = rolled_out_except("coredns", |pod| {
+        pod["spec"]["nodeName"] = json!("");
+        pod["status"] = json!({"conditions": [{"type": "PodScheduled", "status": "False"}]});
+    });
+    host.attempt(&update_images()).assert_done();
 }
