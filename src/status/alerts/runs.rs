@@ -162,10 +162,14 @@ fn was_backed_up(snapshot: &Snapshot, run: &Run) -> bool {
         && later.any(|(_, later)| later.plan().request == *request && later.is_complete())
 }
 
-/// Returns whether `run` is an automatic replacement that was rolled back instead of removing an
-/// etcd member, and whose server has since been Ready or was replaced by a later run.
+/// Returns whether a failed auto-heal replacement of a control plane no longer needs an alert.
 ///
-/// The removal refuses a node that is Ready again, so a slow reboot is enough to fail such a run.
+/// That requires both of these:
+/// - The run failed only at removing the old etcd member, and was rolled back.
+/// - The old node has become Ready since, or a later run has replaced it.
+///
+/// `remove-etcd-member.sh` fails on purpose if the node is Ready again, for example because it was
+/// only rebooting. The operator then has nothing to fix.
 fn is_obsolete_replacement(snapshot: &Snapshot, run: &Run) -> bool {
     let Request::Replace(replace) = &run.plan().request else {
         return false;

@@ -156,7 +156,8 @@ fn is_not_done_while_a_pod_has_the_old_image() {
     outcome.assert_stopped("pods that are not updated and Ready: 2");
 }
 
-/// Returns a cluster whose pods have the new images, after `change` has been applied to one pod.
+/// Runs `update-images` and completes the rollout, then applies `change` to the Pod named `pod`.
+/// Returns the control plane of that cluster.
 fn rolled_out_except(pod: &str, change: impl FnOnce(&mut Value)) -> Host {
     let mut host = cluster();
     host.attempt(&update_images());
