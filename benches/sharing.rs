@@ -252,6 +252,7 @@ fn options(site: &SimFleet) -> ControllerOptions {
         host: "jump1".to_owned(),
         networks: Vec::new(),
         machine: None,
+        cores: 2,
         until_idle: false,
         handle_signals: false,
         forwarded_agent: false,

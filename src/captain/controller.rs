@@ -351,8 +351,7 @@ impl Controller {
             options: &self.options,
         };
         self.commands.tick(handler, now)?;
-        self.prober
-            .start_due(&self.state, self.options.probe_interval, now);
+        self.prober.start_due(&self.state, &self.options, now);
         self.watches
             .sync(&self.state, &self.transport, &self.cluster, &self.sender);
         self.inspections

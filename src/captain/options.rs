@@ -1,6 +1,6 @@
 //! Controller configuration.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use jiff::Timestamp;
 use tokio::sync::watch;
@@ -86,6 +86,8 @@ pub struct ControllerOptions {
     pub networks: Vec<String>,
     /// The host's machine ID. That machine is never added to a pool.
     pub machine: Option<MachineId>,
+    /// The number of CPU cores that the controller may use, at least one.
+    pub cores: usize,
     /// Exit after `idle_after` without clients or active runs.
     pub until_idle: bool,
     /// Handle SIGTERM, SIGINT and SIGHUP. Disable this when embedded in another program.
@@ -134,6 +136,7 @@ impl ControllerOptions {
             holder: format!("{} on {host}", crate::store::actor::login()),
             networks: routed_networks(),
             machine: (!machine.is_empty()).then_some(MachineId(machine)),
+            cores: thread::available_parallelism().map_or(1, usize::from),
             host,
             until_idle,
             handle_signals: true,

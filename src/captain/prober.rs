@@ -19,7 +19,11 @@ use jiff::{SignedDuration, Timestamp};
 use secrecy::ExposeSecret;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
-use super::{channel::ControllerInput, options::Clock, state::ControllerState};
+use super::{
+    channel::ControllerInput,
+    options::{Clock, ControllerOptions},
+    state::ControllerState,
+};
 use crate::{
     external::ssh::{
         ProbeOutput, Transport, TransportError,
@@ -38,6 +42,10 @@ use crate::{
 
 /// The transport limits concurrent logins separately.
 const MAX_CONCURRENT_PROBES: usize = 64;
+/// Limits concurrent probes on a small host. A server's first sample includes a login, which takes up to
+/// 0.4 s of a slow core. Logins that start together share the cores, so with too many they all exceed
+/// [`PROBE_TIMEOUT`].
+const MAX_PROBES_PER_CORE: usize = 32;
 /// Probe interval for an unused server that denies access. By default fail2ban bans an address
 /// after five failures in ten minutes, which locks out every user of a jump host. `server check` or
 /// new connection settings probe immediately.
@@ -183,7 +191,12 @@ impl Prober {
 
     /// Starts due samples, least recently sampled first. Unreachable servers occupy a slot for
     /// seconds, so any other order could starve some servers.
-    pub fn start_due(&mut self, state: &ControllerState, min_interval: Duration, now: Timestamp) {
+    pub fn start_due(
+        &mut self,
+        state: &ControllerState,
+        options: &ControllerOptions,
+        now: Timestamp,
+    ) {
         while self.tasks.try_join_next().is_some() {}
         let revision = state.snapshot.revision;
         let idle_window = self.idle_window.as_ref();
@@ -191,7 +204,8 @@ impl Prober {
             return;
         }
         let fleet = &state.snapshot.fleet;
-        let min_interval = SignedDuration::try_from(min_interval).unwrap_or(SignedDuration::MAX);
+        let min_interval =
+            SignedDuration::try_from(options.probe_interval).unwrap_or(SignedDuration::MAX);
         let interval = min_interval.max(fleet.sample_interval());
         let mut next = now + interval;
         let mut due = Vec::new();
@@ -216,7 +230,8 @@ impl Prober {
         }
         self.idle_window = due.is_empty().then_some((revision, now..next));
         due.sort_by_key(|(last, _)| *last);
-        let free = MAX_CONCURRENT_PROBES.saturating_sub(self.in_flight.len());
+        let limit = MAX_CONCURRENT_PROBES.min(MAX_PROBES_PER_CORE * options.cores);
+        let free = limit.saturating_sub(self.in_flight.len());
         for (_, server) in due.into_iter().take(free) {
             self.sample_now(state, server, now);
         }

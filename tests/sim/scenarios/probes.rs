@@ -1,13 +1,14 @@
 //! When the captain takes a cheap sample, and when it collects all facts.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
+    captain::{ControllerOptions, captain},
     client::{MAX_FACTS_AGE, stale_before_preview, stale_for_preview},
     model::{ConnectErrorKind, MachineId, Role, ServerName, ServerStatus},
     run::Outcome,
-    sim::{LinkFault, host::SimHost},
+    sim::{Clock, LinkFault, fleet, host::SimHost},
     status::FleetStatus,
     store::command::CommandKind,
 };
@@ -55,6 +56,34 @@ async fn count_probes(
         probes.insert(status.facts_at);
     }
     probes.len() - 1
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_logins_are_limited_by_the_captains_cores() {
+    for (cores, limit) in [(1, 32), (16, 64)] {
+        let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
+        let site = TestSite::populated(fleet::generate(80, 7, clock).unwrap(), |_, _| ());
+        let (sim, servers) = (Arc::new(site.sim.clone()), &site.fleet.inventory);
+        let options = ControllerOptions {
+            cores,
+            ..site.options()
+        };
+        let controller = tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
+
+        let is_connected =
+            |name: &&ServerName| site.sim.machine(name, |host| host.sessions() > 0).unwrap();
+        let mut peak = 0;
+        for _ in 0..2000 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            peak = peak.max(servers.keys().filter(is_connected).count());
+        }
+        assert_eq!(peak, limit, "{cores} cores");
+        site.wait_until("all servers are probed", |snapshot| {
+            (snapshot.observed.servers.len() == servers.len()).then_some(())
+        })
+        .await;
+        controller.abort();
+    }
 }
 
 #[tokio::test(start_paused = true)]

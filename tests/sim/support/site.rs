@@ -212,6 +212,7 @@ impl TestSite {
             host: "jump1".to_owned(),
             networks: Vec::new(),
             machine: None,
+            cores: 2,
             until_idle: false,
             handle_signals: false,
             forwarded_agent: false,
