@@ -42,8 +42,8 @@ use crate::{
 
 /// The transport limits concurrent logins separately.
 const MAX_CONCURRENT_PROBES: usize = 64;
-/// Limits concurrent probes on a small host. A server's first sample includes a login, which takes up to
-/// 0.4 s of a slow core. Logins that start together share the cores, so with too many they all exceed
+/// Maximum concurrent SSH probes per CPU core of the controller. A probe may need a login, which takes up to
+/// 0.4 s of CPU time. Logins that start together share the cores, so with too many they all exceed
 /// [`PROBE_TIMEOUT`].
 const MAX_PROBES_PER_CORE: usize = 32;
 /// Probe interval for an unused server that denies access. By default fail2ban bans an address

@@ -33,7 +33,7 @@ use crate::model::{ConnectErrorKind, Server, ServerName, SshAccess};
 pub(super) const MAX_CONNECTIONS: usize = 16;
 /// Per connection, in addition to the sampler. sshd's `MaxSessions` defaults to 10.
 const MAX_SESSIONS: usize = 8;
-/// Concurrent logins. Each costs 50 to 400 ms of CPU, depending on the host.
+/// Maximum concurrent SSH logins. Each takes 50 to 400 ms of CPU time on the client.
 const MAX_LOGINS: usize = 64;
 /// Time allowed for the login to a jump host. Short enough for 60 queued probes to start within
 /// their 15 s timeout.
