@@ -42,9 +42,10 @@ use crate::{
 
 /// The transport limits concurrent logins separately.
 const MAX_CONCURRENT_PROBES: usize = 64;
-/// Maximum concurrent SSH probes per CPU core of the controller. A probe may need a login, which takes up to
-/// 0.4 s of CPU time. Logins that start together share the cores, so with too many they all exceed
-/// [`PROBE_TIMEOUT`].
+/// Maximum number of servers polled over SSH at once, per CPU core of the captain's host.
+///
+/// Opening an SSH connection takes up to 0.4 s of CPU time on that host. Opening too many at once
+/// saturates its CPU, so polls exceed [`PROBE_TIMEOUT`] and healthy servers appear unreachable.
 const MAX_PROBES_PER_CORE: usize = 32;
 /// Probe interval for an unused server that denies access. By default fail2ban bans an address
 /// after five failures in ten minutes, which locks out every user of a jump host. `server check` or
