@@ -305,7 +305,13 @@ impl<'a> ManualProcedure<'a> {
         let (plan, env) = (self.source.plan(), self.source.env(&self.fleet.id));
         let selected = self.steps().filter(|step| step.is_selected(only));
         let selected: BTreeMap<_, _> = selected.map(|step| (&step.id, &step.step)).collect();
-        let mut sources = BTreeMap::new();
+        // A run repeats a few scripts for each server, so resolve the includes of each only once.
+        let mut scripts = BTreeMap::new();
+        let mut define = |function: String, call: &Script, hosts: &[ServerName], reversible| {
+            let sources = scripts.entry(call.name);
+            let sources = sources.or_insert_with(|| script_parts(call));
+            self.define(&function, call, sources, hosts, reversible)
+        };
         for (id, step) in selected {
             let call =
                 script::script(step, ScriptVerb::Apply, &env, plan).with("POOLDECK_STEP", id);
@@ -316,18 +322,14 @@ impl<'a> ManualProcedure<'a> {
                 step.target,
                 step.action.spec().description
             ));
-            parts.push(self.define(&format!("step_{id}"), &call, self.hosts(step), reversible));
-            sources.extend(script_parts(&call));
+            let hosts = self.hosts(step);
+            parts.push(define(format!("step_{id}"), &call, hosts, reversible));
             if let Some(token) = script::secret(step, &env) {
-                parts.push(self.define(
-                    &format!("token_{id}"),
-                    &token,
-                    &plan.control_planes,
-                    false,
-                ));
-                sources.extend(script_parts(&token));
+                let hosts = &plan.control_planes;
+                parts.push(define(format!("token_{id}"), &token, hosts, false));
             }
         }
+        let sources: BTreeMap<_, _> = scripts.into_values().flatten().collect();
         parts.extend(sources.into_iter().map(|(name, code)| {
             format!("source_{name}() {{\n    cat <<'POOLDECK_EOF'\n{code}POOLDECK_EOF\n}}\n")
         }));
@@ -336,10 +338,13 @@ impl<'a> ManualProcedure<'a> {
     }
 
     /// Returns a shell function that sets the variables which the runner needs for `call`.
+    ///
+    /// `sources` are the [`script_parts`] of `call`.
     fn define(
         &self,
         function: &str,
         call: &Script,
+        sources: &[(String, String)],
         hosts: &[ServerName],
         reversible: bool,
     ) -> String {
@@ -350,7 +355,7 @@ impl<'a> ManualProcedure<'a> {
         });
         let mut lines = vec![format!(
             "step_sources={} step_reversible={reversible} step_hosts={} step_machines={}",
-            quoted(&join(script_parts(call).map(|(name, _)| name), " ")),
+            quoted(&join(sources.iter().map(|(name, _)| name), " ")),
             quoted(&join(hosts, " or ")),
             quoted(&join(machines, " ")),
         )];
@@ -422,9 +427,11 @@ fn cancelled(run: &Run) -> Option<Run> {
 }
 
 /// Returns the code of a script and its includes, each with a name that is valid in a POSIX function name.
-fn script_parts(call: &Script) -> impl Iterator<Item = (String, String)> {
+fn script_parts(call: &Script) -> Vec<(String, String)> {
     let parts = steps::parts(steps::source, call.name).into_iter().flatten();
-    parts.map(|part| (part.name.replace(['-', '.'], "_"), part.code))
+    parts
+        .map(|part| (part.name.replace(['-', '.'], "_"), part.code))
+        .collect()
 }
 
 fn join(items: impl IntoIterator<Item = impl ToString>, separator: &str) -> String {
