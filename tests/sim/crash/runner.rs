@@ -54,7 +54,8 @@ fn run_trial(
     expected: Option<&str>,
 ) -> Result<(String, ActivityCounts), String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
+        // The simulator does no I/O, and the I/O driver costs system calls at every tick.
+        .enable_time()
         .start_paused(true)
         .build()
         .unwrap();

@@ -176,7 +176,8 @@ fn add_pending_cleanup(site: &TestSite) -> ServerName {
         pool: "old".parse().unwrap(),
         machine: machine.clone().unwrap(),
         run: RunId(0),
-        since: now,
+        // A cleanup needs a probe that is later than this. The second one would take minutes.
+        since: now - jiff::SignedDuration::from_secs(1),
         reason: "it was lost".to_owned(),
     };
     let record = ServerRecord {
