@@ -194,6 +194,13 @@ fn crash_during_control_plane_change_reaches_baseline_state() {
     check_crashes(&scenarios, usize::MAX, 30);
 }
 
+/// Runs the scenario without a crash, because the sample of `cargo test` omits it.
+#[test]
+fn etcd_removal_is_refused_while_it_would_lose_quorum() {
+    let change = control_planes::Change::QuorumAtRisk;
+    record_baselines(&[Scenario::ControlPlanes(change)]);
+}
+
 #[test]
 fn crash_during_backup_or_restore_reaches_baseline_state() {
     let scenarios = restore::Recovery::ALL.map(Scenario::Recovery);
