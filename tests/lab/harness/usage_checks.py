@@ -16,7 +16,9 @@ IMAGE = f"{IMAGES}/busybox:1"
 MIB = 1 << 20
 # metrics-server needs two scrapes of a pod, and the captain samples every 30 seconds.
 SAMPLE_TIMEOUT = 300
-NODE_LOGS = ("kubelet", "containerd")
+NODE_LOGS = ("kubelet", "containerd", "kernel", "denials", "packages")
+# A container's journal has no kernel messages.
+EMPTY_LOGS = ("kernel.log", "denials.log")
 CONTROL_PLANE_LOGS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "etcd")
 
 
@@ -99,7 +101,8 @@ def check_logs(test: Scenario, pool: str):
     test.assertEqual(report["missing"], [])
     test.assertEqual(set(files), _expected_files(test, pool))
     for path, text in files.items():
-        test.assertTrue(0 < len(text) <= report["limit_bytes"], f"{path} has {len(text)} bytes")
+        test.assertTrue(text or path.endswith(EMPTY_LOGS), f"{path} is empty")
+        test.assertLessEqual(len(text), report["limit_bytes"], path)
     test.assertIn(rb'LogsCheck default Pod/logs-check x1 "first line\ntoken abcdef.(redacted)"', files["events.log"])
 
     report, files = _collect(test, pool, "--since", "6h", "--limit-bytes", 2048, "--server", control_plane)
@@ -120,7 +123,7 @@ def check_logs_with_unreachable_worker(test: Scenario, pool: str):
     finally:
         lab.ctl("reconnect", worker)
     missing = [(it["server"], source) for it in report["missing"] for source in it["sources"]]
-    test.assertEqual(missing, [(worker, log) for log in NODE_LOGS])
+    test.assertCountEqual(missing, [(worker, log) for log in NODE_LOGS])
     test.assertEqual(set(files), expected)
     eventually("the worker is reachable", lambda: not _collect(test, pool, "--server", worker)[0]["missing"], 180, 5)
     eventually("all nodes are Ready", lambda: all(lab.nodes(lab.control_planes()[pool]).values()), 180, 2)

@@ -278,4 +278,4 @@ class Addons(BackupScenario):
 
 
 if __name__ == "__main__":
-    unittest.main(verbosity=2, failfast=True)
+    unittest.main(verbosity=2)
