@@ -194,7 +194,10 @@ fn crash_during_control_plane_change_reaches_baseline_state() {
     check_crashes(&scenarios, usize::MAX, 30);
 }
 
-/// Runs the scenario without a crash, because the sample of `cargo test` omits it.
+/// Shrinks a pool from three control planes to one while the second one to be removed is powered off,
+/// and checks that the run pauses before etcd loses quorum.
+///
+/// The crash tests include this scenario only when `POOLDECK_CRASH` is `each` or `all`.
 #[test]
 fn etcd_removal_is_refused_while_it_would_lose_quorum() {
     let change = control_planes::Change::QuorumAtRisk;
