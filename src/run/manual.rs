@@ -339,7 +339,7 @@ impl<'a> ManualProcedure<'a> {
 
     /// Returns a shell function that sets the variables which the runner needs for `call`.
     ///
-    /// `sources` has the name and shell code of the script that `call` runs, and of each file that it includes.
+    /// `sources` lists `(name, shell code)` pairs: the step's script and the shell libraries that it includes.
     fn define(
         &self,
         function: &str,
