@@ -54,18 +54,24 @@ END
 
 # run_vm NAME: runs QEMU until the guest powers off. The console goes to stdout.
 run_vm() {
-  local server image cores gib variant accelerator=(-accel "tcg,thread=multi,tb-size=1024" -cpu Nehalem)
+  local server image cores gib variant accelerator cmdline='root=LABEL=root console=ttyS0 quiet net.ifnames=0 mitigations=off'
   server=$(server_dir "$1")
   image=$(<"$server/image")
   read -r cores gib _ _ _ _ variant <<<"$(server_spec "$1")"
   # Some hosts have a /dev/kvm without hardware support, which cannot run a stock kernel.
-  ! { [ -w /dev/kvm ] && grep -qwE 'vmx|svm' /proc/cpuinfo; } || accelerator=(-accel kvm -cpu host)
-  [ "$variant" != selinux ] || variant='security=selinux enforcing=1'
+  if [ -w /dev/kvm ] && grep -qwE 'vmx|svm' /proc/cpuinfo; then
+    accelerator=(-accel kvm -cpu host)
+  else
+    accelerator=(-accel "tcg,thread=multi,tb-size=1024" -cpu Nehalem)
+    # With address space randomization, QEMU 7.2 needs five times the CPU time to start a process.
+    cmdline+=' norandmaps'
+  fi
+  [ "$variant" != selinux ] || cmdline+=' security=selinux enforcing=1'
   inside ip tuntap add "vb-$1" mode tap
   inside ip link set "vb-$1" master "$(bridge_of "$1")" up
   enter_cgroup "$1/box"
   inside qemu-system-x86_64 "${accelerator[@]}" -smp "$cores" -m "${gib}G" -uuid "$(<"$(identity_dir "$1")/uuid")" -nodefaults -display none -serial stdio \
-    -kernel "$image/vmlinuz" -initrd "$image/initrd.img" -append "root=LABEL=root console=ttyS0 quiet net.ifnames=0 mitigations=off $variant" \
+    -kernel "$image/vmlinuz" -initrd "$image/initrd.img" -append "$cmdline" \
     -drive "file=$server/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci -netdev "tap,id=net,ifname=vb-$1,script=no,downscript=no" \
     -device "virtio-net-pci,netdev=net,mac=$(printf '52:54:00:00:00:%02x' "$(host_octet "$1")"),romfile="
 }
