@@ -13,6 +13,8 @@ class VmScenario(Scenario):
     plane = PLANE
 
     def go(self, *args) -> str:
+        """Runs a request to its end, as soon as it can be planned. The first SSH probe of a busy VM can time out."""
+        eventually("the request can be planned", lambda: self.lab.pooldeck(*args, "--plan-only"), 300, interval=5)
         started = time.monotonic()
         output = self.lab.pooldeck(*args, "--yes", "--confirm", "web", "--wait", timeout=2400)
         print(f"[{' '.join(args[:2])}: {time.monotonic() - started:.0f} s]", end=" ", flush=True)
@@ -22,9 +24,7 @@ class VmScenario(Scenario):
         return self.lab.kubectl(self.plane, *args, **options)
 
     def create(self):
-        request = ("pool", "create", "web", "--control-plane-server", PLANE, "--server", VM)
-        eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300, interval=5)
-        self.go(*request)
+        self.go("pool", "create", "web", "--control-plane-server", PLANE, "--server", VM)
 
     def start_pod(self, name: str, node: str, script: str, volume: dict | None = None, **container):
         """Starts a BusyBox pod with the label `app=NAME`. The volume is mounted at /data."""

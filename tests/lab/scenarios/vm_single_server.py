@@ -27,17 +27,13 @@ class VmSingleServer(VmScenario):
         components = {"controllerManager": no_election, "scheduler": no_election}
         self.lab.configure({"allow_cgroup_v1": False, "cluster_configuration": components})
         self.lab.pooldeck("fleet", "set", "--ready-timeout", "30m")
-        request = ("pool", "create", "web", "--control-plane-server", VM, "--schedule-on-control-planes")
-        eventually("the pool can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300, interval=5)
-        self.go(*request)
+        self.go("pool", "create", "web", "--control-plane-server", VM, "--schedule-on-control-planes")
         self.assertEqual(self.inotify_limits(), [8192, 1048576])
         self.assert_runs_a_pod("before")
 
     def test_2_reboot(self):
         boot_id = self.lab.sh(VM, "cat /proc/sys/kernel/random/boot_id")
-        request = ("pool", "reboot", "web")
-        eventually("the reboot can be planned", lambda: self.lab.pooldeck(*request, "--plan-only"), 300, interval=5)
-        self.go(*request)
+        self.go("pool", "reboot", "web")
         self.assertNotEqual(self.lab.sh(VM, "cat /proc/sys/kernel/random/boot_id"), boot_id)
         self.assertTrue(self.lab.nodes(VM)[VM])
         self.assertEqual(self.inotify_limits(), [8192, 1048576])
