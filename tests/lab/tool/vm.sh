@@ -65,6 +65,8 @@ run_vm() {
     accelerator=(-accel "tcg,thread=multi,tb-size=1024" -cpu Nehalem)
     # With address space randomization, QEMU 7.2 needs five times the CPU time to start a process.
     cmdline+=' norandmaps'
+    # Each context switch flushes QEMU's caches. Coarse timers limit how often the Go runtime causes one.
+    cmdline+=' highres=off'
   fi
   [ "$variant" != selinux ] || cmdline+=' security=selinux enforcing=1'
   inside ip tuntap add "vb-$1" mode tap
