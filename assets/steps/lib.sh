@@ -402,15 +402,18 @@ local_node_ready() {
 # pod_warnings SELECTOR...: prints the last crash message and Warning events of up to three matching pods that are not
 # Ready.
 pod_warnings() {
-    readiness_query='{range .items[*]}{.metadata.namespace} {.metadata.name} {.metadata.uid}'
+    readiness_query='{range .items[*]}{.metadata.namespace} {.metadata.name} {.metadata.uid} node={.spec.nodeName}'
     readiness_query=$readiness_query' {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}'
     crash_query='{.status.initContainerStatuses[*].lastState.terminated.message}'
     crash_query=$crash_query'{.status.containerStatuses[*].lastState.terminated.message}'
     k get pods -A "$@" -o "jsonpath=$readiness_query" | grep -v ' True$' | head -n 3 |
-        while read -r pod_namespace pod_name pod_uid _; do
+        while read -r pod_namespace pod_name pod_uid pod_node _; do
+            event_selector=type=Warning,involvedObject.uid=$pod_uid
+            # Scheduling failures are obsolete once the pod has a node. CoreDNS has them in every new cluster.
+            [ "$pod_node" = node= ] || event_selector=$event_selector,reason!=FailedScheduling
             {
                 k -n "$pod_namespace" get pod "$pod_name" -o "jsonpath=$crash_query" | grep . | tail -n 1
-                k -n "$pod_namespace" get events --field-selector "type=Warning,involvedObject.uid=$pod_uid" \
+                k -n "$pod_namespace" get events --field-selector "$event_selector" \
                     -o 'jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}' |
                     awk 'NF && !seen[$1]++' | tail -n 2
             } | sed -E "s/ \"[0-9a-f]{64}\"//; s/^/pod $pod_name: /"

@@ -158,6 +158,21 @@ fn stalled_node_times_out_with_a_hint_for_its_cause() {
 }
 
 #[test]
+fn scheduling_failure_is_the_cause_only_until_the_pod_has_a_node() {
+    for (spec, is_cause) in [(json!({}), true), (json!({"nodeName": NODE}), false)] {
+        let mut host = new_node();
+        let pulling = waiting("ImagePullBackOff", 0);
+        let event = "Warning FailedScheduling";
+        add_pod(&mut host, "verify-pool", &pulling, event);
+        host.system.cluster.get_mut("Pod", "coredns-1").unwrap()["spec"] = spec;
+        let (error, _) = apply(&mut host, "verify-pool");
+        assert_eq!(error.kind, ErrorKind::Timeout, "{error}");
+        let cause = error.cause.unwrap_or_default();
+        assert_eq!(cause.contains("FailedScheduling"), is_cause, "{cause}");
+    }
+}
+
+#[test]
 fn rejected_daemon_set_is_quoted_early_and_woken_from_its_backoff() {
     let mut host = with_rejected_daemon_set(3);
     let (error, seconds) = apply(&mut host, "await-ready");
