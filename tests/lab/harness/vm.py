@@ -1,24 +1,47 @@
 """A scenario with a container as the control plane and a VM as the worker."""
 
+import itertools
 import json
 import time
 
-from .lab import IMAGES, Scenario, eventually
+from .lab import IMAGES, CheckFailed, Scenario, eventually
 
 PLANE, VM = "s01", "v01"
+MAX_RESUMES = 2
 
 
 class VmScenario(Scenario):
     servers, named_servers = 1, (VM,)
     plane = PLANE
 
-    def go(self, *args) -> str:
-        """Runs a request to its end, as soon as it can be planned. The first SSH probe of a busy VM can time out."""
+    def go(self, *args):
+        """Runs a request until it succeeds.
+
+        Emulation can stall an SSH probe or a pod beyond its timeout. This therefore retries the preview, and resumes a
+        run that a timeout has paused. The scenario's summary counts each resume.
+        """
         eventually("the request can be planned", lambda: self.lab.pooldeck(*args, "--plan-only"), 300, interval=5)
         started = time.monotonic()
-        output = self.lab.pooldeck(*args, "--yes", "--confirm", "web", "--wait", timeout=2400)
+        command = args
+        for resumes in itertools.count():
+            try:
+                self.lab.pooldeck(*command, "--yes", "--confirm", "web", "--wait", timeout=2400)
+                break
+            except CheckFailed:
+                if resumes == MAX_RESUMES or not (run_id := self.timed_out_run()):
+                    raise
+            self.count("resumes_after_a_timeout")
+            command = ("run", "resume", run_id)
         print(f"[{' '.join(args[:2])}: {time.monotonic() - started:.0f} s]", end=" ", flush=True)
-        return output
+
+    def timed_out_run(self) -> int | None:
+        """Returns the ID of an open run whose steps have failed only with timeouts."""
+        for run in self.lab.json("run", "list", code=None)["runs"]:
+            if not run["outcome"]:
+                steps = self.lab.json("run", "show", run["id"], code=None)["steps"]
+                if {step["error"]["kind"] for step in steps if step["state"] == "failed"} == {"timeout"}:
+                    return run["id"]
+        return None
 
     def k(self, *args, **options) -> str:
         return self.lab.kubectl(self.plane, *args, **options)
