@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use jiff::Timestamp;
+
 use crate::{
     plan::StepId,
     run::{Run, StepStatus},
+    store::record::OutputLine,
 };
 
 /// A step is slow if it is in progress at two consecutive samples.
@@ -22,7 +25,7 @@ impl SlowSteps {
     pub fn sample<'a>(
         &mut self,
         run: &Run,
-        last_line: impl Fn(StepId) -> Option<&'a str>,
+        last_line: impl Fn(StepId) -> Option<&'a OutputLine>,
     ) -> Vec<String> {
         let mut previous = std::mem::take(&mut self.0);
         let mut notices = Vec::new();
@@ -38,12 +41,8 @@ impl SlowSteps {
                 _ => continue,
             }
             let (samples, mut printed) = previous.remove(&step.id).unwrap_or_default();
-            let detail = line.unwrap_or(step.action.spec().label);
-            let notice = format!(
-                "{}  {}: in progress: {detail}",
-                step.target,
-                step.action.name()
-            );
+            let activity = activity(step.action.spec().label, progress.undo_started_at, line);
+            let notice = format!("{}  {}: {activity}", step.target, step.action.name());
             if samples > 0
                 && (notice != printed || samples.is_multiple_of(REPEAT_SAMPLES))
                 && notices.len() < MAX_NOTICES
@@ -54,5 +53,39 @@ impl SlowSteps {
             self.0.insert(step.id, (samples + 1, printed));
         }
         notices
+    }
+}
+
+/// Describes what a step is doing. An undo omits the label and the earlier output, which describe
+/// the change that it reverts.
+fn activity(label: &str, undo_started_at: Option<Timestamp>, line: Option<&OutputLine>) -> String {
+    match (undo_started_at, line) {
+        (None, None) => format!("in progress: {label}"),
+        (None, Some(line)) => format!("in progress: {}", line.text),
+        (Some(start), Some(line)) if start < line.at => format!("rolling back: {}", line.text),
+        (Some(_), _) => "rolling back".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undo_shows_only_its_own_output() {
+        let time = |second| Timestamp::from_second(second).unwrap();
+        let line = OutputLine {
+            at: time(10),
+            text: "output".to_owned(),
+        };
+        for (undo_start, line, expected) in [
+            (None, None, "in progress: preparing"),
+            (None, Some(&line), "in progress: output"),
+            (Some(20), Some(&line), "rolling back"),
+            (Some(20), None, "rolling back"),
+            (Some(5), Some(&line), "rolling back: output"),
+        ] {
+            assert_eq!(activity("preparing", undo_start.map(time), line), expected);
+        }
     }
 }

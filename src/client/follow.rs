@@ -74,8 +74,8 @@ impl RunFollower {
     }
 
     /// Returns the latest output of a step, as of the last poll.
-    pub fn last_line(&self, step: StepId) -> Option<&str> {
-        self.last_lines.get(&step).map(|line| line.text.as_str())
+    pub fn last_line(&self, step: StepId) -> Option<&OutputLine> {
+        self.last_lines.get(&step)
     }
 
     /// Returns `None` if the store has not changed since the previous call.
