@@ -20,7 +20,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     api::{ApiServer, ServerOptions},
-    captain::{ControllerOptions, InventoryProvider, captain, use_one_malloc_arena},
+    captain::{CaptainOptions, InventoryProvider, captain, use_one_malloc_arena},
     model::{
         Capacity,
         token::{Token, TokenRole},
@@ -131,11 +131,11 @@ fn start_captain(store: &Arc<dyn Store>) -> Runtime {
     let templates: Vec<_> = (0..POOLS).map(template).collect();
     populate_with(&mut fleet, &**store, &templates, &anomalies).unwrap();
     let sim = Arc::new(fleet.sim);
-    let options = ControllerOptions {
+    let options = CaptainOptions {
         bmcs: sim.clone(),
         handle_signals: false,
         gateway: Arc::new(|| None),
-        ..ControllerOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
+        ..CaptainOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
     };
     runtime.spawn(captain(Arc::clone(store), sim.clone(), sim, options));
     let is_observed = (0..180).any(|_| {

@@ -28,7 +28,7 @@ use std::{
 use clap::Parser;
 use jiff::SignedDuration;
 use pooldeck::{
-    captain::{ControllerOptions, InventoryProvider, Retention, captain},
+    captain::{CaptainOptions, InventoryProvider, Retention, captain},
     model::{AutomationMode, BootId, Bytes, Capacity, FleetId, FleetSettings, units::Interval},
     sim::{
         Clock,
@@ -242,10 +242,10 @@ fn enable_autoscale(store: &dyn Store, keeps_defaults: bool) -> Result<()> {
 }
 
 /// Polls less often than a real captain, which delays each step by a few seconds.
-fn options(site: &SimFleet) -> ControllerOptions {
+fn options(site: &SimFleet) -> CaptainOptions {
     let (sim, clock) = (Arc::new(site.sim.clone()), site.sim.clock);
     sim.with(|world| world.watch_interval = Duration::from_secs(20));
-    ControllerOptions {
+    CaptainOptions {
         log: Arc::new(|_| ()),
         source: InventoryProvider::Fixed(site.inventory.clone()),
         holder: "benchmark".to_owned(),

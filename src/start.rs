@@ -21,7 +21,7 @@ use tracing_subscriber::{filter::Targets, prelude::*};
 use crate::services::logs::SshLogReader;
 use crate::{
     api::{ApiServer, ServerOptions},
-    captain::{self, ControllerOptions, ExitReason, InventoryProvider},
+    captain::{self, CaptainOptions, ExitReason, InventoryProvider},
     cli::{
         self, CaptainArgs, Cli, CliCommand, CliContext, CliError, CliExit, CliResult, DemoArgs,
         DisplayFlags, ListenArgs, RecoverArgs, WallArgs, session, wrong_fleet,
@@ -306,14 +306,14 @@ fn captain(ctx: &mut CliContext<'_>, args: &CaptainArgs) -> CliResult {
     if audit_log.is_some() && !args.until_idle {
         ctx.note("audit entries are exported only while this captain is the active one; see `pooldeck status`")?;
     }
-    let options = ControllerOptions {
+    let options = CaptainOptions {
         unreachable_timeout: Duration::from_secs(args.unreachable_timeout),
         probe_interval: Duration::from_secs(args.probe_interval),
         recovery_key,
         audit_log,
         api_certificate: args.api.tls_cert.clone().filter(|_| api.is_some()),
         log: Arc::new(|line| drop(writeln!(io::stderr(), "{line}"))),
-        ..ControllerOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
+        ..CaptainOptions::for_this_host(InventoryProvider::Path(inventory), args.until_idle)
     };
     let reason = runtime.block_on(async {
         let api = Arc::new(KubeApi::new(Arc::clone(&ssh)));

@@ -13,7 +13,7 @@ use std::{
 };
 
 use pooldeck::store::{
-    LEASE_TTL, Store, heartbeat::ControllerStatus, record::cache_key, sqlite::SqliteStore,
+    LEASE_TTL, Store, heartbeat::CaptainStatus, record::cache_key, sqlite::SqliteStore,
 };
 
 use crate::fleet;
@@ -28,7 +28,7 @@ pub fn stop(store: &SqliteStore) {
         );
         thread::sleep(Duration::from_millis(5));
     };
-    let status: ControllerStatus = loop {
+    let status: CaptainStatus = loop {
         let entry = store.read_cache(cache_key::CAPTAIN).unwrap();
         if let Some(entry) = entry.get(cache_key::CAPTAIN) {
             break serde_json::from_str(entry).unwrap();
@@ -53,12 +53,12 @@ pub fn clear_heartbeat(store: &SqliteStore) {
 }
 
 /// Writes the heartbeats and probe results of a healthy captain.
-pub struct FakeController {
+pub struct FakeCaptain {
     stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl FakeController {
+impl FakeCaptain {
     pub fn start(store: SqliteStore, servers: u32) -> Self {
         let stopped = Arc::new(AtomicBool::new(false));
         let stop_flag = Arc::clone(&stopped);
@@ -82,7 +82,7 @@ impl FakeController {
     }
 }
 
-impl Drop for FakeController {
+impl Drop for FakeCaptain {
     fn drop(&mut self) {
         self.stopped.store(true, Ordering::SeqCst);
         drop(self.thread.take().map(JoinHandle::join));

@@ -18,7 +18,7 @@ use pooldeck::{
     },
     store::{
         Commit, Store,
-        heartbeat::ControllerStatus,
+        heartbeat::CaptainStatus,
         record::{InventoryRecord, cache_key, key},
         usage,
     },
@@ -326,8 +326,8 @@ fn cluster(pool: &Pool, now: Timestamp) -> ClusterStatus {
     }
 }
 
-fn captain(now: Timestamp) -> ControllerStatus {
-    ControllerStatus {
+fn captain(now: Timestamp) -> CaptainStatus {
+    CaptainStatus {
         holder: "ops1 on jump1".to_owned(),
         host: "jump1".to_owned(),
         pid: 812,
@@ -337,6 +337,6 @@ fn captain(now: Timestamp) -> ControllerStatus {
         networks: Vec::new(),
         machine: None,
         store_free: Some(Bytes::gib(80)),
-        ..ControllerStatus::default()
+        ..CaptainStatus::default()
     }
 }

@@ -22,7 +22,7 @@ use std::{
 use jiff::Timestamp;
 use pooldeck::store::sqlite::SqliteStore;
 
-use crate::{captain::FakeController, process::Dashboard};
+use crate::{captain::FakeCaptain, process::Dashboard};
 
 use report::Report;
 
@@ -126,7 +126,7 @@ fn demo_first_paint(report: &mut Report) {
 
 fn key_latency(report: &mut Report) {
     let (dir, store) = store(10_000, true);
-    let _captain = FakeController::start(store, 10_000);
+    let _captain = FakeCaptain::start(store, 10_000);
     let mut dashboard = Dashboard::start(dir.path(), &["--read-only"]);
     dashboard.until(OVERVIEW);
     for (screen, cycle) in KEY_CYCLES {
@@ -148,7 +148,7 @@ fn key_latency(report: &mut Report) {
 /// Watches 200 servers from four dashboards at once. Sorting by CPU reorders the list constantly.
 fn steady_state(report: &mut Report) {
     let (dir, store) = store(200, true);
-    let _captain = FakeController::start(store, 200);
+    let _captain = FakeCaptain::start(store, 200);
     process::evict_binary();
     let mut dashboards = Vec::new();
     for (flags, link, budget) in [

@@ -21,7 +21,7 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck::{
-    captain::{ControllerOptions, InventoryProvider, captain},
+    captain::{CaptainOptions, InventoryProvider, captain},
     model::{Pool, Role},
     sim::{
         Clock,
@@ -151,11 +151,11 @@ fn start_captain(
     store.commit(&commit).unwrap();
 
     let sim = Arc::new(fleet.sim);
-    let options = ControllerOptions {
+    let options = CaptainOptions {
         bmcs: sim.clone(),
         handle_signals: false,
         gateway: Arc::new(|| None),
-        ..ControllerOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
+        ..CaptainOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
     };
     runtime.spawn(captain(store, sim, Arc::new(api(pool.clone())), options));
     pool

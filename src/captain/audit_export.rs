@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::json;
 
-use super::options::{AuditSink, ControllerOptions};
+use super::options::{AuditSink, CaptainOptions};
 use crate::store::{
     Revision,
     audit::{AUDIT_PREFIX, AuditEntry},
@@ -37,7 +37,7 @@ impl AuditExport {
     }
 
     /// Writes the entries that were committed since the last successful call.
-    pub fn tick(&mut self, snapshot: &Snapshot, options: &ControllerOptions) {
+    pub fn tick(&mut self, snapshot: &Snapshot, options: &CaptainOptions) {
         let Some(sink) = &options.audit_log else {
             self.status = None;
             return;

@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::{
     model::{Actor, Diagnostic, ErrorKind, power::PowerAction, vm::VmCommand},
     ops::plan,
@@ -24,7 +24,7 @@ use crate::{
 /// Scans the pools if that is due, and submits the most urgent action.
 pub fn submit_due(
     scanner: &mut Scanner,
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     now: Timestamp,
 ) -> Result<(), StoreError> {
     if !scanner.is_due(now) {
@@ -63,7 +63,7 @@ pub fn submit_due(
 }
 
 /// Skips the remaining servers of each run whose maintenance window has closed.
-pub fn close_windows(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+pub fn close_windows(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
     let runs = state.snapshot.runs.values();
     let mut due = runs.map(|run| (run.id(), run.close_window(now)));
     match due.find(|(_, events)| !events.is_empty()) {
@@ -75,7 +75,7 @@ pub fn close_windows(state: &mut ControllerState, now: Timestamp) -> Result<(), 
 /// Rejects an automatic command that a new scan would no longer submit.
 pub fn obsolete_action(
     scanner: &mut Scanner,
-    state: &ControllerState,
+    state: &CaptainState,
     command: &Command,
     now: Timestamp,
 ) -> Option<Diagnostic> {
@@ -90,7 +90,7 @@ pub fn obsolete_action(
     })
 }
 
-fn scan(scanner: &mut Scanner, state: &ControllerState, now: Timestamp) {
+fn scan(scanner: &mut Scanner, state: &CaptainState, now: Timestamp) {
     let halted = state.conditions().hold(JobKind::NewRun).map(Hold::reason);
     scanner.scan(&state.snapshot, &state.site, halted, now);
 }
@@ -106,7 +106,7 @@ fn due_actions(scanner: &Scanner) -> impl Iterator<Item = (&Decision, &Automatic
 /// Returns the command for an action. The pool's `auto` mode stands in for the operator's typed confirmation,
 /// except to delete volumes.
 fn command_for(
-    state: &ControllerState,
+    state: &CaptainState,
     action: &AutomaticChange,
     now: Timestamp,
 ) -> Option<Submission> {

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::timeout;
 
-use super::{jobs::Job, state::ControllerState};
+use super::{jobs::Job, state::CaptainState};
 use crate::{
     external::{
         backup::{
@@ -53,7 +53,7 @@ struct LossCheck {
 impl BackupSchedule {
     /// Continues from the status in the previous captain's heartbeat. An attempt that it left
     /// unfinished counts as failed, because it may have crashed that captain.
-    pub fn new(state: &ControllerState) -> Self {
+    pub fn new(state: &CaptainState) -> Self {
         let previous = state.snapshot.captain.as_ref();
         let mut status = previous.map(|it| it.backups.clone()).unwrap_or_default();
         for status in status.values_mut().filter(|it| it.started.is_some()) {
@@ -73,7 +73,7 @@ impl BackupSchedule {
     /// pools that have a new backup.
     pub fn tick(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
         holder: &str,
         now: Timestamp,
@@ -149,7 +149,7 @@ impl BackupSchedule {
     ///
     /// A loss does not bring the next backup forward, because a job that moves the files elsewhere
     /// would then cause a backup after every check.
-    fn check_for_losses(&mut self, state: &ControllerState, now: Timestamp) {
+    fn check_for_losses(&mut self, state: &CaptainState, now: Timestamp) {
         self.checks.retain(|pool, _| self.status.contains_key(pool));
         for (pool, status) in &mut self.status {
             if let Some(check) = self.checks.get_mut(pool) {
@@ -238,7 +238,7 @@ fn retry_delay(failure: &BackupFailure, settings: &BackupSettings) -> SignedDura
 
 /// Whether an open run creates, destroys or restores the cluster, which has no data worth keeping
 /// until then.
-fn is_replaced_by_run(state: &ControllerState, pool: &Pool) -> bool {
+fn is_replaced_by_run(state: &CaptainState, pool: &Pool) -> bool {
     let mut runs = state.snapshot.runs.values().filter(|run| run.is_open());
     runs.any(|run| {
         let plan = run.plan();
@@ -249,7 +249,7 @@ fn is_replaced_by_run(state: &ControllerState, pool: &Pool) -> bool {
 
 /// Returns the control planes to try, each with its script and the name of its unit.
 fn sources(
-    state: &ControllerState,
+    state: &CaptainState,
     pool: &Pool,
     holder: &str,
     now: Timestamp,

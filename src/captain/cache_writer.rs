@@ -15,7 +15,7 @@ use crate::{
     plan::StepId,
     store::{
         MAX_OUTPUT_LINES, Store, StoreError, heartbeat,
-        heartbeat::{ControllerStatus, StateBackupStatus},
+        heartbeat::{CaptainStatus, StateBackupStatus},
         pool_usage,
         record::{OutputLine, cache_key},
         usage,
@@ -65,7 +65,7 @@ impl CacheWriter {
         self.values.extend(entries);
     }
 
-    pub fn heartbeat(&mut self, status: &ControllerStatus) {
+    pub fn heartbeat(&mut self, status: &CaptainStatus) {
         self.put(cache_key::CAPTAIN.to_owned(), status);
     }
 

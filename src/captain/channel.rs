@@ -1,4 +1,4 @@
-//! The channel from background tasks to the controller's event loop.
+//! The channel from background tasks to the captain's event loop.
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -15,7 +15,7 @@ use crate::{
 
 /// A message for the event loop.
 #[derive(Debug)]
-pub enum ControllerInput {
+pub enum CaptainInput {
     /// Events to append to a run's journal.
     Record {
         run: RunId,
@@ -72,7 +72,7 @@ pub enum ControllerInput {
     },
 }
 
-/// The task must stop: the controller exited, the event was rejected, or the server needs operator
+/// The task must stop: the captain exited, the event was rejected, or the server needs operator
 /// action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Aborted;
@@ -80,13 +80,13 @@ pub struct Aborted;
 /// A step task's handle for reporting to the event loop.
 #[derive(Debug, Clone)]
 pub struct StepReporter {
-    sender: mpsc::Sender<ControllerInput>,
+    sender: mpsc::Sender<CaptainInput>,
     run: RunId,
     step: StepId,
 }
 
 impl StepReporter {
-    pub const fn new(sender: mpsc::Sender<ControllerInput>, run: RunId, step: StepId) -> Self {
+    pub const fn new(sender: mpsc::Sender<CaptainInput>, run: RunId, step: StepId) -> Self {
         Self { sender, run, step }
     }
 
@@ -97,7 +97,7 @@ impl StepReporter {
     pub async fn record(&self, mut events: Vec<EventKind>) -> Result<(), Aborted> {
         events.iter_mut().for_each(EventKind::truncate_reason);
         let (ack, acked) = oneshot::channel();
-        let input = ControllerInput::Record {
+        let input = CaptainInput::Record {
             run: self.run,
             events,
             ack,
@@ -115,7 +115,7 @@ impl StepReporter {
         let Some(text) = script_output::display(line) else {
             return;
         };
-        drop(self.sender.try_send(ControllerInput::Line {
+        drop(self.sender.try_send(CaptainInput::Line {
             run: self.run,
             step: self.step,
             text,
@@ -140,7 +140,7 @@ impl StepReporter {
         let server = server.clone();
         drop(
             self.sender
-                .send(ControllerInput::HigherEpoch { server, reason })
+                .send(CaptainInput::HigherEpoch { server, reason })
                 .await,
         );
     }

@@ -9,7 +9,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::{channel::ControllerInput, state::ControllerState};
+use super::{channel::CaptainInput, state::CaptainState};
 use crate::{
     external::{
         k8s::{ClusterApi, WatchError},
@@ -62,10 +62,10 @@ impl ClusterWatches {
     /// or its settings change.
     pub fn sync(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
         cluster: &Arc<dyn ClusterApi>,
-        sender: &mpsc::Sender<ControllerInput>,
+        sender: &mpsc::Sender<CaptainInput>,
     ) {
         while self.tasks.try_join_next().is_some() {}
         let revision = Some(state.snapshot.revision);
@@ -114,7 +114,7 @@ impl Default for ClusterWatches {
 
 /// The control planes whose API server should be up. Trying one that is still being installed would
 /// cost a login every three seconds and report a false error.
-fn control_planes(state: &ControllerState, pool: &Pool) -> Vec<Server> {
+fn control_planes(state: &CaptainState, pool: &Pool) -> Vec<Server> {
     let snapshot = &state.snapshot;
     let runs = snapshot.runs.values().filter(|run| run.is_open());
     let same_pool = |run: &&Run| run.plan().request.pool() == Some(&pool.name);
@@ -133,7 +133,7 @@ fn control_planes(state: &ControllerState, pool: &Pool) -> Vec<Server> {
         .collect()
 }
 
-fn kubeconfig_script(state: &ControllerState, pool: &Pool, control_plane: &ServerName) -> Script {
+fn kubeconfig_script(state: &CaptainState, pool: &Pool, control_plane: &ServerName) -> Script {
     let now = Timestamp::UNIX_EPOCH;
     let env = state.env(RunId(0), Some(pool.name.clone()), "", now);
     let script = env
@@ -154,7 +154,7 @@ async fn watch(
     cluster: Arc<dyn ClusterApi>,
     pool: Pool,
     control_planes: Vec<(Server, Script)>,
-    sender: mpsc::Sender<ControllerInput>,
+    sender: mpsc::Sender<CaptainInput>,
 ) {
     let mut failures = 0;
     for (control_plane, script) in control_planes.iter().cycle() {
@@ -163,7 +163,7 @@ async fn watch(
                 let name = pool.name.clone();
                 let mut update = |update| {
                     failures = 0;
-                    drop(sender.try_send(ControllerInput::Cluster {
+                    drop(sender.try_send(CaptainInput::Cluster {
                         pool: name.clone(),
                         status: Box::new(update),
                     }));
@@ -181,7 +181,7 @@ async fn watch(
             WatchError::OverLimit(reason) => (reason, OVER_LIMIT_INTERVAL),
         };
         truncate(&mut reason, MAX_REASON_BYTES);
-        let lost = ControllerInput::ClusterLost {
+        let lost = CaptainInput::ClusterLost {
             pool: pool.name.clone(),
             reason,
         };

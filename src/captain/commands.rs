@@ -13,8 +13,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     automation, cache_writer::CacheWriter, inspections::Inspections, jobs::Job,
-    options::ControllerOptions, package_checks::PackageChecks, power::PowerControl, prober::Prober,
-    retention, source_checks, state::ControllerState, transfer, vms::VmControl,
+    options::CaptainOptions, package_checks::PackageChecks, power::PowerControl, prober::Prober,
+    retention, source_checks, state::CaptainState, transfer, vms::VmControl,
 };
 use crate::{
     commands::{Work, permit},
@@ -77,7 +77,7 @@ enum Answer {
 
 /// The parts of the captain that commands use.
 pub struct Handler<'a> {
-    pub state: &'a mut ControllerState,
+    pub state: &'a mut CaptainState,
     pub cache: &'a mut CacheWriter,
     pub prober: &'a mut Prober,
     pub inspections: &'a mut Inspections,
@@ -86,7 +86,7 @@ pub struct Handler<'a> {
     pub vms: &'a mut VmControl,
     pub scanner: &'a mut Scanner,
     pub transport: &'a Arc<dyn Transport>,
-    pub options: &'a ControllerOptions,
+    pub options: &'a CaptainOptions,
 }
 
 impl CommandQueue {
@@ -205,7 +205,7 @@ impl Handler<'_> {
         progress: &mut Progress,
         now: Timestamp,
     ) -> Result<(), StoreError> {
-        let done = |state: &mut ControllerState, message| {
+        let done = |state: &mut CaptainState, message| {
             state.complete(key, CommandResult::Done(message), Commit::default())
         };
         match Job::take(&mut progress.job) {
@@ -534,7 +534,7 @@ impl Handler<'_> {
         plan.request.pool().filter(|pool| pools.contains_key(*pool))
     }
 
-    /// Returns when this controller last tried the pool's API, successfully or not.
+    /// Returns when this captain last tried the pool's API, successfully or not.
     fn last_api_attempt(&self, pool: &PoolName, now: Timestamp) -> Option<Timestamp> {
         let tried = self.state.snapshot.observed.pools.get(pool)?.last_attempt;
         tried.filter(|at| self.state.is_in_epoch(*at, now))
@@ -613,7 +613,7 @@ const fn is_check(command: &Command) -> bool {
     )
 }
 
-fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerName> {
+fn servers_to_probe(state: &CaptainState, command: &Command) -> Vec<ServerName> {
     match &command.kind {
         CommandKind::Resume(run) => {
             let run = state.snapshot.runs.get(run);
@@ -636,7 +636,7 @@ fn servers_to_probe(state: &ControllerState, command: &Command) -> Vec<ServerNam
 }
 
 /// Returns the pools whose control planes the command probes, or whose power it reads or cuts.
-fn pools_to_inspect(state: &ControllerState, command: &Command) -> Vec<PoolName> {
+fn pools_to_inspect(state: &CaptainState, command: &Command) -> Vec<PoolName> {
     let servers = match &command.kind {
         CommandKind::Power {
             action: PowerAction::On,
@@ -654,7 +654,7 @@ fn pools_to_inspect(state: &ControllerState, command: &Command) -> Vec<PoolName>
 /// Reads from a backup destination. The captain does so, because it has the S3 credentials and must
 /// be able to read the key during a restore.
 fn read_backups(
-    state: &ControllerState,
+    state: &CaptainState,
     transport: Arc<dyn Transport>,
     query: BackupQuery,
     now: Timestamp,
@@ -688,7 +688,7 @@ mod tests {
         let epoch = store.campaign("ops1").unwrap().unwrap();
         let command = Command::new("ops1@jump1".into(), now, CommandKind::Check(Vec::new()));
         let name = command.submit(&*store).unwrap();
-        let mut state = ControllerState::new(store.clone(), epoch, now).unwrap();
+        let mut state = CaptainState::new(store.clone(), epoch, now).unwrap();
         assert!(Command::withdraw(&*store, &name).unwrap());
         // The first attempt has a stale snapshot and the second a fresh one. Both must conflict.
         for _ in 0..2 {

@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{cache_writer::CacheWriter, channel::ControllerInput, state::ControllerState};
+use super::{cache_writer::CacheWriter, channel::CaptainInput, state::CaptainState};
 use crate::{
     external::ssh::Transport,
     model::{
@@ -53,9 +53,9 @@ impl Diagnoses {
     /// Starts the diagnoses that are due.
     pub fn start_due(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
-        sender: &mpsc::Sender<ControllerInput>,
+        sender: &mpsc::Sender<CaptainInput>,
         now: Timestamp,
     ) {
         let snapshot = &state.snapshot;
@@ -100,7 +100,7 @@ impl Diagnoses {
                     let server = server.name;
                     drop(
                         sender
-                            .send(ControllerInput::Diagnosed { server, evidence })
+                            .send(CaptainInput::Diagnosed { server, evidence })
                             .await,
                     );
                 });
@@ -153,7 +153,7 @@ impl Diagnoses {
     /// Stores the result of a diagnosis, and journals a crash in the run that is waiting for the server.
     pub fn finish(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         cache: &mut CacheWriter,
         (server, evidence): (&ServerName, Option<Arc<Evidence>>),
         now: Timestamp,

@@ -16,11 +16,11 @@ use tokio::{
 
 use super::step_bmc::StepBmc;
 use super::{
-    channel::{ControllerInput, StepReporter},
-    options::{Clock, ControllerOptions},
+    channel::{CaptainInput, StepReporter},
+    options::{CaptainOptions, Clock},
     power_cut::PowerCut,
     retention,
-    state::ControllerState,
+    state::CaptainState,
     step_task::StepTask,
     transfer,
 };
@@ -41,7 +41,7 @@ use crate::{
 /// Schedules step tasks and tracks the running ones.
 pub struct Engine {
     transport: Arc<dyn Transport>,
-    sender: mpsc::Sender<ControllerInput>,
+    sender: mpsc::Sender<CaptainInput>,
     tasks: JoinSet<()>,
     /// The running tasks, each with the sender that interrupts it.
     running: BTreeMap<(RunId, StepId), watch::Sender<bool>>,
@@ -58,8 +58,8 @@ pub struct Engine {
 impl Engine {
     pub fn new(
         transport: Arc<dyn Transport>,
-        sender: mpsc::Sender<ControllerInput>,
-        options: &ControllerOptions,
+        sender: mpsc::Sender<CaptainInput>,
+        options: &CaptainOptions,
     ) -> Self {
         Self {
             transport,
@@ -88,7 +88,7 @@ impl Engine {
 
     /// Starts every ready step. While `suspended`, only reattaches to steps that had already
     /// started, except in a shutdown or a start.
-    pub fn start_ready(&mut self, state: &ControllerState, holder: &str, suspended: bool) {
+    pub fn start_ready(&mut self, state: &CaptainState, holder: &str, suspended: bool) {
         let now = (self.clock)();
         let revision = state.snapshot.revision;
         if matches!(&self.last_scan, Some(last_scan) if last_scan.is_current(revision, suspended, now))
@@ -142,11 +142,7 @@ impl Engine {
                     if Box::pin(done.catch_unwind()).await.is_err() {
                         reporter.report_panic(server).await;
                     }
-                    drop(
-                        sender
-                            .send(ControllerInput::TaskExited { run: id, job })
-                            .await,
-                    );
+                    drop(sender.send(CaptainInput::TaskExited { run: id, job }).await);
                 });
             }
         }
@@ -241,7 +237,7 @@ impl Engine {
     /// Returns how long an attempt may try to reconnect to `host`.
     fn reconnect_budget(
         &self,
-        state: &ControllerState,
+        state: &CaptainState,
         (step, verb): (&crate::plan::Step, ScriptVerb),
         host: &Server,
         now: Timestamp,
@@ -258,7 +254,7 @@ impl Engine {
     }
 
     /// Counts the control planes that serve the API and have not exceeded the unreachable timeout.
-    fn failover_candidates(&self, state: &ControllerState, run: &Run, now: Timestamp) -> usize {
+    fn failover_candidates(&self, state: &CaptainState, run: &Run, now: Timestamp) -> usize {
         let serving = run
             .plan()
             .control_planes
@@ -272,7 +268,7 @@ impl Engine {
 
     fn build_task(
         &self,
-        state: &ControllerState,
+        state: &CaptainState,
         run: &Run,
         job: Job,
         resumed: bool,
@@ -423,7 +419,7 @@ fn add_hold_env(step: &mut Step, run: &Run, waited: SignedDuration) {
 
 /// Returns the server under which `step` is listed. A control plane stands in for a former member that
 /// has left the fleet, whose steps for the whole pool remain.
-fn target_of(state: &ControllerState, run: &Run, step: &Step) -> Option<Server> {
+fn target_of(state: &CaptainState, run: &Run, step: &Step) -> Option<Server> {
     let substitute =
         || pick_control_plane(state, run, None).filter(|_| run.left.contains(&step.target));
     let listed = state.snapshot.fleet.servers.get(&step.target);
@@ -433,7 +429,7 @@ fn target_of(state: &ControllerState, run: &Run, step: &Step) -> Option<Server> 
 /// Returns `previous` if given, otherwise the healthiest control plane. If none is healthy, the
 /// step reports the connection error.
 pub fn pick_control_plane(
-    state: &ControllerState,
+    state: &CaptainState,
     run: &Run,
     previous: Option<&ServerName>,
 ) -> Option<Server> {
@@ -456,7 +452,7 @@ pub fn pick_control_plane(
 }
 
 /// Time since the last successful probe of a failing server; zero if it is healthy.
-pub fn unreachable_for(state: &ControllerState, server: &Server, now: Timestamp) -> Duration {
+pub fn unreachable_for(state: &CaptainState, server: &Server, now: Timestamp) -> Duration {
     let status = state.snapshot.observed.servers.get(&server.name);
     let last = status
         .filter(|status| status.error.is_some())

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::store::{
     Commit, StoreError,
     audit::{AUDIT_PREFIX, expired},
@@ -17,7 +17,7 @@ const RESULT_RETENTION: SignedDuration = SignedDuration::from_hours(1);
 
 /// Deletes expired command results and audit entries, except those that `export` has yet to write.
 pub fn prune_commands(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     export: Option<&AuditExportStatus>,
     now: Timestamp,
 ) -> Result<(), StoreError> {
@@ -65,7 +65,7 @@ pub fn prune_commands(
 
 /// Deletes expired acknowledgements and maintenance records. A pool member keeps its record because
 /// it stays cordoned until the operator returns it.
-pub fn prune_notes(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+pub fn prune_notes(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
     let record = state.snapshot.acknowledged.iter();
     let expired = record.filter(|(_, record)| !record.note.is_active(now));
     let mut keys: Vec<String> = expired
@@ -91,7 +91,7 @@ pub fn prune_notes(state: &mut ControllerState, now: Timestamp) -> Result<(), St
 
 /// Deletes the record of each server outside a pool that someone has switched on again. A member keeps its
 /// record until its pool is started.
-pub fn prune_power_records(state: &mut ControllerState) -> Result<(), StoreError> {
+pub fn prune_power_records(state: &mut CaptainState) -> Result<(), StoreError> {
     let (snapshot, mut commit) = (&state.snapshot, Commit::default());
     for (name, off) in &snapshot.fleet.powered_off {
         let status = snapshot.observed.servers.get(name);

@@ -1,5 +1,5 @@
-//! Fencing: before acting on a server, a new controller writes its epoch there and waits for the
-//! units of earlier controllers to finish.
+//! Fencing: before acting on a server, a new captain writes its epoch there and waits for the
+//! units of earlier captains to finish.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{channel::ControllerInput, options::ControllerOptions, state::ControllerState};
+use super::{channel::CaptainInput, options::CaptainOptions, state::CaptainState};
 use crate::{
     external::ssh::{OutputTail, Transport, UnitName, UnitState},
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit, script_output::diagnose},
@@ -31,14 +31,14 @@ const BACKOFF_PER_SERVER: Duration = Duration::from_millis(125);
 /// Must exceed the script's own waits: a minute for older units, then the host lock.
 const FENCE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Servers where an earlier controller may have left a unit running.
-pub fn servers_to_fence(state: &ControllerState) -> BTreeSet<ServerName> {
+/// Servers where an earlier captain may have left a unit running.
+pub fn servers_to_fence(state: &CaptainState) -> BTreeSet<ServerName> {
     let open = state
         .snapshot
         .runs
         .values()
         .filter(|run| run.is_open() && run.events > 0);
-    // After a recovery the previous controller's work is unknown, and it may still be alive.
+    // After a recovery the previous captain's work is unknown, and it may still be alive.
     let recovered = state.snapshot.recovered.iter();
     let after_recovery = recovered.flat_map(|it| it.unfenced.iter().cloned());
     let cleanups = fenceable_cleanups(state, state.started_at).cloned();
@@ -50,7 +50,7 @@ pub fn servers_to_fence(state: &ControllerState) -> BTreeSet<ServerName> {
 
 /// Servers pending cleanup that are enabled and not in maintenance.
 pub fn fenceable_cleanups(
-    state: &ControllerState,
+    state: &CaptainState,
     now: Timestamp,
 ) -> impl Iterator<Item = &ServerName> {
     let snapshot = &state.snapshot;
@@ -62,7 +62,7 @@ pub fn fenceable_cleanups(
 }
 
 /// Removes the server from the recovery record's list of servers to fence.
-pub fn record_fenced(state: &mut ControllerState, server: &ServerName) -> Result<(), StoreError> {
+pub fn record_fenced(state: &mut CaptainState, server: &ServerName) -> Result<(), StoreError> {
     let recovered = state.snapshot.recovered.clone();
     let Some(mut recovered) = recovered.filter(|it| it.unfenced.contains(server)) else {
         return Ok(());
@@ -91,10 +91,10 @@ fn hosts_used(run: &Run) -> Vec<ServerName> {
 pub fn spawn_fences(
     tasks: &mut JoinSet<()>,
     transport: &Arc<dyn Transport>,
-    state: &ControllerState,
-    options: &ControllerOptions,
+    state: &CaptainState,
+    options: &CaptainOptions,
     names: &BTreeSet<ServerName>,
-    sender: &mpsc::Sender<ControllerInput>,
+    sender: &mpsc::Sender<CaptainInput>,
 ) {
     // The reference count is the number of tasks still retrying.
     let retrying = Arc::new(());
@@ -140,7 +140,7 @@ pub fn spawn_fences(
                 let fenced = outcome == FenceOutcome::Fenced;
                 let backs_off = outcome == FenceOutcome::Unknown && !has_priority;
                 let server = server.name.clone();
-                let input = ControllerInput::FenceAttempted { server, outcome };
+                let input = CaptainInput::FenceAttempted { server, outcome };
                 if sender.send(input).await.is_err() || fenced {
                     return;
                 }
@@ -153,7 +153,7 @@ pub fn spawn_fences(
 }
 
 fn env_without_run(
-    state: &ControllerState,
+    state: &CaptainState,
     server: &ServerName,
     holder: &str,
     now: Timestamp,
@@ -189,7 +189,7 @@ async fn try_fence(
     server: &Server,
     unit: &UnitName,
     script: &Script,
-    sender: &mpsc::Sender<ControllerInput>,
+    sender: &mpsc::Sender<CaptainInput>,
 ) -> FenceOutcome {
     let mut lines = OutputTail::default();
     let mut collect = |line| lines.push(line);
@@ -226,7 +226,7 @@ async fn try_fence(
     drop(transport.remove_units(server, units).await);
     if code == Some(exit::FENCED) {
         let server = server.name.clone();
-        let input = ControllerInput::HigherEpoch { server, reason };
+        let input = CaptainInput::HigherEpoch { server, reason };
         drop(sender.send(input).await);
     }
     outcome

@@ -1,4 +1,4 @@
-//! Checks whether the controller's default gateway is reachable, using the kernel's ARP table.
+//! Checks whether the captain's default gateway is reachable, using the kernel's ARP table.
 //!
 //! The check never blocks and does not need root.
 

@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{channel::ControllerInput, state::ControllerState, workload_outcome};
+use super::{channel::CaptainInput, state::CaptainState, workload_outcome};
 use crate::{
     external::ssh::Transport,
     model::{
@@ -46,9 +46,9 @@ impl Inspections {
     /// Starts the inspections that are due.
     pub fn start_due(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
-        sender: &mpsc::Sender<ControllerInput>,
+        sender: &mpsc::Sender<CaptainInput>,
         now: Timestamp,
     ) {
         let pools = &state.snapshot.fleet.pools;
@@ -75,7 +75,7 @@ impl Inspections {
                 let inspection = Inspection { at: now, result };
                 drop(
                     sender
-                        .send(ControllerInput::Inspected {
+                        .send(CaptainInput::Inspected {
                             pool: pool.name,
                             inspection,
                         })
@@ -87,12 +87,7 @@ impl Inspections {
     }
 }
 
-fn is_current(
-    state: &ControllerState,
-    pool: &Pool,
-    inspection: &Inspection,
-    now: Timestamp,
-) -> bool {
+fn is_current(state: &CaptainState, pool: &Pool, inspection: &Inspection, now: Timestamp) -> bool {
     let cluster = state.snapshot.observed.pools.get(&pool.name);
     let mut onsets = cluster.into_iter().flat_map(|it| &it.onsets);
     let has_network_fault = onsets.any(|it| it.kind == FaultKind::PodNetwork);
@@ -115,7 +110,7 @@ fn is_current(
 }
 
 /// Returns the reachable control planes, each with its script. Those that last worked come first.
-fn observers(state: &ControllerState, pool: &Pool) -> Vec<(Server, Script)> {
+fn observers(state: &CaptainState, pool: &Pool) -> Vec<(Server, Script)> {
     let (fleet, observed) = (&state.snapshot.fleet, &state.snapshot.observed);
     let inspection = observed
         .pools

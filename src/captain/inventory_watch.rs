@@ -18,9 +18,9 @@ use notify::{
 use tokio::sync::mpsc;
 
 use super::{
-    channel::ControllerInput,
-    options::{ControllerOptions, InventoryProvider},
-    state::ControllerState,
+    channel::CaptainInput,
+    options::{CaptainOptions, InventoryProvider},
+    state::CaptainState,
 };
 use crate::{
     inventory::{self, Environment, Inventory, InventoryError},
@@ -132,8 +132,8 @@ impl InventoryLoader {
 /// the errors.
 pub fn reload(
     loader: &mut InventoryLoader,
-    state: &mut ControllerState,
-    options: &ControllerOptions,
+    state: &mut CaptainState,
+    options: &CaptainOptions,
     now: Timestamp,
 ) -> Result<(), StoreError> {
     if let InventoryProvider::Path(root) = &options.source {
@@ -189,18 +189,15 @@ pub fn reload(
     Ok(())
 }
 
-/// Recomputes which server is the controller's own host, without reading the files.
-pub fn find_own_host(
-    state: &mut ControllerState,
-    options: &ControllerOptions,
-) -> Result<(), StoreError> {
+/// Recomputes which server is the captain's own host, without reading the files.
+pub fn find_own_host(state: &mut CaptainState, options: &CaptainOptions) -> Result<(), StoreError> {
     let listed = state.snapshot.inventory.clone();
     store_if_changed(state, options, listed)
 }
 
 fn store_if_changed(
-    state: &mut ControllerState,
-    options: &ControllerOptions,
+    state: &mut CaptainState,
+    options: &CaptainOptions,
     mut listed: InventoryRecord,
 ) -> Result<(), StoreError> {
     let old = &state.snapshot.inventory;
@@ -222,7 +219,7 @@ fn store_if_changed(
 
 /// Saves the latest connection settings of claimed servers that were removed from the inventory.
 fn save_removed_servers(
-    state: &ControllerState,
+    state: &CaptainState,
     listed: &InventoryRecord,
     commit: &mut Commit,
 ) -> Result<(), StoreError> {
@@ -247,9 +244,9 @@ fn save_removed_servers(
     Ok(())
 }
 
-/// The server whose pinned machine ID is that of the controller's host.
+/// The server whose pinned machine ID is that of the captain's host.
 fn own_host(
-    state: &ControllerState,
+    state: &CaptainState,
     listed: &InventoryRecord,
     machine: Option<&MachineId>,
 ) -> Option<ServerName> {
@@ -303,12 +300,12 @@ fn fingerprint(mut pending: Vec<PathBuf>) -> u64 {
 /// If inotify is unavailable.
 pub fn watch(
     root: &Path,
-    sender: mpsc::Sender<ControllerInput>,
+    sender: mpsc::Sender<CaptainInput>,
 ) -> notify::Result<notify::RecommendedWatcher> {
     let mut watcher = notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
         if event.is_ok_and(|event| is_complete_change(&event)) {
             // If the channel is full, polling picks up the change.
-            drop(sender.try_send(ControllerInput::InventoryChanged));
+            drop(sender.try_send(CaptainInput::InventoryChanged));
         }
     })?;
     for path in inventory::watched_paths(root, &Environment::current()) {

@@ -1,4 +1,4 @@
-//! Controller startup and shutdown: lease acquisition, stale runs, idle exit and signals.
+//! Captain startup and shutdown: lease acquisition, stale runs, idle exit and signals.
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{options::ControllerOptions, state::ControllerState};
+use super::{options::CaptainOptions, state::CaptainState};
 use crate::{
     model::Epoch,
     run::{AUTOMATIC, EventKind, STALE_AFTER},
@@ -22,7 +22,7 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// With `until_idle`, returns `None` instead of waiting for a live holder.
 pub async fn acquire_lease(
     store: &dyn Store,
-    options: &ControllerOptions,
+    options: &CaptainOptions,
 ) -> Result<Option<(Epoch, Option<Duration>)>, StoreError> {
     let mut last_held: Option<Instant> = None;
     loop {
@@ -45,9 +45,9 @@ pub async fn acquire_lease(
     }
 }
 
-/// Pauses runs that have had no controller for too long. More recent runs resume automatically.
+/// Pauses runs that have had no captain for too long. More recent runs resume automatically.
 pub fn pause_stale_runs(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     lease_age: Option<Duration>,
     now: Timestamp,
 ) -> Result<(), StoreError> {
@@ -85,7 +85,7 @@ pub fn pause_stale_runs(
 }
 
 /// Whether there is no active run, pending command, revocation or changing VM, and no client within `idle_after`.
-pub fn is_idle(state: &ControllerState, idle_after: Duration, now: Timestamp) -> bool {
+pub fn is_idle(state: &CaptainState, idle_after: Duration, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
     let busy = snapshot
         .runs

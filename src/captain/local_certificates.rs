@@ -4,7 +4,7 @@ use std::fs;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::options::ControllerOptions;
+use super::options::CaptainOptions;
 use crate::{
     external::certificate,
     store::{
@@ -25,7 +25,7 @@ pub struct LocalCertificates {
 
 impl LocalCertificates {
     /// Reads the files again if that is due.
-    pub fn refresh(&mut self, store: &dyn Store, options: &ControllerOptions, now: Timestamp) {
+    pub fn refresh(&mut self, store: &dyn Store, options: &CaptainOptions, now: Timestamp) {
         if self
             .read_at
             .is_none_or(|at| now.duration_since(at).abs() >= READ_INTERVAL)
@@ -36,7 +36,7 @@ impl LocalCertificates {
 }
 
 /// Reads the certificates of the HTTP API and of the connection to the store.
-pub fn read(store: &dyn Store, options: &ControllerOptions) -> Vec<LocalCertificate> {
+pub fn read(store: &dyn Store, options: &CaptainOptions) -> Vec<LocalCertificate> {
     let tls = store.replicated().and_then(Replicated::tls_files);
     let (ca, identity) = tls.map(|tls| (tls.ca, tls.identity)).unzip();
     let files = [

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 use secrecy::SecretString;
 
-use super::{jobs::Job, options::ControllerOptions, state::ControllerState};
+use super::{jobs::Job, options::CaptainOptions, state::CaptainState};
 use crate::{
     external::ssh::{Transport, UnitName, UnitState, upload::run_upload},
     model::{RunId, Script, ScriptVerb, Server, ServerName, script::exit},
@@ -50,9 +50,9 @@ impl ManualUploader {
     /// Starts the uploads and removals that are due. Returns the servers on which one has finished.
     pub fn tick(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
-        options: &ControllerOptions,
+        options: &CaptainOptions,
         now: Timestamp,
     ) -> Vec<ServerName> {
         let mut changed = Vec::new();
@@ -128,7 +128,7 @@ impl ManualUploader {
 
     fn spawn_upload(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
         server: &Server,
         (script, version): (Script, Option<String>),
@@ -153,7 +153,7 @@ impl ManualUploader {
 }
 
 /// The procedure for each server that is claimed by an open run or pending cleanup.
-fn desired_manuals(state: &ControllerState) -> BTreeMap<ServerName, DesiredManual<'_>> {
+fn desired_manuals(state: &CaptainState) -> BTreeMap<ServerName, DesiredManual<'_>> {
     let (runs, fleet) = (&state.snapshot.runs, &state.snapshot.fleet);
     let cleanups = fleet.pending_cleanups.iter().filter_map(|(name, cleanup)| {
         let manual = desired_manual(runs.get(&cleanup.run)?, true);
@@ -186,8 +186,8 @@ fn desired_manual(run: &Run, pending_cleanup: bool) -> DesiredManual<'_> {
 }
 
 fn upload_script(
-    state: &ControllerState,
-    options: &ControllerOptions,
+    state: &CaptainState,
+    options: &CaptainOptions,
     server: &Server,
     manual: Option<(&DesiredManual<'_>, String)>,
     now: Timestamp,

@@ -1,7 +1,7 @@
-//! The controller process ("captain"): holds the lease, observes the fleet and executes runs.
+//! The captain: holds the lease, observes the fleet and executes runs.
 //!
-//! It journals every action before performing it and stops when another controller takes the lease.
-//! `controller` is the event loop, `engine` schedules steps and `step_task` runs one.
+//! It journals every action before performing it and stops when another captain takes the lease.
+//! `event_loop` handles inputs, `engine` schedules steps and `step_task` runs one.
 
 mod allocator;
 mod audit_export;
@@ -11,9 +11,9 @@ mod cache_writer;
 mod channel;
 mod cluster_watch;
 mod commands;
-mod controller;
 mod diagnoses;
 mod engine;
+mod event_loop;
 mod expiry;
 mod external_change;
 mod fence;
@@ -51,27 +51,27 @@ mod workload_outcome;
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 pub use self::allocator::use_one_malloc_arena;
-pub use self::options::{AuditSink, Clock, ControllerOptions, InventoryProvider, Retention};
+pub use self::options::{AuditSink, CaptainOptions, Clock, InventoryProvider, Retention};
 use crate::{
     external::{k8s::ClusterApi, ssh::Transport},
     model::Epoch,
     store::{Store, StoreError, migrate, record::key},
 };
 
-/// Why the controller exited.
+/// Why the captain exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExitReason {
     /// Another process holds the lease.
     AlreadyRunning,
     /// No client is attached and no run is active.
     Idle,
-    /// A signal was received. Remote units keep running and the next controller reattaches to them.
+    /// A signal was received. Remote units keep running and the next captain reattaches to them.
     Terminated,
-    /// A controller with a higher epoch took over.
+    /// A captain with a higher epoch took over.
     Fenced(String),
 }
 
-/// Acquires the lease and runs the controller until it exits. On a replicated store, a controller
+/// Acquires the lease and runs the captain until it exits. On a replicated store, a captain
 /// that loses the lease becomes a standby instead.
 ///
 /// # Errors
@@ -80,7 +80,7 @@ pub async fn captain(
     store: Arc<dyn Store>,
     transport: Arc<dyn Transport>,
     cluster: Arc<dyn ClusterApi>,
-    options: ControllerOptions,
+    options: CaptainOptions,
 ) -> Result<ExitReason, StoreError> {
     if matches!(options.source, InventoryProvider::Path(_)) && store.get(key::DEMO)?.is_some() {
         return Err(StoreError::location(
@@ -123,7 +123,7 @@ pub async fn captain(
         // Commits are atomic, and one whose outcome is unknown cannot be applied once another epoch
         // has begun. It is therefore safe to start over when the store accepts writes.
         tokio::select! {
-            () = tokio::time::sleep(controller::STORE_RETRY_INTERVAL) => (),
+            () = tokio::time::sleep(event_loop::STORE_RETRY_INTERVAL) => (),
             () = signals.recv() => break Ok(ExitReason::Terminated),
         }
     };
@@ -137,7 +137,7 @@ pub async fn captain(
 async fn await_lease(
     store: &Arc<dyn Store>,
     transport: &Arc<dyn Transport>,
-    options: &ControllerOptions,
+    options: &CaptainOptions,
     signals: &mut lifecycle::ShutdownSignals,
 ) -> Result<ControlFlow<ExitReason, (Epoch, Option<Duration>)>, StoreError> {
     standby::announce(store.as_ref(), options, None, None);
@@ -168,20 +168,20 @@ async fn run_epoch(
     store: &Arc<dyn Store>,
     transport: &Arc<dyn Transport>,
     cluster: &Arc<dyn ClusterApi>,
-    options: &ControllerOptions,
+    options: &CaptainOptions,
     (epoch, lease_age): (Epoch, Option<Duration>),
     signals: &mut lifecycle::ShutdownSignals,
 ) -> Result<ExitReason, StoreError> {
     let (transport, cluster) = (Arc::clone(transport), Arc::clone(cluster));
-    let controller = controller::Controller::new(
+    let captain = event_loop::Captain::new(
         Arc::clone(store),
         epoch,
         transport,
         cluster,
         options.clone(),
     )?;
-    // Boxed, because the controller is large and every caller's future would contain it.
-    let exit = Box::pin(controller.run(lease_age, signals)).await;
+    // Boxed, because the captain is large and every caller's future would contain it.
+    let exit = Box::pin(captain.run(lease_age, signals)).await;
     // If this fails, the lease expires on its own.
     drop(store.resign(epoch));
     exit

@@ -1,4 +1,4 @@
-//! Controller configuration.
+//! Captain configuration.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, thread, time::Duration};
 
@@ -75,9 +75,9 @@ impl Default for Retention {
     }
 }
 
-/// The controller's settings and the properties of its host.
+/// The captain's settings and the properties of its host.
 #[derive(Clone)]
-pub struct ControllerOptions {
+pub struct CaptainOptions {
     pub source: InventoryProvider,
     /// Display name of the lease holder, such as `ops1 on jump1`.
     pub holder: String,
@@ -86,7 +86,7 @@ pub struct ControllerOptions {
     pub networks: Vec<String>,
     /// The host's machine ID. That machine is never added to a pool.
     pub machine: Option<MachineId>,
-    /// The number of CPU cores that the controller may use, at least one.
+    /// The number of CPU cores that the captain may use, at least one.
     pub cores: usize,
     /// Exit after `idle_after` without clients or active runs.
     pub until_idle: bool,
@@ -120,7 +120,7 @@ pub struct ControllerOptions {
     pub log: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
-impl ControllerOptions {
+impl CaptainOptions {
     /// Default settings, with host properties read from the running system.
     pub fn for_this_host(source: InventoryProvider, until_idle: bool) -> Self {
         let text = |path: &str| {

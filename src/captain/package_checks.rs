@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 use semver::Version;
 
-use super::{cache_writer::CacheWriter, jobs::Job, state::ControllerState};
+use super::{cache_writer::CacheWriter, jobs::Job, state::CaptainState};
 use crate::{
     external::ssh::{Stream, Transport, secrets},
     model::{
@@ -52,7 +52,7 @@ impl PackageChecks {
     /// Records the finished checks and starts those that are due.
     pub fn tick(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         cache: &mut CacheWriter,
         transport: &Arc<dyn Transport>,
         now: Timestamp,
@@ -115,7 +115,7 @@ impl PackageChecks {
     }
 }
 
-fn is_due(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timestamp) -> bool {
+fn is_due(state: &CaptainState, pool: &Pool, name: &ServerName, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
     let Some(status) = snapshot.observed.servers.get(name) else {
         return false;
@@ -147,7 +147,7 @@ fn is_due(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timestam
 }
 
 /// Returns the scripts of a package check. A control plane also lists the next Kubernetes minor version.
-fn scripts(state: &ControllerState, pool: &Pool, name: &ServerName, now: Timestamp) -> Vec<Script> {
+fn scripts(state: &CaptainState, pool: &Pool, name: &ServerName, now: Timestamp) -> Vec<Script> {
     const SCRIPT: &str = "check-packages";
     let script = |pool: &Pool, parts: &str| {
         let run = state.env(RunId(0), Some(pool.name.clone()), "", now);

@@ -1,4 +1,4 @@
-//! Detects that the controller itself is probably cut off: many servers, or its gateway, became
+//! Detects that the captain itself is probably cut off: many servers, or its gateway, became
 //! unreachable at once. No new step starts during a suspected partition.
 
 use jiff::{SignedDuration, Timestamp};
@@ -18,10 +18,10 @@ const WINDOW: SignedDuration = SignedDuration::from_mins(1);
 const MAX_DURATION: SignedDuration = SignedDuration::from_mins(15);
 
 /// Returns the suspected partition, if any. It depends only on stored observations, so a restarted
-/// controller reaches the same result.
+/// captain reaches the same result.
 ///
 /// `is_confined` returns whether servers all belong to one pool or one token's scope. Their failure
-/// says nothing about the controller's network while another server responds, and must not let one
+/// says nothing about the captain's network while another server responds, and must not let one
 /// tenant halt the others.
 pub fn detect_partition<'a>(
     servers: impl Iterator<Item = (&'a ServerName, &'a ServerStatus)>,

@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::rules::resume::require_turn;
 use crate::{
     rules::resume::ResumeCheck,
@@ -16,7 +16,7 @@ const WATCH_DELAY: SignedDuration = SignedDuration::from_secs(2);
 const MAX_WATCH_WAIT: SignedDuration = SignedDuration::from_mins(1);
 
 /// Journals the events that are due for at most one run.
-pub fn tick(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+pub fn tick(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
     let snapshot = &state.snapshot;
     let stuck = snapshot
         .runs
@@ -31,7 +31,7 @@ pub fn tick(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreErro
     }
 }
 
-fn due_events(state: &ControllerState, run: &Run, now: Timestamp) -> Vec<EventKind> {
+fn due_events(state: &CaptainState, run: &Run, now: Timestamp) -> Vec<EventKind> {
     let snapshot = &state.snapshot;
     if let Some(event) = run.member_changes(&snapshot.fleet) {
         return vec![event];
@@ -65,7 +65,7 @@ fn due_events(state: &ControllerState, run: &Run, now: Timestamp) -> Vec<EventKi
 }
 
 /// Returns whether the status of the run's pool includes the changes of the runs that passed it.
-fn is_observed(state: &ControllerState, run: &Run, now: Timestamp) -> bool {
+fn is_observed(state: &CaptainState, run: &Run, now: Timestamp) -> bool {
     let snapshot = &state.snapshot;
     let later = snapshot
         .runs

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::{
     external::ssh::Transport,
     model::{Diagnostic, ErrorKind, Pool, Role, RunId, ScriptVerb},
@@ -14,7 +14,7 @@ use crate::{
 /// Returns a job that calls the script's `fetch` on each control plane in turn, until one succeeds.
 /// It omits those that are disabled, unreachable or in maintenance, and fails with the last error.
 pub fn run(
-    state: &ControllerState,
+    state: &CaptainState,
     transport: &Arc<dyn Transport>,
     pool: &Pool,
     (script, variables): (&'static str, &[(&str, String)]),

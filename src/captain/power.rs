@@ -10,7 +10,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{cache_writer::CacheWriter, jobs::Job, state::ControllerState};
+use super::{cache_writer::CacheWriter, jobs::Job, state::CaptainState};
 use crate::{
     external::power::{BmcConnector, BmcSession},
     model::{
@@ -75,7 +75,7 @@ impl PowerControl {
     }
 
     /// Polls the BMCs of enabled servers that are due, longest waiting first.
-    pub fn poll_due(&mut self, state: &ControllerState, now: Timestamp) {
+    pub fn poll_due(&mut self, state: &CaptainState, now: Timestamp) {
         let snapshot = &state.snapshot;
         let not_ready = not_ready_members(snapshot);
         let mut due = Vec::new();
@@ -118,7 +118,7 @@ impl PowerControl {
     /// Starts a power command or commits its result. Called on every tick until it has one.
     pub fn handle_command(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         command_key: &str,
         command: &Command,
         now: Timestamp,
@@ -154,7 +154,7 @@ impl PowerControl {
     /// Records the readings of finished tasks and advances their commands.
     pub fn collect(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         cache: &mut CacheWriter,
         now: Timestamp,
     ) -> Result<(), StoreError> {
@@ -196,7 +196,7 @@ impl PowerControl {
     /// Starts reading a BMC. Returns `false` if too many are being read.
     fn open(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         server: &ServerName,
         bmc: &Arc<Bmc>,
         stage: Stage,
@@ -221,7 +221,7 @@ impl PowerControl {
     /// command starts over.
     fn proceed(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         cache: &mut CacheWriter,
         command_key: String,
         (bmc, session): (Arc<Bmc>, Result<BmcSession, Diagnostic>),
@@ -356,7 +356,7 @@ fn not_ready_members(snapshot: &Snapshot) -> BTreeSet<&ServerName> {
 }
 
 fn publish(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     cache: &mut CacheWriter,
     server: &ServerName,
     status: BmcStatus,

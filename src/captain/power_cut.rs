@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use super::step_bmc::StepBmc;
-use super::{channel::StepReporter, state::ControllerState};
+use super::{channel::StepReporter, state::CaptainState};
 use crate::{
     external::power::{BmcConnector, BmcSession},
     model::{Diagnostic, ErrorKind, power::PowerAction},
@@ -34,7 +34,7 @@ impl PowerCut {
     /// Creates the power cut for a step, or returns `None` if the step has none.
     pub fn new(
         connector: &Arc<dyn BmcConnector>,
-        state: &ControllerState,
+        state: &CaptainState,
         step: &Step,
         progress: &StepProgress,
         now: Timestamp,

@@ -20,9 +20,9 @@ use secrecy::ExposeSecret;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 use super::{
-    channel::ControllerInput,
-    options::{Clock, ControllerOptions},
-    state::ControllerState,
+    channel::CaptainInput,
+    options::{CaptainOptions, Clock},
+    state::CaptainState,
 };
 use crate::{
     external::ssh::{
@@ -145,7 +145,7 @@ impl ProbeCondition {
 /// Schedules samples and probes, at most one per server at a time.
 pub struct Prober {
     transport: Arc<dyn Transport>,
-    sender: mpsc::Sender<ControllerInput>,
+    sender: mpsc::Sender<CaptainInput>,
     tasks: JoinSet<()>,
     clock: Clock,
     /// The time and settings of each server's last preflight.
@@ -170,7 +170,7 @@ pub struct Prober {
 impl Prober {
     pub fn new(
         transport: Arc<dyn Transport>,
-        sender: mpsc::Sender<ControllerInput>,
+        sender: mpsc::Sender<CaptainInput>,
         clock: Clock,
     ) -> Self {
         Self {
@@ -192,12 +192,7 @@ impl Prober {
 
     /// Starts due samples, least recently sampled first. Unreachable servers occupy a slot for
     /// seconds, so any other order could starve some servers.
-    pub fn start_due(
-        &mut self,
-        state: &ControllerState,
-        options: &ControllerOptions,
-        now: Timestamp,
-    ) {
+    pub fn start_due(&mut self, state: &CaptainState, options: &CaptainOptions, now: Timestamp) {
         while self.tasks.try_join_next().is_some() {}
         let revision = state.snapshot.revision;
         let idle_window = self.idle_window.as_ref();
@@ -241,7 +236,7 @@ impl Prober {
     /// Returns whether a run released the server, or all probes were requested, after `at`.
     fn is_superseded(
         &self,
-        state: &ControllerState,
+        state: &CaptainState,
         server: &ServerName,
         at: Timestamp,
         now: Timestamp,
@@ -259,7 +254,7 @@ impl Prober {
 
     /// Expires the servers on which a step has ended, and those that a run is waiting for. The
     /// targets of a finished run are probed after their next sample, regardless of the rate limit.
-    pub fn expire_run_targets(&mut self, state: &ControllerState, now: Timestamp) {
+    pub fn expire_run_targets(&mut self, state: &CaptainState, now: Timestamp) {
         let since = std::mem::replace(&mut self.runs_checked_at, now);
         let is_new = |at: Timestamp| (since..=now).contains(&at);
         for run in state.snapshot.runs.values() {
@@ -295,7 +290,7 @@ impl Prober {
     }
 
     /// Disconnects from the servers that have left the fleet, which stops their samplers.
-    pub fn prune(&mut self, state: &ControllerState) {
+    pub fn prune(&mut self, state: &CaptainState) {
         let servers = &state.snapshot.fleet.servers;
         let is_removed =
             |name: &ServerName| !servers.contains_key(name) && !self.in_flight.contains(name);
@@ -331,7 +326,7 @@ impl Prober {
 
     fn take_discovery(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         server: &Server,
         now: Timestamp,
     ) -> Option<Script> {
@@ -347,7 +342,7 @@ impl Prober {
     /// Returns the preflight script if it is due, and records it as sent.
     fn take_preflight(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         server: &Server,
         now: Timestamp,
     ) -> Option<Script> {
@@ -380,7 +375,7 @@ impl Prober {
     }
 
     /// Probes the server now. If a sample or probe is in flight, expires the server instead.
-    pub fn probe_now(&mut self, state: &ControllerState, server: &Server, now: Timestamp) {
+    pub fn probe_now(&mut self, state: &CaptainState, server: &Server, now: Timestamp) {
         if self.in_flight.contains(&server.name) {
             self.expire([&server.name]);
         } else {
@@ -390,7 +385,7 @@ impl Prober {
     }
 
     /// Samples the server now, unless that is already in flight. A probe follows if it is due.
-    pub fn sample_now(&mut self, state: &ControllerState, server: &Server, now: Timestamp) {
+    pub fn sample_now(&mut self, state: &CaptainState, server: &Server, now: Timestamp) {
         if !self.in_flight.insert(server.name.clone()) {
             return;
         }
@@ -427,17 +422,13 @@ impl Prober {
             };
             let result = result.await;
             let server = server.name;
-            drop(
-                sender
-                    .send(ControllerInput::Probed { server, result })
-                    .await,
-            );
+            drop(sender.send(CaptainInput::Probed { server, result }).await);
         });
     }
 
     fn probe_condition(
         &self,
-        state: &ControllerState,
+        state: &CaptainState,
         server: &Server,
         now: Timestamp,
     ) -> ProbeCondition {
@@ -492,7 +483,7 @@ impl Prober {
 
 /// Returns whether the server's preflight checks the signing keys. Only the first of the servers
 /// with the same sources and OS does, so that a fleet does not flood the repositories with requests.
-fn checks_keys(state: &ControllerState, server: &Server) -> bool {
+fn checks_keys(state: &CaptainState, server: &Server) -> bool {
     let snapshot = &state.snapshot;
     let os = |name| {
         let facts = snapshot.observed.current_facts(name);
@@ -591,20 +582,20 @@ async fn discover(
     }
 }
 
-fn awaits_cpu_sample(state: &ControllerState, server: &ServerName) -> bool {
+fn awaits_cpu_sample(state: &CaptainState, server: &ServerName) -> bool {
     let status = state.snapshot.observed.servers.get(server);
     status.is_some_and(ServerStatus::awaits_cpu_sample)
 }
 
 /// Whether the server's samples succeed while its probes fail.
-fn fails_after_login(state: &ControllerState, server: &ServerName) -> bool {
+fn fails_after_login(state: &CaptainState, server: &ServerName) -> bool {
     let status = state.snapshot.observed.servers.get(server);
     let error = status.and_then(|status| status.error.as_ref());
     error.is_some_and(|it| matches!(it.stage(), (ConnectStage::Login, _)))
 }
 
 /// Whether the server denies login or sudo, and no pool, run or cleanup needs it.
-fn is_denied_and_unused(state: &ControllerState, server: &ServerName) -> bool {
+fn is_denied_and_unused(state: &CaptainState, server: &ServerName) -> bool {
     let failure = state.snapshot.observed.servers.get(server);
     let failure = failure.and_then(|status| status.error.as_ref());
     let denied = [
@@ -616,7 +607,7 @@ fn is_denied_and_unused(state: &ControllerState, server: &ServerName) -> bool {
 }
 
 /// Whether the server is in no pool, run or pending cleanup.
-pub(super) fn is_unused(state: &ControllerState, server: &ServerName) -> bool {
+pub(super) fn is_unused(state: &CaptainState, server: &ServerName) -> bool {
     let fleet = &state.snapshot.fleet;
     !fleet.busy.contains_key(server)
         && !fleet.pending_cleanups.contains_key(server)

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::{
     commands::Work,
     model::{Actor, Housekeeping, PendingCleanup, Role, ServerName, ServerStatus},
@@ -32,7 +32,7 @@ const PREWARM_BACKOFF: SignedDuration = SignedDuration::from_mins(10);
 const PREWARM_SERVER_BACKOFF: SignedDuration = SignedDuration::from_hours(1);
 
 /// Starts at most one run: the first cleanup that is possible now, or else a prewarm or a change of standby.
-pub fn start_next_run(state: &mut ControllerState, now: Timestamp) -> Result<(), StoreError> {
+pub fn start_next_run(state: &mut CaptainState, now: Timestamp) -> Result<(), StoreError> {
     let (snapshot, site) = (&state.snapshot, &state.site);
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
     let cleanable = fleet.pending_cleanups.iter();
@@ -97,7 +97,7 @@ pub fn start_next_run(state: &mut ControllerState, now: Timestamp) -> Result<(),
 }
 
 /// Plans to prewarm one spare for the pool that has the fewest warm ones, if it has too few.
-fn next_prewarm(state: &ControllerState, context: &PlanContext<'_>) -> Option<Plan> {
+fn next_prewarm(state: &CaptainState, context: &PlanContext<'_>) -> Option<Plan> {
     let PlanContext {
         fleet,
         observed,
@@ -192,7 +192,7 @@ fn next_prewarm(state: &ControllerState, context: &PlanContext<'_>) -> Option<Pl
 }
 
 fn can_auto_clean(
-    state: &ControllerState,
+    state: &CaptainState,
     server: &ServerName,
     cleanup: &PendingCleanup,
     now: Timestamp,
@@ -235,7 +235,7 @@ fn clock_went_back(cleanup: &PendingCleanup, now: Timestamp) -> bool {
 /// Counts the cleanup runs since the record was created. One that succeeded and kept the volumes uses
 /// up all attempts, because the rest needs an operator.
 fn cleanup_attempts(
-    state: &ControllerState,
+    state: &CaptainState,
     server: &ServerName,
     cleanup: &PendingCleanup,
     now: Timestamp,

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{options::Retention, state::ControllerState};
+use super::{options::Retention, state::CaptainState};
 use crate::{
     model::{Diagnostic, ErrorKind, Fleet, PoolName, RunId, ServerName},
     plan::Step,
@@ -56,7 +56,7 @@ pub fn journal_error(snapshot: &Snapshot, run: &Run, limit: usize) -> Option<Dia
 /// Rejects a command whose result or run is too large to store. Deletes it if even the rejection
 /// does not fit, because it would otherwise be handled again on every tick.
 pub fn reject_oversized(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     name: &str,
     error: StoreError,
 ) -> Result<(), StoreError> {
@@ -71,7 +71,7 @@ pub fn reject_oversized(
 }
 
 /// Prunes at most one run, to keep the commit small.
-pub fn prune_one_run(state: &mut ControllerState, retention: Retention) -> Result<(), StoreError> {
+pub fn prune_one_run(state: &mut CaptainState, retention: Retention) -> Result<(), StoreError> {
     let Some(run) = next_to_prune(&state.snapshot, retention) else {
         return Ok(());
     };
@@ -89,11 +89,7 @@ pub fn prune_one_run(state: &mut ControllerState, retention: Retention) -> Resul
 }
 
 /// Replaces a run with `summary` and its summary events, or deletes it if `summary` is `None`.
-fn compact(
-    state: &mut ControllerState,
-    id: RunId,
-    summary: Option<String>,
-) -> Result<(), StoreError> {
+fn compact(state: &mut CaptainState, id: RunId, summary: Option<String>) -> Result<(), StoreError> {
     let record = key::run(id);
     let mut commit = Commit::default();
     for (name, it) in state.store.list(&record)? {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{jobs::Job, pool_script, state::ControllerState};
+use super::{jobs::Job, pool_script, state::CaptainState};
 use crate::{
     external::ssh::Transport,
     model::PoolName,
@@ -29,7 +29,7 @@ impl Revocations {
     /// Starts a deletion for each pool that has such grants, and records the finished ones.
     pub fn tick(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         transport: &Arc<dyn Transport>,
         holder: &str,
         now: Timestamp,
@@ -42,7 +42,7 @@ impl Revocations {
     }
 
     /// Returns the commit that deletes the records of the grants that no longer exist, if there are any.
-    fn finished(&mut self, state: &ControllerState, now: Timestamp) -> Option<Commit> {
+    fn finished(&mut self, state: &CaptainState, now: Timestamp) -> Option<Commit> {
         let snapshot = &state.snapshot;
         let orphans = snapshot
             .grants
@@ -67,7 +67,7 @@ impl Revocations {
 
     fn start_due(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
         holder: &str,
         now: Timestamp,

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{jobs::Job, pool_script, state::ControllerState};
+use super::{jobs::Job, pool_script, state::CaptainState};
 use crate::{
     external::ssh::Transport,
     model::{Pool, PoolName},
@@ -26,7 +26,7 @@ impl ServingCertificates {
     /// Starts an approval for each pool that has valid pending requests.
     pub fn tick(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
         holder: &str,
         now: Timestamp,
@@ -70,7 +70,7 @@ impl ServingCertificates {
 }
 
 /// Returns the requests that match a member, as `NAME/UID` separated by spaces.
-fn approvable(state: &ControllerState, pool: &Pool) -> String {
+fn approvable(state: &CaptainState, pool: &Pool) -> String {
     let cluster = state.snapshot.observed.pools.get(&pool.name);
     let cluster = cluster.filter(|it| it.error.is_none());
     let requests = cluster.iter().flat_map(|it| &it.addons);

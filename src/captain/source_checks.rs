@@ -7,8 +7,7 @@ use jiff::Timestamp;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    cache_writer::CacheWriter, package_checks::read_report, prober::is_unused,
-    state::ControllerState,
+    cache_writer::CacheWriter, package_checks::read_report, prober::is_unused, state::CaptainState,
 };
 use crate::{
     external::ssh::Transport,
@@ -27,7 +26,7 @@ pub type Reports = Vec<(ServerName, SourceReport)>;
 /// Returns the work that checks the enabled, unclaimed servers among `names`, or among all if it is
 /// empty. Servers whose last probe failed or had no root access are skipped.
 pub fn check(
-    state: &ControllerState,
+    state: &CaptainState,
     transport: &Arc<dyn Transport>,
     names: &[ServerName],
     now: Timestamp,
@@ -85,7 +84,7 @@ fn describe(error: &Diagnostic) -> String {
 }
 
 /// Adds the reports to the servers' observations.
-pub fn record(state: &mut ControllerState, cache: &mut CacheWriter, reports: Reports) {
+pub fn record(state: &mut CaptainState, cache: &mut CacheWriter, reports: Reports) {
     for (name, report) in reports {
         if let Some(status) = state.snapshot.observed.servers.get_mut(&name) {
             status.sources = Some(Arc::new(report));

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use jiff::SignedDuration;
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::model::Pool;
 use crate::run::StepState;
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 const FAILURE_BACKOFF: SignedDuration = SignedDuration::from_hours(6);
 
 /// Returns the next change that `fleet set --standby-after` calls for.
-pub fn next_request(state: &ControllerState, context: &PlanContext<'_>) -> Option<Request> {
+pub fn next_request(state: &CaptainState, context: &PlanContext<'_>) -> Option<Request> {
     let PlanContext {
         fleet,
         observed,

@@ -14,8 +14,8 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    options::{ControllerOptions, InventoryProvider},
-    state::ControllerState,
+    options::{CaptainOptions, InventoryProvider},
+    state::CaptainState,
 };
 use crate::{
     external::ssh::Transport,
@@ -44,7 +44,7 @@ type Servers = BTreeMap<ServerName, Server>;
 
 /// Records this host and the addresses of the store's members, which keeps them out of pools. Does
 /// nothing for a local store.
-pub fn register(store: &dyn Store, options: &ControllerOptions) -> Result<(), StoreError> {
+pub fn register(store: &dyn Store, options: &CaptainOptions) -> Result<(), StoreError> {
     let Some(replicated) = store.replicated() else {
         return Ok(());
     };
@@ -58,7 +58,7 @@ pub fn register(store: &dyn Store, options: &ControllerOptions) -> Result<(), St
 /// Publishes this captain's role: active under `epoch`, or else standby.
 pub fn announce(
     store: &dyn Store,
-    options: &ControllerOptions,
+    options: &CaptainOptions,
     epoch: Option<Epoch>,
     check: Option<StandbyCheck>,
 ) {
@@ -73,12 +73,12 @@ pub fn announce(
     }
 }
 
-fn key_fingerprint(options: &ControllerOptions) -> Option<String> {
+fn key_fingerprint(options: &CaptainOptions) -> Option<String> {
     let key = RecoveryKey::read_pinned(options.recovery_key.as_deref()?);
     Some(key.ok()?.fingerprint())
 }
 
-fn own_host(options: &ControllerOptions) -> CaptainHost {
+fn own_host(options: &CaptainOptions) -> CaptainHost {
     CaptainHost {
         name: options.host.clone(),
         machine: options.machine.clone(),
@@ -133,7 +133,7 @@ impl CaptainWatch {
 }
 
 /// Returns the host of a standby that has reached servers since this captain lost contact with all of them.
-pub fn better_standby(state: &ControllerState, now: Timestamp) -> Option<&str> {
+pub fn better_standby(state: &CaptainState, now: Timestamp) -> Option<&str> {
     let (snapshot, since) = (
         &state.snapshot,
         state.partition.as_ref()?.since.max(state.started_at),
@@ -167,7 +167,7 @@ pub fn better_standby(state: &ControllerState, now: Timestamp) -> Option<&str> {
 
 /// Records that `server` runs a member of the store, if its last probe found a member's address.
 pub fn reserve_member_host(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     server: &ServerName,
 ) -> Result<(), StoreError> {
     let snapshot = &state.snapshot;
@@ -200,7 +200,7 @@ pub fn reserve_member_host(
 pub async fn check_periodically(
     store: &dyn Store,
     transport: &Arc<dyn Transport>,
-    options: &ControllerOptions,
+    options: &CaptainOptions,
 ) -> Result<Infallible, StoreError> {
     if store.replicated().is_none() {
         return std::future::pending().await;
@@ -240,7 +240,7 @@ pub async fn check_periodically(
 async fn check(
     store: &dyn Store,
     transport: &dyn Transport,
-    options: &ControllerOptions,
+    options: &CaptainOptions,
 ) -> Result<StandbyCheck, StoreError> {
     let mut check = StandbyCheck {
         at: (options.clock)(),

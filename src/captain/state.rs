@@ -1,4 +1,4 @@
-//! The controller's in-memory copy of the store. Changes are committed before they are applied to
+//! The captain's in-memory copy of the store. Changes are committed before they are applied to
 //! it.
 
 use std::{
@@ -31,7 +31,7 @@ use crate::{
         Commit, Store, StoreError,
         audit::AuditEntry,
         command::{Command, CommandKind, CommandResult},
-        heartbeat::{ControllerStatus, SuspectedPartition},
+        heartbeat::{CaptainStatus, SuspectedPartition},
         json, metadata,
         record::{ServerRecord, key},
         snapshot::Snapshot,
@@ -49,7 +49,7 @@ const MAX_CPU_READING_AGE: SignedDuration = SignedDuration::from_mins(1);
 pub type Unfenced = BTreeMap<ServerName, Option<(Timestamp, String)>>;
 
 /// The store, its cached contents and the current epoch.
-pub struct ControllerState {
+pub struct CaptainState {
     pub store: Arc<dyn Store>,
     pub snapshot: Snapshot,
     pub epoch: Epoch,
@@ -57,14 +57,14 @@ pub struct ControllerState {
     pub started_at: Timestamp,
     pub unfenced: Unfenced,
     pub partition: Option<SuspectedPartition>,
-    /// Properties of the controller's host that constrain planning.
+    /// Properties of the captain's host that constrain planning.
     pub site: Site,
     jobs: Jobs,
     /// The store version that `snapshot` was read at.
     version: u64,
 }
 
-impl ControllerState {
+impl CaptainState {
     /// Whether an observation made at `at` belongs to this epoch. Assumes so if the clock went
     /// backwards.
     pub fn is_in_epoch(&self, at: Timestamp, now: Timestamp) -> bool {
@@ -132,7 +132,7 @@ impl ControllerState {
         result
     }
 
-    /// Renews the lease. A locked store is harmless: no other controller can take the lease either.
+    /// Renews the lease. A locked store is harmless: no other captain can take the lease either.
     pub fn renew_lease(&self) -> Result<(), StoreError> {
         match self.store.renew(self.epoch) {
             Err(StoreError::Busy) => Ok(()),
@@ -690,7 +690,7 @@ impl ControllerState {
             .snapshot
             .captain
             .as_ref()
-            .map(ControllerStatus::site)
+            .map(CaptainStatus::site)
             .unwrap_or_default();
         let context = PlanContext {
             fleet: &fleet,

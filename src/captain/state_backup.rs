@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 
-use super::{jobs::Job, options::ControllerOptions, state::ControllerState};
+use super::{jobs::Job, options::CaptainOptions, state::CaptainState};
 use crate::{
     external::ssh::Transport,
     model::{PoolName, ServerName},
@@ -22,9 +22,9 @@ impl StateUploads {
     /// Collects finished uploads and starts those that are due.
     pub fn tick(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         transport: &Arc<dyn Transport>,
-        options: &ControllerOptions,
+        options: &CaptainOptions,
         now: Timestamp,
     ) {
         let snapshot = &state.snapshot;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::{
     external::power::{BmcConnector, BmcSession},
     model::{
@@ -29,7 +29,7 @@ pub struct StepBmc {
 impl StepBmc {
     pub fn new(
         connector: &Arc<dyn BmcConnector>,
-        state: &ControllerState,
+        state: &CaptainState,
         server: &ServerName,
         now: Timestamp,
     ) -> Self {

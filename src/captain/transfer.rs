@@ -4,7 +4,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::{
     external::{
         backup::{
@@ -29,7 +29,7 @@ pub type Holder = (Server, Script);
 pub type Retention = (BackupKind, Option<u32>);
 
 /// Returns the retention of the backup that `step` of `run` stores.
-pub fn retention(state: &ControllerState, run: &Run, step: &Step) -> Retention {
+pub fn retention(state: &CaptainState, run: &Run, step: &Step) -> Retention {
     let request = &run.plan().request;
     let is_admin = run.record.by.token().is_none_or(|name| {
         let token = state.snapshot.tokens.get(name);
@@ -59,7 +59,7 @@ pub fn retention(state: &ControllerState, run: &Run, step: &Step) -> Retention {
 }
 
 /// Returns the server that stores the backup, if `location` is `server:NAME`.
-pub fn holder(state: &ControllerState, location: &BackupLocation) -> Option<Holder> {
+pub fn holder(state: &CaptainState, location: &BackupLocation) -> Option<Holder> {
     let (BackupLocation::Server(name), fleet) = (location, &state.snapshot.fleet) else {
         return None;
     };

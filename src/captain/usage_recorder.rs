@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{cache_writer::CacheWriter, state::ControllerState};
+use super::{cache_writer::CacheWriter, state::CaptainState};
 use crate::{
     model::{
         PoolName, ServerName,
@@ -141,7 +141,7 @@ impl UsageRecorder {
 /// Adds a sample of a pool's workloads to their history. If the store cannot be read, the sample is
 /// dropped.
 pub fn record_workloads(
-    state: &ControllerState,
+    state: &CaptainState,
     pool: &PoolName,
     sample: UsageSample,
     cache: &mut CacheWriter,

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 use tokio::time::timeout;
 
-use super::{cache_writer::CacheWriter, jobs::Job, state::ControllerState};
+use super::{cache_writer::CacheWriter, jobs::Job, state::CaptainState};
 use crate::{
     external::{
         proxmox::{
@@ -103,7 +103,7 @@ impl VmControl {
     /// Starts `work` with a new API client, so that a replaced token takes effect.
     fn start<R: Send + 'static, F: Future<Output = Result<R, Diagnostic>> + Send>(
         &self,
-        state: &ControllerState,
+        state: &CaptainState,
         kind: JobKind,
         work: impl FnOnce(Box<dyn ProxmoxApi>, Arc<ProxmoxSettings>) -> F + Send + 'static,
     ) -> Option<Job<R>> {
@@ -121,7 +121,7 @@ impl VmControl {
     /// result.
     pub fn handle_command(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         cache: &mut CacheWriter,
         (key, command): (&str, &Command),
         request: &VmCommand,
@@ -179,7 +179,7 @@ impl VmControl {
     /// Starts the command's query if necessary. Returns `None` while it runs.
     fn query(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         cache: &mut CacheWriter,
         key: &str,
         request: &VmCommand,
@@ -204,7 +204,7 @@ impl VmControl {
         Some(answer)
     }
 
-    fn start_query(&self, state: &ControllerState, request: &VmCommand) -> Option<Job<Answer>> {
+    fn start_query(&self, state: &CaptainState, request: &VmCommand) -> Option<Job<Answer>> {
         let snapshot = &state.snapshot;
         if let VmCommand::Reconnect(name) = request {
             let (vm, transport) = (snapshot.vm(name).cloned(), Arc::clone(&self.transport));
@@ -229,7 +229,7 @@ impl VmControl {
     /// Either takes the VM out of the fleet, so no later plan can select it.
     fn delete_vm(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         name: &ServerName,
         forget: bool,
         commit: &mut Commit,
@@ -250,7 +250,7 @@ impl VmControl {
     /// Polls the catalog, records the results of finished steps and starts the next ones.
     pub fn tick(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         cache: &mut CacheWriter,
         now: Timestamp,
     ) -> Result<(), StoreError> {
@@ -277,7 +277,7 @@ impl VmControl {
 
     fn poll_catalog(
         &mut self,
-        state: &ControllerState,
+        state: &CaptainState,
         settings: &Arc<ProxmoxSettings>,
         now: Timestamp,
     ) {
@@ -297,7 +297,7 @@ impl VmControl {
     /// Records the result of the VM's step if it has finished, or starts the next step when due.
     fn drive_vm(
         &mut self,
-        state: &mut ControllerState,
+        state: &mut CaptainState,
         cache: &mut CacheWriter,
         vm: &Vm,
         now: Timestamp,
@@ -370,7 +370,7 @@ impl VmControl {
 /// Adds the record of a new VM in the `Cloning` phase to `commit`, and returns a message for
 /// the client.
 fn create_vm(
-    state: &ControllerState,
+    state: &CaptainState,
     command: &Command,
     request: &VmRequest,
     vmid: u32,
@@ -400,7 +400,7 @@ fn create_vm(
 /// Adds the VM's new address and host key to `commit`. Fails if the VM is no longer the ready
 /// one with `marker`, or if another server has its name or address.
 fn reconnect_vm(
-    state: &ControllerState,
+    state: &CaptainState,
     name: &ServerName,
     marker: &str,
     connection: VmConnection,
@@ -422,7 +422,7 @@ fn reconnect_vm(
     Ok(format!("{name} is at {address}, and SSH works"))
 }
 
-fn put_vm(state: &ControllerState, vm: &Vm, commit: &mut Commit) -> Result<(), StoreError> {
+fn put_vm(state: &CaptainState, vm: &Vm, commit: &mut Commit) -> Result<(), StoreError> {
     let key = key::vm(&vm.spec.name);
     commit.put(&state.snapshot, key, Some(json(vm)?));
     Ok(())
@@ -431,7 +431,7 @@ fn put_vm(state: &ControllerState, vm: &Vm, commit: &mut Commit) -> Result<(), S
 /// Commits the result of a step to the VM's record. If the commit conflicts, the result is lost
 /// and the step is repeated.
 fn record_step(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     cache: &mut CacheWriter,
     vm: &Vm,
     result: Result<Progress, Diagnostic>,
@@ -484,7 +484,7 @@ fn record_step(
 
 /// Removes what is known about the last machine with this name, such as its machine ID.
 fn clear_server(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     cache: &mut CacheWriter,
     name: &ServerName,
     commit: &mut Commit,

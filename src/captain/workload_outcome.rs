@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::state::ControllerState;
+use super::state::CaptainState;
 use crate::{
     model::{
         ClusterStatus, PoolName, RunId, control_plane::Inspection,
@@ -19,7 +19,7 @@ const MAX_DELAY: SignedDuration = SignedDuration::from_mins(5);
 
 /// Journals the result of the pool's latest run, if it is complete and its pods have settled.
 pub fn record(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     pool: &PoolName,
     status: &ClusterStatus,
     now: Timestamp,
@@ -31,7 +31,7 @@ pub fn record(
 }
 
 fn settled(
-    state: &ControllerState,
+    state: &CaptainState,
     pool: &PoolName,
     status: &ClusterStatus,
     now: Timestamp,
@@ -58,7 +58,7 @@ pub fn has_recovered(workload: &UnavailableWorkload, inspection: &Inspection) ->
 /// Journals the recovery of each workload that both `inspection` and the previous one found available.
 /// A single one could have seen a crashing pod between two restarts.
 pub fn record_recoveries(
-    state: &mut ControllerState,
+    state: &mut CaptainState,
     pool: &PoolName,
     inspection: &Inspection,
     now: Timestamp,

@@ -35,7 +35,7 @@ use crate::{
     status::review::PlanReview,
     store::{
         command::{CommandKind, Submission},
-        heartbeat::ControllerStatus,
+        heartbeat::CaptainStatus,
         snapshot::{Snapshot, SnapshotReader},
     },
 };
@@ -220,7 +220,7 @@ impl Apply<'_> {
         snapshot: &Snapshot,
         diffs: &[PoolDiff],
     ) -> CliResult<Vec<PlannedChange>> {
-        let site = snapshot.captain.as_ref().map(ControllerStatus::site);
+        let site = snapshot.captain.as_ref().map(CaptainStatus::site);
         let mut projection = Projection {
             fleet: snapshot.fleet.clone(),
             observed: snapshot.observed.clone(),

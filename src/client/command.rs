@@ -13,7 +13,7 @@ use crate::{
     store::{
         Store, StoreError,
         command::{Command, CommandKind, CommandResult, Submission},
-        heartbeat::ControllerStatus,
+        heartbeat::CaptainStatus,
         snapshot::{self, Snapshot},
     },
 };
@@ -67,7 +67,7 @@ fn site(snapshot: &Snapshot) -> crate::plan::Site {
     snapshot
         .captain
         .as_ref()
-        .map(ControllerStatus::site)
+        .map(CaptainStatus::site)
         .unwrap_or_default()
 }
 

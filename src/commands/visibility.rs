@@ -18,7 +18,7 @@ use crate::{
     store::{
         StoreError,
         audit::AUDIT_PREFIX,
-        heartbeat::ControllerStatus,
+        heartbeat::CaptainStatus,
         incident::INCIDENT_PREFIX,
         json,
         kind::{Audience, RecordKind},
@@ -206,7 +206,7 @@ impl<'a> Visibility<'a> {
                 json(&inventory)?
             }
             name @ "captain" => {
-                let mut captain: ControllerStatus = decode(name, &entry.value)?;
+                let mut captain: CaptainStatus = decode(name, &entry.value)?;
                 captain.decisions.retain(|it| self.pool(it.pool.as_str()));
                 (captain.proxmox, captain.captains) = (None, None);
                 captain.backups.retain(|it, _| self.pool(it.as_str()));

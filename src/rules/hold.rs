@@ -180,10 +180,10 @@ impl Snapshot {
 
     /// Returns a status phrase for a run that is no longer followed, such as `continues in the background`.
     pub fn detached_status(&self, run: &Run) -> &'static str {
-        let has_controller = self.lease.as_ref().is_some_and(|it| it.age <= LEASE_TTL);
+        let has_captain = self.lease.as_ref().is_some_and(|it| it.age <= LEASE_TTL);
         match () {
             () if self.stop_of(run).is_some() => "is halted until `pooldeck resume`",
-            () if !has_controller => "is halted until a captain starts",
+            () if !has_captain => "is halted until a captain starts",
             () if run.is_stuck() => "needs operator action",
             () => "continues in the background",
         }

@@ -220,7 +220,7 @@ impl Run {
         &self.record.plan
     }
 
-    /// Returns the script variables shared by all steps. The caller adds the controller's identity
+    /// Returns the script variables shared by all steps. The caller adds the captain's identity
     /// and the time.
     pub fn env(&self, fleet: &FleetId) -> RunEnv {
         let pool = self.plan().pool.as_ref().map(|pool| pool.name.clone());
@@ -240,7 +240,7 @@ impl Run {
         }
     }
 
-    /// Returns the controller that started the run, or `None` for any other run.
+    /// Returns the captain that started the run, or `None` for any other run.
     pub fn automation(&self) -> Option<Automation> {
         self.record.by.automation()
     }

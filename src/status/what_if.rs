@@ -33,7 +33,7 @@ use crate::{
         pods::{PodImpact, Rescheduling, WorkloadResult},
     },
     status::FleetStatus,
-    store::heartbeat::ControllerStatus,
+    store::heartbeat::CaptainStatus,
 };
 
 /// Maximum number of server names in the text of one finding.
@@ -163,7 +163,7 @@ impl WhatIf {
     ) -> Result<Self, Diagnostic> {
         let failed = failure.resolve(status)?;
         let (snapshot, fleet) = (&status.snapshot, &status.snapshot.fleet);
-        let site = snapshot.captain.as_ref().map(ControllerStatus::site);
+        let site = snapshot.captain.as_ref().map(CaptainStatus::site);
         let site = site.unwrap_or_default();
         let context = PlanContext {
             fleet,

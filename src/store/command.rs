@@ -1,4 +1,4 @@
-//! The command queue from clients to the controller.
+//! The command queue from clients to the captain.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -113,7 +113,7 @@ impl Command {
         Ok(key)
     }
 
-    /// Removes a pending command. Returns `false` if the controller has already acted on it.
+    /// Removes a pending command. Returns `false` if the captain has already acted on it.
     pub fn withdraw(store: &dyn Store, key: &str) -> Result<bool, StoreError> {
         let Some(stored) = store.get(key)? else {
             return Ok(true);
@@ -137,10 +137,10 @@ impl Command {
     }
 }
 
-/// How long a command waits for a controller before it expires.
+/// How long a command waits for a captain before it expires.
 pub const COMMAND_TTL: SignedDuration = SignedDuration::from_secs(60);
 
-/// How long the controller may probe incoming servers before it accepts a plan. Covers two
+/// How long the captain may probe incoming servers before it accepts a plan. Covers two
 /// 15-second probes, since one may already be running.
 pub const CONFIRM_PROBE_TIMEOUT: SignedDuration = SignedDuration::from_secs(35);
 
@@ -386,7 +386,7 @@ pub enum BackupQuery {
     Inspect(Box<Restore>),
 }
 
-/// The controller's response to a [`Command`].
+/// The captain's response to a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CommandResult {

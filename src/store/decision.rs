@@ -13,7 +13,7 @@ use crate::{
     ops::Request,
 };
 
-/// What one controller does about a pool or a failed worker, and why.
+/// What one captain does about a pool or a failed worker, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     pub automation: Automation,

@@ -13,7 +13,7 @@ use crate::model::{
 pub enum StoreError {
     /// A precondition on this key failed.
     Conflict(String),
-    /// Another controller holds the lease.
+    /// Another captain holds the lease.
     Fenced { current: Epoch, stale: Epoch },
     /// The store's file system is out of space.
     Full { location: String, free_mb: u64 },

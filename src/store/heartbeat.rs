@@ -1,4 +1,4 @@
-//! Status that the controller publishes in the cache: its heartbeat and its latest state backup.
+//! Status that the captain publishes in the cache: its heartbeat and its latest state backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,13 +23,13 @@ use crate::{
     plan::Site,
 };
 
-/// The controller's heartbeat, written once per second.
+/// The captain's heartbeat, written once per second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(
     clippy::struct_excessive_bools,
     reason = "independent properties of a captain"
 )]
-pub struct ControllerStatus {
+pub struct CaptainStatus {
     /// Display name, such as `ops1 on jump1`.
     pub holder: String,
     pub host: String,
@@ -38,9 +38,9 @@ pub struct ControllerStatus {
     pub at: Timestamp,
     /// When the current epoch began.
     pub started_at: Option<Timestamp>,
-    /// The controller was started automatically and exits when idle.
+    /// The captain was started automatically and exits when idle.
     pub until_idle: bool,
-    /// A command started the controller, so it does not return after a reboot of its host.
+    /// A command started the captain, so it does not return after a reboot of its host.
     #[serde(default)]
     pub autostarted: bool,
     /// `notifications.yaml` has a receiver or a heartbeat.
@@ -54,11 +54,11 @@ pub struct ControllerStatus {
     pub store_members: Vec<EndpointStatus>,
     /// SSH authentication depends on a forwarded agent; runs wait if it disconnects.
     pub forwarded_agent: bool,
-    /// CIDRs routed from the controller's host. Pool CIDRs must not overlap them.
+    /// CIDRs routed from the captain's host. Pool CIDRs must not overlap them.
     pub networks: Vec<String>,
-    /// Machine ID of the controller's host, which is never selected for a pool.
+    /// Machine ID of the captain's host, which is never selected for a pool.
     pub machine: Option<MachineId>,
-    /// Why the controller is not starting new work, if it is not.
+    /// Why the captain is not starting new work, if it is not.
     pub blocked_reason: Option<String>,
     #[serde(default)]
     pub partition: Option<SuspectedPartition>,
@@ -67,7 +67,7 @@ pub struct ControllerStatus {
     /// The host's default gateway, if known.
     #[serde(default)]
     pub gateway: Option<GatewayStatus>,
-    /// Time of this controller's latest state backup.
+    /// Time of this captain's latest state backup.
     pub state_backup_at: Option<Timestamp>,
     /// Why the latest state backup failed, if it did.
     #[serde(default)]
@@ -102,8 +102,8 @@ pub struct AuditExportStatus {
     pub error: Option<String>,
 }
 
-impl ControllerStatus {
-    /// Returns the facts about the controller's host that the planner needs.
+impl CaptainStatus {
+    /// Returns the facts about the captain's host that the planner needs.
     pub fn site(&self) -> Site {
         let mut site = Site::default();
         (site.machine, site.networks) = (self.machine.clone(), self.networks.clone());
@@ -130,7 +130,7 @@ pub enum CertificatePurpose {
     StoreCa,
 }
 
-/// Many servers or the gateway became unreachable at once, which suggests that the controller
+/// Many servers or the gateway became unreachable at once, which suggests that the captain
 /// itself is cut off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuspectedPartition {
@@ -149,7 +149,7 @@ impl SuspectedPartition {
 /// Spans several checks, because one can miss while the neighbour entry is being refreshed.
 const GATEWAY_TIMEOUT: SignedDuration = SignedDuration::from_secs(12);
 
-/// Reachability of the controller's default gateway.
+/// Reachability of the captain's default gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayStatus {
     pub address: IpAddr,

@@ -1,7 +1,7 @@
-//! Persistent state shared by the controller and its clients.
+//! Persistent state shared by the captain and its clients.
 //!
 //! A [`Store`] has three parts: durable records with compare-and-swap commits, a cache of
-//! observations, and the controller's lease. It never holds secrets, and a commit returns only
+//! observations, and the captain's lease. It never holds secrets, and a commit returns only
 //! after it is on disk.
 
 pub mod actor;
@@ -85,14 +85,14 @@ impl Commit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredState {
     pub fleet: FleetId,
-    /// The next controller gets a higher epoch than this.
+    /// The next captain gets a higher epoch than this.
     pub epoch: Epoch,
     /// Later commits get higher revisions than this, so that an old backup never looks newest.
     pub revision: Revision,
     pub records: BTreeMap<String, String>,
 }
 
-/// The controller's lease, as seen by a reader.
+/// The captain's lease, as seen by a reader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     pub epoch: Epoch,
@@ -109,7 +109,7 @@ pub const MAX_RECORD_BYTES: usize = 8 << 20;
 /// Number of most recent output lines kept per step.
 pub const MAX_OUTPUT_LINES: usize = 200;
 
-/// Free bytes below which the controller starts no new work.
+/// Free bytes below which the captain starts no new work.
 pub const FREE_TO_START: u64 = 200_000_000;
 
 /// Free bytes below which commits fail. Lower than [`FREE_TO_START`], so that a run can still
@@ -182,7 +182,7 @@ pub trait Store: Send + Sync {
     fn campaign(&self, holder: &str) -> Result<Option<Epoch>, StoreError>;
     /// Extends the lease. Fails with [`StoreError::Fenced`] if `epoch` no longer holds it.
     fn renew(&self, epoch: Epoch) -> Result<(), StoreError>;
-    /// Releases the lease so that the next controller need not wait for it to expire.
+    /// Releases the lease so that the next captain need not wait for it to expire.
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError>;
     /// Returns the current or most recent lease.
     fn lease(&self) -> Result<Option<Lease>, StoreError>;

@@ -41,7 +41,7 @@ pub mod key {
     pub const FAILOVER: &str = "failover";
     /// Marks the source of `pooldeck store migrate`.
     pub const MIGRATED: &str = "migrated";
-    /// The demo's parameters. A real controller refuses a store that has this key.
+    /// The demo's parameters. A real captain refuses a store that has this key.
     pub const DEMO: &str = "demo";
     /// The firing alerts and undelivered messages of each receiver.
     pub const NOTIFICATIONS: &str = "notifications";
@@ -112,9 +112,9 @@ pub mod cache_key {
     pub const SERVERS: &str = "server/";
     pub const POOLS: &str = "pool/";
     pub const BMCS: &str = "bmc/";
-    /// The controller's heartbeat.
+    /// The captain's heartbeat.
     pub const CAPTAIN: &str = "captain";
-    /// Prefix of client heartbeats, which keep an automatically started controller running.
+    /// Prefix of client heartbeats, which keep an automatically started captain running.
     pub const READERS: &str = "reader/";
 
     /// Returns whether a key or prefix belongs to the entries that a snapshot includes.
@@ -143,7 +143,7 @@ pub mod cache_key {
     }
 }
 
-/// The inventory as last loaded by the controller.
+/// The inventory as last loaded by the captain.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InventoryRecord {
@@ -155,7 +155,7 @@ pub struct InventoryRecord {
     pub errors: Vec<String>,
     /// The number of warnings in the last valid load.
     pub warnings: usize,
-    /// The controller's own host, if it is in the inventory. It is never enabled.
+    /// The captain's own host, if it is in the inventory. It is never enabled.
     pub captain_host: Option<ServerName>,
     /// The host whose files were loaded. Set only in a store that several hosts share.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -255,7 +255,7 @@ pub struct ServerRecord {
     pub powered_off: Option<crate::model::power::PoweredOff>,
 }
 
-/// Blocks new work until cleared, including across controller restarts.
+/// Blocks new work until cleared, including across captain restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EmergencyStop {
     pub by: String,
@@ -271,7 +271,7 @@ pub struct RecoveryRecord {
     pub by: String,
     /// New runs get higher numbers, because the unit names on hosts contain the run number.
     pub run: RunId,
-    /// Servers that may still obey the previous controller and must be fenced before use.
+    /// Servers that may still obey the previous captain and must be fenced before use.
     pub unfenced: BTreeSet<ServerName>,
     /// The previous captain had notification settings, and no captain has had any since.
     #[serde(default)]
@@ -284,7 +284,7 @@ pub struct RecoveryRecord {
 /// One line of a step's output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputLine {
-    /// When the controller received the line.
+    /// When the captain received the line.
     pub at: Timestamp,
     /// The text, without the trailing newline.
     pub text: String,

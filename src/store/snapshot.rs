@@ -12,7 +12,7 @@ use super::{
     audit::AuditEntry,
     command::Command,
     failover::{FailoverRecord, HostRole},
-    heartbeat::ControllerStatus,
+    heartbeat::CaptainStatus,
     incident::Incident,
     kind::RecordKind,
     metadata::{Acknowledged, AlertId},
@@ -53,8 +53,8 @@ pub struct Snapshot {
     pub records: BTreeMap<ServerName, ServerRecord>,
     /// The VMs that pooldeck has created. Ready ones are also servers of `fleet`.
     pub vms: BTreeMap<ServerName, Vm>,
-    /// The controller's latest heartbeat.
-    pub captain: Option<ControllerStatus>,
+    /// The captain's latest heartbeat.
+    pub captain: Option<CaptainStatus>,
     /// The current or most recent lease.
     pub lease: Option<Lease>,
     /// Set while an emergency stop is in effect.
@@ -428,7 +428,7 @@ impl Snapshot {
     }
 
     /// Returns whether the server is a ready VM or is enabled in the current inventory, and is not
-    /// the controller's own host.
+    /// the captain's own host.
     pub fn is_enabled(&self, server: &ServerName) -> bool {
         let enabled = |servers: &BTreeMap<ServerName, crate::model::Server>| {
             servers.get(server).is_some_and(|entry| entry.enabled)
@@ -480,7 +480,7 @@ impl Snapshot {
         self.stop.as_ref().filter(|stop| stop.all)
     }
 
-    /// Returns whether the controller may start background work on the server: it is enabled,
+    /// Returns whether the captain may start background work on the server: it is enabled,
     /// reachable, and neither in maintenance nor shut down.
     pub fn allows_background_work(&self, server: &ServerName, now: Timestamp) -> bool {
         let status = self.observed.servers.get(server);

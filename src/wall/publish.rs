@@ -26,7 +26,7 @@ use crate::{
     store::{
         Store, StoreError,
         atomic_write::{self, WriteOptions},
-        heartbeat::ControllerStatus,
+        heartbeat::CaptainStatus,
         location::{self, DefaultLocations, StoreLocation},
         record::cache_key,
         snapshot,
@@ -210,7 +210,7 @@ impl Publisher {
             .read_cache(cache_key::CAPTAIN)?
             .remove(cache_key::CAPTAIN);
         if let (Some(view), Some(json)) = (&mut self.view, json) {
-            let captain: ControllerStatus = snapshot::decode(cache_key::CAPTAIN, &json)?;
+            let captain: CaptainStatus = snapshot::decode(cache_key::CAPTAIN, &json)?;
             (view.at, view.captain) = ((self.now)(), Some(WallCaptain::new(&captain)));
         }
         Ok(())

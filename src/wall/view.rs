@@ -21,7 +21,7 @@ use crate::{
         progress::RunProgress,
         run_activity, run_health,
     },
-    store::heartbeat::ControllerStatus,
+    store::heartbeat::CaptainStatus,
 };
 
 /// Incremented on every incompatible change.
@@ -180,7 +180,7 @@ pub struct WallCaptain {
 }
 
 impl WallCaptain {
-    pub fn new(captain: &ControllerStatus) -> Self {
+    pub fn new(captain: &CaptainStatus) -> Self {
         Self {
             host: captain.host.clone(),
             at: captain.at,

@@ -25,7 +25,7 @@ use pooldeck::{
 };
 use secrecy::ExposeSecret;
 
-/// Longest delay between a check and the commit of its result. A suspended controller can still
+/// Longest delay between a check and the commit of its result. A suspended captain can still
 /// commit until its lease expires.
 const MAX_COMMIT_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
@@ -60,7 +60,7 @@ pub enum Invariant {
     LossesConfirmed,
     /// A claim is released only after the server is clean.
     CleanBeforeRelease,
-    /// Once a newer controller works on a server, older ones start nothing there.
+    /// Once a newer captain works on a server, older ones start nothing there.
     Fenced,
     /// Run events are never rewritten. Pruning a finished run keeps its summary events.
     AppendOnly,
@@ -68,7 +68,7 @@ pub enum Invariant {
     FailureHasReason,
     /// No secret appears in the store, in observations or in a script's variables.
     NoSecret,
-    /// A controller exits only when it is killed or fenced.
+    /// A captain exits only when it is killed or fenced.
     NoUnexpectedExit,
     /// An automatic run starts only in `auto` mode or for a schedule or loan, and without an emergency stop.
     /// Auto-heal stays
@@ -527,7 +527,7 @@ impl InvariantChecker {
                     .first_epochs
                     .entry((run.id(), host.clone()))
                     .or_insert(event.epoch);
-                // A stale controller rarely wakes at the harmful moment, so check the fence itself.
+                // A stale captain rarely wakes at the harmful moment, so check the fence itself.
                 // Undos are exempt: one that cannot be fenced is journaled as started, then failed.
                 // So are steps that switch the power, because a server that is off cannot be fenced.
                 let switches_power = run.plan().step(*step).is_some_and(Step::switches_power);
@@ -538,7 +538,7 @@ impl InvariantChecker {
                     let claim = view.sim.claim(&host).filter(|it| it.fleet == view.fleet);
                     let fenced = claim.is_none_or(|it| event.epoch.0 <= it.epoch);
                     require(Invariant::Fenced, fenced, &|| {
-                        format!("{host} still accepts the previous controller")
+                        format!("{host} still accepts the previous captain")
                     });
                 }
                 let latest = tracked.epochs.entry(host).or_insert((event.epoch, now));

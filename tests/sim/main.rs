@@ -1,8 +1,8 @@
-//! Runs the real controller against simulated servers in virtual time.
+//! Runs the real captain against simulated servers in virtual time.
 //!
 //! - `invariants`: safety properties checked after every commit and remote command.
 //! - `seeds`: randomized simulations with fault injection.
-//! - `crash`: enumeration of controller crash points.
+//! - `crash`: enumeration of captain crash points.
 //! - `scenarios`: hand-written tests of specific behaviour.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]

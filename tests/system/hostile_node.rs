@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use jiff::{SignedDuration, Timestamp};
 use pooldeck::{
     api::{ApiServer, ServerOptions},
-    captain::{ControllerOptions, InventoryProvider, captain},
+    captain::{CaptainOptions, InventoryProvider, captain},
     external::{
         k8s::{ClusterApi, WatchError, watch::stream_snapshots},
         ssh::{
@@ -396,13 +396,13 @@ fn start_captain(sshd: &TestSshd, store: &Arc<dyn Store>) -> Arc<Rack> {
         api,
         api_takeover: CancellationToken::new(),
     });
-    let options = ControllerOptions {
+    let options = CaptainOptions {
         machine: None,
         networks: Vec::new(),
         forwarded_agent: false,
         handle_signals: false,
         bmcs: Arc::new(fleet.sim.clone()),
-        ..ControllerOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
+        ..CaptainOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
     };
     let (transport, cluster) = (Arc::clone(&rack), Arc::clone(&rack));
     tokio::spawn(captain(Arc::clone(store), transport, cluster, options));

@@ -25,7 +25,7 @@ use super::{
     inspections,
     options::Clock,
     power_cut::PowerCut,
-    state::ControllerState,
+    state::CaptainState,
     transfer,
 };
 use crate::plan::OnFailure;
@@ -380,7 +380,7 @@ impl StepTask {
     }
 
     /// Handles a host that reports a higher epoch. During a rollback the step fails, which leaves
-    /// the server pending cleanup. Otherwise the controller exits or puts the server on hold.
+    /// the server pending cleanup. Otherwise the captain exits or puts the server on hold.
     async fn on_fenced(&self, reason: Diagnostic) -> Result<EventKind, Aborted> {
         self.reporter
             .report_higher_epoch(&self.host().name, reason.message.clone())
@@ -624,7 +624,7 @@ impl StepTask {
                 return Ok(Ok((None, lines.join("\n"))));
             };
             match result {
-                // Our own fence may have rejected the previous controller's unit. Treat it as never
+                // Our own fence may have rejected the previous captain's unit. Treat it as never
                 // started.
                 Ok(UnitState::Finished {
                     code: exit::FENCED, ..
@@ -934,7 +934,7 @@ impl StepTask {
     /// failing, for `unreachable_timeout`. Access errors count only during a rollback.
     pub fn fence_timeout_error(
         &self,
-        state: &ControllerState,
+        state: &CaptainState,
         server: &ServerName,
         now: Timestamp,
     ) -> Option<Diagnostic> {
@@ -951,7 +951,7 @@ impl StepTask {
             return (limit < now.duration_since(*since)).then_some(reason);
         }
         let status = state.snapshot.observed.servers.get(server);
-        // Ignore the previous controller's probes: its own network may have been down.
+        // Ignore the previous captain's probes: its own network may have been down.
         let tried = status.filter(|status| {
             status
                 .last_attempt

@@ -138,7 +138,7 @@ impl Drop for Demo {
 
 async fn run_captain(fleet: SimFleet, store: Arc<dyn Store>) -> Result<ExitReason, StoreError> {
     let sim = Arc::new(fleet.sim);
-    let options = captain::ControllerOptions {
+    let options = captain::CaptainOptions {
         holder: "demo".to_owned(),
         host: "demo".to_owned(),
         networks: Vec::new(),
@@ -148,10 +148,7 @@ async fn run_captain(fleet: SimFleet, store: Arc<dyn Store>) -> Result<ExitReaso
         bmcs: sim.clone(),
         proxmox: sim.clone(),
         downloader: sim.clone(),
-        ..captain::ControllerOptions::for_this_host(
-            InventoryProvider::Fixed(fleet.inventory),
-            false,
-        )
+        ..captain::CaptainOptions::for_this_host(InventoryProvider::Fixed(fleet.inventory), false)
     };
     captain(store, sim.clone(), sim, options).await
 }

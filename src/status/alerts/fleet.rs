@@ -6,7 +6,7 @@ use crate::{
     plan::format::list,
     status::{Health, ServerRow, failover, format::first_line},
     store::{
-        FREE_TO_START, disk::StoreFile, heartbeat::ControllerStatus, record::InventoryRecord,
+        FREE_TO_START, disk::StoreFile, heartbeat::CaptainStatus, record::InventoryRecord,
         snapshot::Snapshot,
     },
 };
@@ -174,7 +174,7 @@ pub fn store_files(files: &[StoreFile]) -> Vec<Alert> {
 }
 
 /// Reports a suspected partition once, instead of once per unreachable server.
-fn partition(captain: &ControllerStatus, servers: &[ServerRow]) -> Option<Alert> {
+fn partition(captain: &CaptainStatus, servers: &[ServerRow]) -> Option<Alert> {
     captain.partition.as_ref()?;
     let gateway = captain.gateway.as_ref();
     let gateway_down = gateway.and_then(|it| Some((it.address, it.unreachable_since()?)));
@@ -207,9 +207,9 @@ mod tests {
     fn low_disk_space_warns_before_it_is_critical() {
         let mut snapshot = Snapshot::read(&MemoryStore::new().unwrap()).unwrap();
         let mut health = |megabytes: u64| {
-            snapshot.captain = Some(ControllerStatus {
+            snapshot.captain = Some(CaptainStatus {
                 store_free: Some(Bytes(megabytes * MB)),
-                ..ControllerStatus::default()
+                ..CaptainStatus::default()
             });
             detect(&snapshot, &[]).first().map(|alert| alert.health)
         };

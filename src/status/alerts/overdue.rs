@@ -8,7 +8,7 @@ use crate::{
     plan::format::list,
     run::{Run, STALE_AFTER},
     status::{HEARTBEAT_TIMEOUT, ServerRow, runs::is_active},
-    store::{heartbeat::ControllerStatus, snapshot::Snapshot},
+    store::{heartbeat::CaptainStatus, snapshot::Snapshot},
 };
 
 /// Allows for connection timeouts. A large fleet gets ten sample intervals, for queueing.
@@ -23,7 +23,7 @@ pub const CHECK_CAPTAIN_LOG: &str =
 
 pub(super) fn detect(snapshot: &Snapshot, servers: &[ServerRow], now: Timestamp) -> Vec<Alert> {
     // Without a captain, these would only be symptoms.
-    let is_running = |it: &&ControllerStatus| now.duration_since(it.at).abs() <= HEARTBEAT_TIMEOUT;
+    let is_running = |it: &&CaptainStatus| now.duration_since(it.at).abs() <= HEARTBEAT_TIMEOUT;
     let Some(captain) = snapshot.captain.as_ref().filter(is_running) else {
         return Vec::new();
     };

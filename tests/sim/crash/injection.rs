@@ -1,4 +1,4 @@
-//! Kills a controller at a chosen point. It does nothing afterwards, but commands it already sent
+//! Kills a captain at a chosen point. It does nothing afterwards, but commands it already sent
 //! still execute.
 
 use std::{
@@ -27,20 +27,20 @@ use crate::{
     support::{site::TestSite, transport::CheckedTransport},
 };
 
-/// Where to inject a failure, counted from the controller's start.
+/// Where to inject a failure, counted from the captain's start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashPoint {
     /// At the nth commit. The flag tells whether that commit is persisted.
     Commit(u64, bool),
     /// At the nth remote command: before sending, in flight, or before reading the result.
     Command(u64, Disconnect),
-    /// At the nth poll of the controller's future.
+    /// At the nth poll of the captain's future.
     Poll(u64),
-    /// The nth remote command loses its connection. The controller survives.
+    /// The nth remote command loses its connection. The captain survives.
     Disconnect(u64, Disconnect),
 }
 
-/// How many crash points of each kind a controller passed.
+/// How many crash points of each kind a captain passed.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ActivityCounts {
     pub commits: u64,
@@ -50,7 +50,7 @@ pub struct ActivityCounts {
     pub injected: usize,
 }
 
-/// Counters shared by a controller's task and its transport.
+/// Counters shared by a captain's task and its transport.
 #[derive(Default)]
 pub struct Counters {
     commands: AtomicU64,
@@ -58,7 +58,7 @@ pub struct Counters {
     injected: AtomicU64,
 }
 
-/// Runs controllers in sequence, killing each at its crash point. The last one survives.
+/// Runs captains in sequence, killing each at its crash point. The last one survives.
 pub struct CrashSequence {
     pub counters: Arc<Counters>,
     pub task: JoinHandle<()>,
@@ -92,21 +92,21 @@ impl CrashSequence {
                 }
                 let dyn_store: Arc<dyn Store> = store.clone();
                 let api = Arc::new(sim.clone());
-                let controller = captain(dyn_store, crashing.clone(), api, options.clone());
-                let exit = Box::pin(crashing.run_until_killed(controller)).await;
+                let captain = captain(dyn_store, crashing.clone(), api, options.clone());
+                let exit = Box::pin(crashing.run_until_killed(captain)).await;
                 shared.injected.fetch_add(1, Ordering::SeqCst);
                 let by_store = store.crashed.swap(false, Ordering::SeqCst);
                 store.require(
                     Invariant::NoUnexpectedExit,
                     by_store || exit.is_none(),
-                    || format!("the controller exited unexpectedly: {exit:?}"),
+                    || format!("the captain exited unexpectedly: {exit:?}"),
                 );
             }
         });
         Self { counters, task }
     }
 
-    /// Returns the current counts. `before` is the number of commits before the first controller
+    /// Returns the current counts. `before` is the number of commits before the first captain
     /// started.
     pub fn lived(&self, site: &TestSite, before: u64) -> ActivityCounts {
         let read = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
@@ -119,7 +119,7 @@ impl CrashSequence {
     }
 }
 
-/// A transport that kills its controller at the crash point.
+/// A transport that kills its captain at the crash point.
 struct CrashingTransport {
     transport: Arc<CheckedTransport>,
     counters: Arc<Counters>,
@@ -128,9 +128,9 @@ struct CrashingTransport {
 }
 
 impl CrashingTransport {
-    /// Polls the controller until it exits. Returns `None` if it was killed.
-    async fn run_until_killed<R>(&self, controller: impl Future<Output = R>) -> Option<R> {
-        let mut controller = pin!(controller);
+    /// Polls the captain until it exits. Returns `None` if it was killed.
+    async fn run_until_killed<R>(&self, captain: impl Future<Output = R>) -> Option<R> {
+        let mut captain = pin!(captain);
         let mut killed = pin!(self.killed.notified());
         poll_fn(move |context| {
             let poll = self.counters.polls.fetch_add(1, Ordering::SeqCst);
@@ -138,7 +138,7 @@ impl CrashingTransport {
             if reached || killed.as_mut().poll(context).is_ready() {
                 return Poll::Ready(None);
             }
-            controller.as_mut().poll(context).map(Some)
+            captain.as_mut().poll(context).map(Some)
         })
         .await
     }
@@ -157,7 +157,7 @@ impl CrashingTransport {
         pending().await
     }
 
-    /// Runs the command in its own task, so that it completes even if the controller is killed.
+    /// Runs the command in its own task, so that it completes even if the captain is killed.
     async fn send<R: Send + 'static>(
         &self,
         command: impl Future<Output = R> + Send + 'static,
@@ -205,7 +205,7 @@ impl Transport for CrashingTransport {
         script: &Script,
         stream: pooldeck::external::ssh::Stream<'_>,
     ) -> Result<ScriptOutput, TransportError> {
-        // Unlike a command, a transfer does not outlive the controller.
+        // Unlike a command, a transfer does not outlive the captain.
         match self.next_command() {
             None => self.transport.transfer(server, script, stream).await,
             Some(Disconnect::Before | Disconnect::During) => self.die().await,

@@ -1,4 +1,4 @@
-//! Crash enumeration: wherever the controller is killed, its successor must reach the same final
+//! Crash enumeration: wherever the captain is killed, its successor must reach the same final
 //! state as a run without a crash.
 //!
 //! Crash points are every commit (persisted or not), every remote command (before, during, after)
@@ -98,7 +98,7 @@ fn single_crashes(baseline: &Baseline, at_most: usize) -> Vec<Trial<'_>> {
     chosen.map(trial).collect()
 }
 
-/// Returns trials in which a second crash hits the controller recovering from the first.
+/// Returns trials in which a second crash hits the captain recovering from the first.
 fn double_crashes(baseline: &Baseline, count: usize, seed: u64) -> Vec<Trial<'_>> {
     let mut prng = Prng::new(seed);
     let [commits, commands, polls, _] = crash_points(baseline);
@@ -220,7 +220,7 @@ fn crash_during_large_create_reaches_baseline_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_step_survives_controller_crash() {
+async fn long_step_survives_captain_crash() {
     let site = TestSite::new(18, 3);
     for server in site.snapshot().fleet.servers.keys() {
         site.sim.inject_fault(
@@ -263,7 +263,7 @@ async fn long_step_survives_controller_crash() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn controller_downtime_does_not_count_toward_step_timeout() {
+async fn captain_downtime_does_not_count_toward_step_timeout() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(resize("batch", "+4")).await;

@@ -67,7 +67,7 @@ fn run_trial(
         // Unit files are removed shortly after the run ends.
         tokio::time::sleep(Duration::from_secs(2)).await;
         let counts = sequence.lived(&site, before);
-        // A controller killed at the very end also gets a successor, which must not change
+        // A captain killed at the very end also gets a successor, which must not change
         // anything.
         tokio::time::sleep(Duration::from_mins(1)).await;
         site.assert_consistent();

@@ -39,7 +39,7 @@ pub enum Scenario {
     Prewarm,
     /// Moves a worker from `web` to `fast`.
     Move,
-    /// The controller cleans a server pending cleanup automatically.
+    /// The captain cleans a server pending cleanup automatically.
     Clean,
     /// Creates a pool with three control planes.
     HaCreate,
@@ -394,7 +394,7 @@ impl Scenario {
             Self::Adopt | Self::AdoptCancelled => {
                 unreachable!("the captain inspects the cluster first")
             }
-            Self::Clean => unreachable!("the controller starts this run itself"),
+            Self::Clean => unreachable!("the captain starts this run itself"),
         }
     }
 

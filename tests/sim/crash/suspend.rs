@@ -1,4 +1,4 @@
-//! Suspends a controller at each commit and remote command, and resumes it after another has taken
+//! Suspends a captain at each commit and remote command, and resumes it after another has taken
 //! over. The store and the servers must reject everything it does afterwards.
 
 use std::{
@@ -30,7 +30,7 @@ use tokio::{
 use super::{final_state, runner::parallel_map, scenario::Scenario, stride};
 use crate::support::site::TestSite;
 
-/// Where to suspend, counted from the controller's start.
+/// Where to suspend, counted from the captain's start.
 #[derive(Debug, Clone, Copy)]
 enum SuspendPoint {
     Never,
@@ -40,12 +40,12 @@ enum SuspendPoint {
     Command(u64),
 }
 
-/// A transport that blocks in both directions while its controller is suspended.
+/// A transport that blocks in both directions while its captain is suspended.
 struct SuspendingTransport {
     sim: Simulator,
     point: SuspendPoint,
     commands: AtomicU64,
-    /// Ensures that the controller is suspended only once.
+    /// Ensures that the captain is suspended only once.
     was_suspended: AtomicBool,
     awake: watch::Sender<bool>,
 }
@@ -134,12 +134,12 @@ impl Transport for SuspendingTransport {
     }
 }
 
-struct SuspendedController {
+struct SuspendedCaptain {
     transport: Arc<SuspendingTransport>,
     task: JoinHandle<Result<ExitReason, StoreError>>,
 }
 
-impl SuspendedController {
+impl SuspendedCaptain {
     fn start(site: &TestSite, point: SuspendPoint) -> Self {
         let transport = Arc::new(SuspendingTransport {
             sim: site.sim.clone(),
@@ -152,15 +152,15 @@ impl SuspendedController {
         let shared = Arc::clone(&transport);
         let task = tokio::spawn(async move {
             let (dyn_store, connection) = (store.clone() as Arc<dyn Store>, Arc::clone(&shared));
-            let mut controller = pin!(captain(dyn_store, connection, Arc::new(sim), options));
+            let mut captain = pin!(captain(dyn_store, connection, Arc::new(sim), options));
             loop {
                 shared.wait_until_resumed().await;
-                // Poll until the controller exits or is suspended.
+                // Poll until the captain exits or is suspended.
                 let ended = poll_fn(|context| {
                     if !*shared.awake.borrow() {
                         return Poll::Ready(None);
                     }
-                    let polled = controller.as_mut().poll(context);
+                    let polled = captain.as_mut().poll(context);
                     let commits = store.commits.load(Ordering::SeqCst);
                     if matches!(shared.point, SuspendPoint::Commit(at) if at < commits)
                         && !shared.was_suspended.swap(true, Ordering::SeqCst)
@@ -183,7 +183,7 @@ impl SuspendedController {
     }
 }
 
-/// Returns the final state and the numbers of commits and commands. The controller resumes `delay`
+/// Returns the final state and the numbers of commits and commands. The captain resumes `delay`
 /// after its successor starts, or after the run if `None`.
 async fn run_trial(
     scenario: Scenario,
@@ -191,7 +191,7 @@ async fn run_trial(
     delay: Option<Duration>,
 ) -> (String, u64, u64) {
     let site = scenario.setup().await;
-    let stale = SuspendedController::start(&site, point);
+    let stale = SuspendedCaptain::start(&site, point);
     let next = async {
         if !matches!(point, SuspendPoint::Never) {
             stale.wait_until_suspended().await;
@@ -241,7 +241,7 @@ fn run_isolated(
 }
 
 #[test]
-fn resumed_stale_controller_changes_nothing() {
+fn resumed_stale_captain_changes_nothing() {
     for scenario in [Scenario::Create, Scenario::Shrink] {
         let (expected, commits, commands) = run_isolated(scenario, SuspendPoint::Never, None);
         let few = |all: u64| usize::try_from(all.div_ceil(4)).unwrap();

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use jiff::SignedDuration;
 use pooldeck::{
-    captain::{ControllerOptions, ExitReason, captain},
+    captain::{CaptainOptions, ExitReason, captain},
     model::{
         Automation::AutoHeal, AutomationMode, Bytes, ConnectErrorKind, ScriptVerb, ServerName,
         power::PowerAction,
@@ -415,7 +415,7 @@ async fn idle_captain_stays_while_a_pool_heals_automatically() {
     site.configure("web", |it| it.auto_heal = AutomationMode::Auto);
     let (sim, options) = (
         Arc::new(site.sim.clone()),
-        ControllerOptions {
+        CaptainOptions {
             until_idle: true,
             ..site.options()
         },

@@ -286,7 +286,7 @@ async fn cleanup_with_future_timestamp_still_runs() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let server = force_remove_worker(&site, "web").await;
-    // As written by a controller whose clock was ahead.
+    // As written by a captain whose clock was ahead.
     let record = key::server(&server);
     let written = site.store.get(&record).unwrap().unwrap().value;
     let mut written: serde_json::Value = serde_json::from_str(&written).unwrap();

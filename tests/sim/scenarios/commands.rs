@@ -171,7 +171,7 @@ async fn audit_log_outlives_commands() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn confirm_rejects_preview_that_went_stale_without_a_controller() {
+async fn confirm_rejects_preview_that_went_stale_without_a_captain() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     sleep(Duration::from_secs(40)).await;

@@ -334,7 +334,7 @@ async fn each_fault_yields_one_finding_with_a_hint() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reports_duplicate_hosts_pending_cleanup_and_controller_clock_skew() {
+async fn reports_duplicate_hosts_pending_cleanup_and_captain_clock_skew() {
     let site = TestSite::new(24, 7);
     let captain = site.captain();
     assert_eq!(fresh_findings(&site).await, []);
@@ -399,7 +399,7 @@ async fn abandoned_and_paused_runs_suggest_resume() {
     );
     assert!(mentions(&format!("pooldeck run resume {run}")), "{found:?}");
 
-    // After more than ten minutes, a new controller pauses the run instead of resuming it.
+    // After more than ten minutes, a new captain pauses the run instead of resuming it.
     tokio::time::sleep(Duration::from_mins(15)).await;
     let captain = site.captain();
     let found = fresh_findings(&site).await;

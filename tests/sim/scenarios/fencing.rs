@@ -1,4 +1,4 @@
-//! Servers reject commands from a controller with a stale epoch.
+//! Servers reject commands from a captain with a stale epoch.
 
 use std::{
     future::poll_fn,
@@ -113,20 +113,20 @@ fn applied(site: &TestSite) -> Vec<String> {
     let servers = site.snapshot().fleet.servers.into_keys();
     servers
         .flat_map(|server| site.sim.applied(&server))
-        // The current controller removes the manual procedure asynchronously after the run.
+        // The current captain removes the manual procedure asynchronously after the run.
         .filter(|line| !line.contains(" manual "))
         .collect()
 }
 
-/// A controller suspended between journaling a step and sending its command.
-struct StaleController {
+/// A captain suspended between journaling a step and sending its command.
+struct StaleCaptain {
     stopped: Arc<Mutex<bool>>,
     waker: Arc<Mutex<Option<Waker>>>,
     task: JoinHandle<Result<ExitReason, StoreError>>,
 }
 
-impl StaleController {
-    /// Starts a controller whose `late` script is delayed until `open` is true.
+impl StaleCaptain {
+    /// Starts a captain whose `late` script is delayed until `open` is true.
     fn start(site: &TestSite, late: &'static str, open: watch::Receiver<bool>) -> Self {
         let link = Arc::new(DelayingTransport {
             sim: site.sim.clone(),
@@ -134,7 +134,7 @@ impl StaleController {
             release: None,
         });
         let store: Arc<dyn Store> = site.store.clone();
-        let mut controller = Box::pin(captain(
+        let mut captain = Box::pin(captain(
             store,
             link,
             Arc::new(site.sim.clone()),
@@ -150,7 +150,7 @@ impl StaleController {
             if *is_stopped.lock().unwrap() {
                 Poll::Pending
             } else {
-                controller.as_mut().poll(context)
+                captain.as_mut().poll(context)
             }
         }));
         Self {
@@ -160,7 +160,7 @@ impl StaleController {
         }
     }
 
-    /// Suspends the controller once the start of `action` is journaled.
+    /// Suspends the captain once the start of `action` is journaled.
     async fn suspend_at(&self, action: Action, site: &TestSite, run: RunId) {
         let is_running = |(step, progress): (&Step, &StepProgress)| {
             step.action == action && progress.state == StepState::Running
@@ -181,10 +181,10 @@ impl StaleController {
 }
 
 #[tokio::test(start_paused = true)]
-async fn servers_reject_stale_controller() {
+async fn servers_reject_stale_captain() {
     let site = TestSite::new(18, 3);
     let (gate, open) = watch::channel(false);
-    let stale = StaleController::start(&site, "prepare", open);
+    let stale = StaleCaptain::start(&site, "prepare", open);
     let run = site.start(create("fast", 4, 4)).await;
     stale.suspend_at(Action::Prepare, &site, run).await;
 
@@ -207,10 +207,10 @@ async fn servers_reject_stale_controller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stale_controller_cannot_claim_released_server() {
+async fn stale_captain_cannot_claim_released_server() {
     let site = TestSite::new(18, 3);
     let (gate, open) = watch::channel(false);
-    let stale = StaleController::start(&site, "claim", open);
+    let stale = StaleCaptain::start(&site, "claim", open);
     let run = site.start(create("fast", 4, 4)).await;
     stale.suspend_at(Action::Claim, &site, run).await;
 
@@ -228,10 +228,10 @@ async fn stale_controller_cannot_claim_released_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejected_stale_unit_does_not_fence_new_controller() {
+async fn rejected_stale_unit_does_not_fence_new_captain() {
     let site = TestSite::new(18, 3);
     let (gate, open) = watch::channel(false);
-    let stale = StaleController::start(&site, "prepare", open);
+    let stale = StaleCaptain::start(&site, "prepare", open);
     let run = site.start(create("fast", 4, 4)).await;
     stale.suspend_at(Action::Prepare, &site, run).await;
 
@@ -248,7 +248,7 @@ async fn rejected_stale_unit_does_not_fence_new_controller() {
     );
     assert!(
         !next.is_finished(),
-        "the new controller considered itself fenced"
+        "the new captain considered itself fenced"
     );
     site.assert_consistent();
     next.abort();

@@ -388,7 +388,7 @@ async fn disabled_joining_server_waits_until_enabled() {
     captain.abort();
 }
 
-/// Restarts the controller mid-run and fails its fence on the joining server `times` times.
+/// Restarts the captain mid-run and fails its fence on the joining server `times` times.
 async fn run_with_failing_fence(site: &TestSite, times: u32) -> (Outcome, String) {
     let captain = site.captain();
     let (run, server) = start_slow_join_check(site).await;

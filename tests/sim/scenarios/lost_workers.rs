@@ -84,7 +84,7 @@ async fn lost_worker_does_not_block_growth() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_controller_does_not_wait_for_force_removed_server() {
+async fn new_captain_does_not_wait_for_force_removed_server() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let (dead, request) = lose_worker(&site).await;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use pooldeck::{
-    captain::{ControllerOptions, captain},
+    captain::{CaptainOptions, captain},
     client::{MAX_FACTS_AGE, stale_before_preview, stale_for_preview},
     model::{ConnectErrorKind, MachineId, Role, ServerName, ServerStatus},
     run::Outcome,
@@ -64,11 +64,11 @@ async fn concurrent_logins_are_limited_by_the_captains_cores() {
         let clock = Clock::starting("2026-01-05T09:00:00Z".parse().unwrap(), 1);
         let site = TestSite::populated(fleet::generate(80, 7, clock).unwrap(), |_, _| ());
         let (sim, servers) = (Arc::new(site.sim.clone()), &site.fleet.inventory);
-        let options = ControllerOptions {
+        let options = CaptainOptions {
             cores,
             ..site.options()
         };
-        let controller = tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
+        let captain = tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
 
         let is_connected =
             |name: &&ServerName| site.sim.machine(name, |host| host.sessions() > 0).unwrap();
@@ -82,7 +82,7 @@ async fn concurrent_logins_are_limited_by_the_captains_cores() {
             (snapshot.observed.servers.len() == servers.len()).then_some(())
         })
         .await;
-        controller.abort();
+        captain.abort();
     }
 }
 

@@ -79,7 +79,7 @@ fn step_logs(site: &TestSite) -> BTreeMap<ServerName, Vec<String>> {
 /// Collects evidence twice and asserts that this is read-only and repeatable.
 async fn collect_and_rebuild(site: &TestSite) -> (Evidence, Recovery) {
     let before = (step_logs(site), site.sim.claims());
-    // Units started by the lost controller may finish during collection.
+    // Units started by the lost captain may finish during collection.
     let is_quiet = site.sim.with(|world| {
         let mut units = world
             .machines
@@ -456,7 +456,7 @@ async fn recover_moved_server(offline: bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn controller_of_lost_store_is_fenced() {
+async fn captain_of_lost_store_is_fenced() {
     let mut site = recovery_site(false);
     let old = site.captain();
     tokio::time::sleep(Duration::from_secs(20)).await;
@@ -475,14 +475,14 @@ async fn controller_of_lost_store_is_fenced() {
     for (server, claim) in site.sim.claims() {
         assert!(rebuilt.epoch < Epoch(claim.epoch), "{server}: {claim:?}");
     }
-    // The old controller is still running and receives a request.
+    // The old captain is still running and receives a request.
     let other = TestSite::with_store(&site, old_store);
     let run = other
         .submit(CommandKind::Confirm(Box::new(plan)).typed(None))
         .await;
     tokio::time::sleep(Duration::from_mins(20)).await;
     let CommandResult::Run(run) = run else {
-        panic!("the old controller rejected the request: {run:?}")
+        panic!("the old captain rejected the request: {run:?}")
     };
     let run = other.run(run);
     assert!(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pooldeck::{
-    captain::{ControllerOptions, captain},
+    captain::{CaptainOptions, captain},
     commands::Intent,
     model::{AutomationMode, Bytes, RunId, ScriptVerb},
     run::Outcome,
@@ -327,7 +327,7 @@ async fn fleet_shutdown_leaves_the_captains_host_running() {
         .keys()
         .find(|name| fleet.pool_of(name).is_none())
         .unwrap();
-    let options = ControllerOptions {
+    let options = CaptainOptions {
         machine: site.sim.machine(host, |host| host.hardware.machine.clone()),
         ..site.options()
     };

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pooldeck::{
-    captain::{ControllerOptions, ExitReason, captain},
+    captain::{CaptainOptions, ExitReason, captain},
     model::{ConnectErrorKind, ErrorKind, RunId, ServerName},
     ops::{Plan, plan},
     run::{Outcome, Run},
@@ -14,20 +14,20 @@ use tokio::{task::JoinHandle, time::sleep};
 
 use crate::support::site::{TestSite, create, describe_run};
 
-fn spawn_controller(
+fn spawn_captain(
     site: &TestSite,
     forwarded_agent: bool,
 ) -> JoinHandle<Result<ExitReason, StoreError>> {
     let store: Arc<dyn Store> = site.store.clone();
     let sim = Arc::new(site.sim.clone());
-    let options = ControllerOptions {
+    let options = CaptainOptions {
         forwarded_agent,
         ..site.options()
     };
     tokio::spawn(captain(store, sim.clone(), sim, options))
 }
 
-/// Plans with the controller's published host details, as the CLI and dashboard do.
+/// Plans with the captain's published host details, as the CLI and dashboard do.
 async fn preview(site: &TestSite) -> Plan {
     let request = create("fast", 4, 4);
     site.plan(&request).await.unwrap();
@@ -63,7 +63,7 @@ async fn preview_warns_about_forwarded_agent() {
     let mut ids = Vec::new();
     for forwarded in [true, false] {
         let site = TestSite::new(18, 3);
-        drop(spawn_controller(&site, forwarded));
+        drop(spawn_captain(&site, forwarded));
         let plan = preview(&site).await;
         assert_eq!(has_warning(&plan), forwarded, "{:?}", plan.summary.cautions);
         ids.push(plan.id);
@@ -74,7 +74,7 @@ async fn preview_warns_about_forwarded_agent() {
 #[tokio::test(start_paused = true)]
 async fn run_waits_for_missing_key_and_resumes_automatically() {
     let site = TestSite::new(18, 3);
-    let captain = spawn_controller(&site, true);
+    let captain = spawn_captain(&site, true);
     let run = site.start(create("fast", 4, 4)).await;
     site.wait_until("started", |snapshot| has_progress(snapshot, run))
         .await;

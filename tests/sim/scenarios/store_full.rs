@@ -126,7 +126,7 @@ async fn low_disk_space_blocks_new_work_with_reason() {
     );
     set_free_space(&site, None);
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
-    site.wait_until("controller unblocked", |snapshot| {
+    site.wait_until("captain unblocked", |snapshot| {
         let captain = snapshot.captain.as_ref()?;
         captain.blocked_reason.is_none().then_some(())
     })
@@ -149,7 +149,7 @@ async fn repeatedly_full_store_loses_nothing() {
     assert_eq!(repeated_steps(&site, run), Vec::<String>::new());
     set_free_space(&site, None);
     site.assert_consistent();
-    site.wait_until("controller unblocked", |snapshot| {
+    site.wait_until("captain unblocked", |snapshot| {
         let captain = snapshot.captain.as_ref()?;
         captain.blocked_reason.is_none().then_some(())
     })
@@ -158,7 +158,7 @@ async fn repeatedly_full_store_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn controller_waits_for_locked_store() {
+async fn captain_waits_for_locked_store() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     let run = site.start(create("fast", 4, 4)).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jiff::SignedDuration;
 use pooldeck::{
-    captain::{AuditSink, ControllerOptions},
+    captain::{AuditSink, CaptainOptions},
     model::{
         Actor,
         Automation::{AutoHeal, Autoscale},
@@ -560,7 +560,7 @@ async fn token_cannot_displace_its_entries_from_the_exported_audit_log() {
         tempfile::tempdir().unwrap(),
     );
     let file = directory.path().join("logs/audit.log");
-    let options = ControllerOptions {
+    let options = CaptainOptions {
         audit_log: Some(AuditSink::File(file.clone())),
         ..site.options()
     };

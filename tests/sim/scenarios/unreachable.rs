@@ -266,7 +266,7 @@ async fn destroy_does_not_wait_for_reinstalled_control_plane() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn run_ends_when_server_and_controller_fail_together() {
+async fn run_ends_when_server_and_captain_fail_together() {
     let site = TestSite::new(18, 3);
     let first = site.captain();
     let run = site.start(create("fast", 4, 4)).await;

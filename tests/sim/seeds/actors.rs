@@ -585,7 +585,7 @@ pub async fn create_pods(simulation: &Simulation, mut prng: Prng) {
     }
 }
 
-/// Does what the controller leaves to an operator: destroys pools that lost every control plane and
+/// Does what the captain leaves to an operator: destroys pools that lost every control plane and
 /// cleans reachable servers pending cleanup.
 pub async fn finish_cleanup(simulation: &Simulation) {
     for pool in simulation

@@ -59,9 +59,9 @@ fn inject_fault<'a>(simulation: &'a Simulation, prng: &mut Prng) -> ActiveFault<
     let sim = &simulation.site.sim;
     let duration = Duration::from_secs(prng.between(FAULT_SECONDS.0, FAULT_SECONDS.1));
     match prng.below(36) {
-        0..=2 => kill_controller(simulation, prng),
+        0..=2 => kill_captain(simulation, prng),
         3 => {
-            return Box::pin(suspend_controller(
+            return Box::pin(suspend_captain(
                 simulation,
                 prng.between(0, 4),
                 prng.between(8, 45),
@@ -208,7 +208,7 @@ fn pick_server(simulation: &Simulation, prng: &mut Prng) -> ServerName {
     from[random_index(prng, from.len())].clone()
 }
 
-fn kill_controller(simulation: &Simulation, prng: &mut Prng) {
+fn kill_captain(simulation: &Simulation, prng: &mut Prng) {
     let supervisor = simulation.supervisor.lock().unwrap();
     let running = supervisor.running.lock().unwrap();
     let Some(handle) = running.get(random_index(prng, running.len())) else {
@@ -223,8 +223,8 @@ fn kill_controller(simulation: &Simulation, prng: &mut Prng) {
     }
 }
 
-/// Suspends a controller, lets another take over, then resumes the first.
-async fn suspend_controller(simulation: &Simulation, commits: u64, seconds: u64) {
+/// Suspends a captain, lets another take over, then resumes the first.
+async fn suspend_captain(simulation: &Simulation, commits: u64, seconds: u64) {
     let handle = {
         let mut supervisor = simulation.supervisor.lock().unwrap();
         let handle = supervisor.running.lock().unwrap().first().cloned();

@@ -9,7 +9,7 @@
 
 mod actors;
 mod automation;
-mod controllers;
+mod captains;
 mod convergence;
 pub mod faults;
 mod features;

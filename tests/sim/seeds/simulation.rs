@@ -28,7 +28,7 @@ use tokio::{sync::watch, time::sleep};
 use super::{
     actors::{create_pods, finish_cleanup, interrupt_runs, submit_requests, unblock_runs},
     automation,
-    controllers::Supervisor,
+    captains::Supervisor,
     convergence::find_mismatches,
     faults::{clear_faults, inject_faults},
     features,
@@ -47,7 +47,7 @@ pub const OPERATOR: &str = "ops1@jump1";
 const LARGE_FLEET_EVERY: u64 = 100;
 /// Every run must finish within this time after faults stop.
 const RUN_TIMEOUT: Duration = Duration::from_hours(2);
-/// Long enough to outlast any sequence of injected controller crashes.
+/// Long enough to outlast any sequence of injected captain crashes.
 const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// State shared by the actors of one simulation.
@@ -287,7 +287,7 @@ pub async fn simulate(seed: u64, verbose: bool) -> SimulationResult {
         simulation.trace(|| "faults stopped".to_owned());
         automation::settle(&simulation, fork_prng(9)).await;
         if simulation.wait_until_idle().await {
-            // Give servers time to boot and the controller time to run automatic cleanups.
+            // Give servers time to boot and the captain time to run automatic cleanups.
             sleep(Duration::from_secs(10)).await;
             let api_is_up = |pool: &PoolName| simulation.site.sim.nodes(pool.as_str()).is_some();
             let is_healthy =

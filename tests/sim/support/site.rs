@@ -1,4 +1,4 @@
-//! Test fixture: a simulated fleet, its store and helpers to drive controllers.
+//! Test fixture: a simulated fleet, its store and helpers to drive captains.
 
 use std::{
     collections::BTreeSet,
@@ -10,7 +10,7 @@ use std::{
 };
 
 use pooldeck::{
-    captain::{ControllerOptions, ExitReason, InventoryProvider, Retention, captain},
+    captain::{CaptainOptions, ExitReason, InventoryProvider, Retention, captain},
     external::ssh::Transport,
     model::{BootId, Diagnostic, ErrorKind, FleetId, Pool, PoolName, Role, RunId, ServerName},
     ops::{Plan, Request, plan},
@@ -77,9 +77,9 @@ pub struct TestSite {
     /// Retention limits for finished runs.
     pub retention: Retention,
     pub recovery_key: Option<std::path::PathBuf>,
-    /// The generated fleet, including the inventory given to controllers.
+    /// The generated fleet, including the inventory given to captains.
     pub fleet: fleet::SimFleet,
-    /// Set to make the default gateway of the controller's host unreachable.
+    /// Set to make the default gateway of the captain's host unreachable.
     pub gateway_off: Arc<AtomicBool>,
     /// A request that a scenario's setup has prepared, and the directory that it uses.
     pub prepared: Option<(Request, super::backups::BackupDir)>,
@@ -163,7 +163,7 @@ impl TestSite {
         }
     }
 
-    /// Spawns a controller whose remote commands are checked against the invariants.
+    /// Spawns a captain whose remote commands are checked against the invariants.
     pub fn captain(&self) -> JoinHandle<Result<ExitReason, StoreError>> {
         self.captain_with_transport(Arc::new(CheckedTransport::new(&self.sim, &self.store)))
     }
@@ -181,7 +181,7 @@ impl TestSite {
         ))
     }
 
-    /// Spawns a controller and restarts it whenever the store injects a crash.
+    /// Spawns a captain and restarts it whenever the store injects a crash.
     pub fn restarting_captain(&self) -> JoinHandle<()> {
         let store = Arc::clone(&self.store);
         let transport = Arc::new(CheckedTransport::new(&self.sim, &self.store));
@@ -201,11 +201,11 @@ impl TestSite {
 
     /// Returns the options for a captain that polls at `self.rates`. Also sets how often the simulated
     /// Kubernetes watches poll.
-    pub fn options(&self) -> ControllerOptions {
+    pub fn options(&self) -> CaptainOptions {
         self.sim
             .with(|world| world.watch_interval = self.rates.background);
         let (clock, off) = (self.sim.clock, Arc::clone(&self.gateway_off));
-        ControllerOptions {
+        CaptainOptions {
             log: Arc::new(|_| ()),
             source: InventoryProvider::Fixed(self.fleet.inventory.clone()),
             holder: "ops1 on jump1".to_owned(),

@@ -25,13 +25,13 @@ use pooldeck::store::{
 use crate::invariants::{CheckContext, Invariant, InvariantChecker};
 
 /// An in-memory store that checks the invariants after each commit and can crash the committing
-/// controller.
+/// captain.
 pub struct CheckedStore {
     pub inner: MemoryStore,
     pub sim: Simulator,
     /// Servers that must never be claimed.
     pub off_limits: BTreeSet<ServerName>,
-    /// Number of commits made by controllers.
+    /// Number of commits made by captains.
     pub commits: AtomicU64,
     /// The writes of each commit, in order.
     pub log: Mutex<Vec<BTreeMap<String, Option<String>>>>,
@@ -46,19 +46,19 @@ pub struct CheckedStore {
     /// The last snapshot before a simulated loss of the store, or `None` if there was no loss.
     /// Steps that started before the loss can still be running on servers.
     pub lost: Option<Snapshot>,
-    /// Index of the commit that crashes the controller, and whether that commit is persisted.
+    /// Index of the commit that crashes the captain, and whether that commit is persisted.
     pub crash_at: Mutex<Option<(u64, bool)>>,
-    /// Set after the crash. Later commits from a controller fail.
+    /// Set after the crash. Later commits from a captain fail.
     pub crashed: AtomicBool,
     /// Free disk space in bytes; `None` is unlimited.
     pub free: Mutex<Option<u64>>,
     /// Simulates another process holding the database lock.
     pub busy: AtomicBool,
-    /// A write failed for lack of space, so a controller may have lost its lease.
+    /// A write failed for lack of space, so a captain may have lost its lease.
     pub was_full: AtomicBool,
     /// The other captains and the members of a replicated store. `None` for a local store.
     pub peers: OnceLock<Peers>,
-    /// Collected instead of panicking, because a panic in a controller task would go unnoticed.
+    /// Collected instead of panicking, because a panic in a captain task would go unnoticed.
     pub violations: Mutex<Vec<String>>,
     pub invariants: InvariantChecker,
     /// Snapshot of the journal, updated on each commit.
@@ -296,7 +296,7 @@ impl Store for CheckedStore {
         self.inner.renew(epoch)
     }
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
-        // A crashed controller cannot release its lease.
+        // A crashed captain cannot release its lease.
         if self.crashed.load(Ordering::SeqCst) {
             return Ok(());
         }

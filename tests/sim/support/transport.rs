@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::store::CheckedStore;
 
-/// One controller's connection to the simulated servers. Blocks while that controller is suspended.
+/// One captain's connection to the simulated servers. Blocks while that captain is suspended.
 pub struct CheckedTransport {
     pub sim: Simulator,
     pub store: Arc<CheckedStore>,
@@ -33,7 +33,7 @@ impl CheckedTransport {
     /// A suspended process neither sends nor receives.
     async fn wait_until_resumed(&self) {
         let mut suspended = self.suspended.clone();
-        // A dropped sender means that nothing can suspend the controller any more.
+        // A dropped sender means that nothing can suspend the captain any more.
         drop(suspended.wait_for(|suspended| !*suspended).await);
     }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use pooldeck::{
-    captain::{ControllerOptions, ExitReason, InventoryProvider, captain},
+    captain::{CaptainOptions, ExitReason, InventoryProvider, captain},
     sim::{Clock, Simulator},
     store::{Store, sqlite::SqliteStore},
 };
@@ -77,9 +77,9 @@ fn captain_sends_a_heartbeat_and_reports_that_it_fails() {
         Clock::starting(jiff::Timestamp::now(), 1),
         1,
     ));
-    let options = ControllerOptions {
+    let options = CaptainOptions {
         handle_signals: false,
-        ..ControllerOptions::for_this_host(InventoryProvider::Fixed([].into()), true)
+        ..CaptainOptions::for_this_host(InventoryProvider::Fixed([].into()), true)
     };
     runtime.spawn(captain(store, sim.clone(), sim, options));
     for _ in 0..3 {
@@ -109,10 +109,10 @@ fn ticket_is_retried_across_a_restart_and_sent_once() {
             1,
         ));
         // Only the notification settings keep this captain running.
-        let options = ControllerOptions {
+        let options = CaptainOptions {
             idle_after: Duration::ZERO,
             handle_signals: false,
-            ..ControllerOptions::for_this_host(InventoryProvider::Fixed([].into()), true)
+            ..CaptainOptions::for_this_host(InventoryProvider::Fixed([].into()), true)
         };
         runtime.spawn(captain(store.clone(), sim.clone(), sim, options))
     };

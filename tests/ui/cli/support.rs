@@ -12,7 +12,7 @@ use std::{
 
 use jiff::Timestamp;
 use pooldeck::{
-    captain::{ControllerOptions, InventoryProvider, Retention, captain},
+    captain::{CaptainOptions, InventoryProvider, Retention, captain},
     model::{
         BootId, Bytes, Capacity, ExpectedHardware, FileLocation, MachineId, Repos, Server,
         ServerName, SshAccess,
@@ -74,11 +74,11 @@ impl CliFleet {
         }
         let store: Arc<dyn Store> =
             Arc::new(SqliteStore::open(&dir.path().join("store.db")).unwrap());
-        let options = ControllerOptions {
+        let options = CaptainOptions {
             probe_interval: Duration::from_millis(100),
-            ..ControllerOptions::for_this_host(InventoryProvider::Fixed(servers), false)
+            ..CaptainOptions::for_this_host(InventoryProvider::Fixed(servers), false)
         };
-        let options = ControllerOptions {
+        let options = CaptainOptions {
             machine: None,
             bmcs: Arc::new(rack.clone()),
             proxmox: Arc::new(rack.clone()),

@@ -8,7 +8,7 @@ use pooldeck::{
     model::{Bytes, Capacity, Cni, SizeChange, labels::PoolScheduling},
     ops::{Clean, Create, Destroy, Maintain, Plan, Request, Resize, Return, plan},
     plan::{IfBlocked, Site},
-    store::heartbeat::ControllerStatus,
+    store::heartbeat::CaptainStatus,
     tui::Settings,
 };
 use proptest::prelude::*;
@@ -18,7 +18,7 @@ use super::{driver::Driver, fixture, fixture::Files};
 fn plan_of(files: &Files, request: &Request) -> Option<Plan> {
     let snapshot = &files.world.snapshot;
     let site = snapshot.captain.as_ref();
-    let site = site.map_or_else(Site::default, ControllerStatus::site);
+    let site = site.map_or_else(Site::default, CaptainStatus::site);
     let (fleet, observed) = (&snapshot.fleet, &snapshot.observed);
     let plan = plan(fleet, observed, request, files.now, &site).ok();
     plan.filter(|plan| !plan.is_empty())

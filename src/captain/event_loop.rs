@@ -1,4 +1,4 @@
-//! The controller's event loop. It owns all mutable state and handles one input at a time.
+//! The captain's event loop. It owns all mutable state and handles one input at a time.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use super::{
     automation,
     backup_schedule::BackupSchedule,
     cache_writer::CacheWriter,
-    channel::ControllerInput,
+    channel::CaptainInput,
     cluster_watch::ClusterWatches,
     commands::{CommandQueue, Handler},
     diagnoses::Diagnoses,
@@ -28,7 +28,7 @@ use super::{
     lifecycle::ShutdownSignals,
     local_certificates::LocalCertificates,
     manual_upload::ManualUploader,
-    options::{ControllerOptions, InventoryProvider},
+    options::{CaptainOptions, InventoryProvider},
     package_checks::PackageChecks,
     partition::detect_partition,
     paused_runs,
@@ -38,7 +38,7 @@ use super::{
     revocations::Revocations,
     serving_certificates::ServingCertificates,
     standby,
-    state::ControllerState,
+    state::CaptainState,
     state_backup::StateUploads,
     usage_recorder::{self, UsageRecorder},
     vms::VmControl,
@@ -62,7 +62,7 @@ use crate::{
     services::{automation::Scanner, notifications::Notifier, timeline::Recorder},
     store::{
         Commit, FREE_TO_COMMIT, Store, StoreError,
-        heartbeat::{ControllerStatus, GatewayStatus},
+        heartbeat::{CaptainStatus, GatewayStatus},
         incident::INCIDENT_PREFIX,
         json,
         snapshot::Snapshot,
@@ -76,9 +76,9 @@ const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(3);
 pub const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Event loop state for one epoch.
-pub struct Controller {
-    state: ControllerState,
-    options: ControllerOptions,
+pub struct Captain {
+    state: CaptainState,
+    options: CaptainOptions,
     transport: Arc<dyn Transport>,
     cluster: Arc<dyn ClusterApi>,
     engine: Engine,
@@ -108,25 +108,25 @@ pub struct Controller {
     timeline: Recorder,
     gateway: Option<GatewayStatus>,
     cache: CacheWriter,
-    /// When a client or a run last needed the controller. Drives the idle exit.
+    /// When a client or a run last needed the captain. Drives the idle exit.
     last_needed: Timestamp,
-    sender: mpsc::Sender<ControllerInput>,
-    receiver: mpsc::Receiver<ControllerInput>,
+    sender: mpsc::Sender<CaptainInput>,
+    receiver: mpsc::Receiver<CaptainInput>,
 }
 
-impl Controller {
+impl Captain {
     /// Loads the store. The caller must hold the lease for `epoch`.
     pub fn new(
         store: Arc<dyn Store>,
         epoch: Epoch,
         transport: Arc<dyn Transport>,
         cluster: Arc<dyn ClusterApi>,
-        options: ControllerOptions,
+        options: CaptainOptions,
     ) -> Result<Self, StoreError> {
         // When the channel is full, run events wait and output lines are dropped.
         let (sender, receiver) = mpsc::channel(1024);
         let usage = UsageRecorder::load(store.as_ref(), (options.clock)())?;
-        let mut state = ControllerState::new(store, epoch, (options.clock)())?;
+        let mut state = CaptainState::new(store, epoch, (options.clock)())?;
         state.site = Site {
             machine: options.machine.clone(),
             networks: options.networks.clone(),
@@ -256,10 +256,10 @@ impl Controller {
         }
     }
 
-    fn on_input(&mut self, input: ControllerInput) -> Result<(), StoreError> {
+    fn on_input(&mut self, input: CaptainInput) -> Result<(), StoreError> {
         let now = self.now();
         match input {
-            ControllerInput::Record { run, events, ack } => {
+            CaptainInput::Record { run, events, ack } => {
                 // Pick up a concurrent `pooldeck stop`: no step may start after it returns.
                 self.state.store.sync()?;
                 self.state.refresh()?;
@@ -270,7 +270,7 @@ impl Controller {
                     ack.send(()).ok();
                 }
             }
-            ControllerInput::TaskExited { run, job } => {
+            CaptainInput::TaskExited { run, job } => {
                 self.engine.on_task_exit(run, job);
                 if self
                     .state
@@ -283,11 +283,11 @@ impl Controller {
                 }
                 self.start_ready_steps();
             }
-            ControllerInput::Line { run, step, text } => self.cache.line(run, step, now, text),
-            ControllerInput::Probed { server, result } => {
+            CaptainInput::Line { run, step, text } => self.cache.line(run, step, now, text),
+            CaptainInput::Probed { server, result } => {
                 self.on_probe_result(&server, result, now)?;
             }
-            ControllerInput::Cluster { pool, mut status } => {
+            CaptainInput::Cluster { pool, mut status } => {
                 if let Some(sample) = status.usage.take() {
                     usage_recorder::record_workloads(
                         &self.state,
@@ -300,14 +300,14 @@ impl Controller {
                 self.on_cluster_update(&pool, &status, now)?;
                 workload_outcome::record(&mut self.state, &pool, &status, now)?;
             }
-            ControllerInput::Inspected { pool, inspection } => {
+            CaptainInput::Inspected { pool, inspection } => {
                 self.inspections.finish(&pool);
                 self.commands.on_inspected();
                 workload_outcome::record_recoveries(&mut self.state, &pool, &inspection, now)?;
                 self.state
                     .record_inspection(&mut self.cache, &pool, inspection, now);
             }
-            ControllerInput::Diagnosed { server, evidence } => {
+            CaptainInput::Diagnosed { server, evidence } => {
                 self.diagnoses.finish(
                     &mut self.state,
                     &mut self.cache,
@@ -315,14 +315,14 @@ impl Controller {
                     now,
                 )?;
             }
-            ControllerInput::ClusterLost { pool, reason } => {
+            CaptainInput::ClusterLost { pool, reason } => {
                 self.on_cluster_lost(&pool, reason, now);
             }
-            ControllerInput::FenceAttempted { server, outcome } => {
+            CaptainInput::FenceAttempted { server, outcome } => {
                 self.on_fence_outcome(&server, outcome, now)?;
             }
-            ControllerInput::InventoryChanged => self.on_inventory_changed(now)?,
-            ControllerInput::HigherEpoch { server, reason } => {
+            CaptainInput::InventoryChanged => self.on_inventory_changed(now)?,
+            CaptainInput::HigherEpoch { server, reason } => {
                 // The store decides who holds the lease. Renewal fails if we were superseded.
                 self.state.store.renew(self.state.epoch)?;
                 self.on_epoch_conflict(&server, &reason, now)?;
@@ -545,8 +545,8 @@ impl Controller {
         })
     }
 
-    /// The status that the controller publishes every second.
-    fn heartbeat(&self, now: Timestamp) -> ControllerStatus {
+    /// The status that the captain publishes every second.
+    fn heartbeat(&self, now: Timestamp) -> CaptainStatus {
         let partition = self.state.partition.as_ref();
         let low_disk = || {
             self.state
@@ -554,7 +554,7 @@ impl Controller {
                 .error(Hold::LowDisk)
                 .map(|it| it.message)
         };
-        ControllerStatus {
+        CaptainStatus {
             holder: self.options.holder.clone(),
             host: self.options.host.clone(),
             pid: std::process::id(),
@@ -759,7 +759,7 @@ impl Controller {
     /// Handles a server whose epoch is higher than the store's: its claim was edited, or a second
     /// copy of the store is in use.
     ///
-    /// Only that server is put on hold. Exiting instead would let one server stop every controller.
+    /// Only that server is put on hold. Exiting instead would let one server stop every captain.
     fn on_epoch_conflict(
         &mut self,
         server: &ServerName,

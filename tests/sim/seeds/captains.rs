@@ -1,4 +1,4 @@
-//! Supervised controllers that a simulation can kill, suspend and resume.
+//! Supervised captains that a simulation can kill, suspend and resume.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use std::{
 
 use futures::FutureExt;
 use pooldeck::{
-    captain::{ControllerOptions, ExitReason, captain},
+    captain::{CaptainOptions, ExitReason, captain},
     model::{Epoch, FleetId},
     sim::Simulator,
     store::{Commit, Lease, RestoredState, Revision, Store, StoreError, Versioned},
@@ -25,9 +25,9 @@ use crate::{
     support::{store::CheckedStore, transport::CheckedTransport},
 };
 
-/// Fault controls for one controller.
+/// Fault controls for one captain.
 #[derive(Default)]
-pub struct ControllerHandle {
+pub struct CaptainHandle {
     suspended: watch::Sender<bool>,
     was_suspended: AtomicBool,
     dead: AtomicBool,
@@ -40,7 +40,7 @@ pub struct ControllerHandle {
     waker: Mutex<Option<Waker>>,
 }
 
-impl ControllerHandle {
+impl CaptainHandle {
     pub fn kill_after(&self, polls: u64) {
         *self.polls.lock().unwrap() = Some(polls);
         self.wake();
@@ -62,7 +62,7 @@ impl ControllerHandle {
         *suspend_after = suspend_after.and_then(|left| left.checked_sub(1));
     }
 
-    /// Suspends the controller, like closing a laptop.
+    /// Suspends the captain, like closing a laptop.
     pub fn suspend(&self) {
         self.was_suspended.store(true, Ordering::SeqCst);
         self.suspended.send_replace(true);
@@ -84,7 +84,7 @@ impl ControllerHandle {
         *self.suspended.borrow()
     }
 
-    /// Counts a poll and returns whether the controller is killed now.
+    /// Counts a poll and returns whether the captain is killed now.
     fn on_poll(&self) -> bool {
         let mut polls = self.polls.lock().unwrap();
         let killed = *polls == Some(0);
@@ -96,17 +96,17 @@ impl ControllerHandle {
     }
 }
 
-/// Runs controllers that share one store.
+/// Runs captains that share one store.
 pub struct Supervisor {
     pub store: Arc<CheckedStore>,
     pub sim: Simulator,
-    pub options: ControllerOptions,
-    pub running: Arc<Mutex<Vec<Arc<ControllerHandle>>>>,
+    pub options: CaptainOptions,
+    pub running: Arc<Mutex<Vec<Arc<CaptainHandle>>>>,
     tasks: JoinSet<()>,
 }
 
 impl Supervisor {
-    pub fn new(store: Arc<CheckedStore>, sim: Simulator, options: ControllerOptions) -> Self {
+    pub fn new(store: Arc<CheckedStore>, sim: Simulator, options: CaptainOptions) -> Self {
         let (running, tasks) = (Arc::default(), JoinSet::new());
         Self {
             store,
@@ -117,18 +117,18 @@ impl Supervisor {
         }
     }
 
-    /// Adds a controller that is restarted whenever it exits.
+    /// Adds a captain that is restarted whenever it exits.
     pub fn spawn(&mut self) {
         let (store, sim) = (Arc::clone(&self.store), self.sim.clone());
         let (options, running) = (self.options.clone(), Arc::clone(&self.running));
         self.tasks.spawn(async move {
             loop {
-                let handle = Arc::new(ControllerHandle::default());
+                let handle = Arc::new(CaptainHandle::default());
                 running.lock().unwrap().push(Arc::clone(&handle));
-                let future = AssertUnwindSafe(run_controller(&store, &sim, &options, &handle));
+                let future = AssertUnwindSafe(run_captain(&store, &sim, &options, &handle));
                 let Ok(exit) = future.catch_unwind().await else {
                     store.require(Invariant::NoUnexpectedExit, false, || {
-                        "the controller panicked".to_owned()
+                        "the captain panicked".to_owned()
                     });
                     return;
                 };
@@ -144,19 +144,19 @@ impl Supervisor {
                     Some(_) => handle.dead.load(Ordering::SeqCst),
                 };
                 store.require(Invariant::NoUnexpectedExit, allowed, || {
-                    format!("the controller exited unexpectedly: {exit:?}")
+                    format!("the captain exited unexpectedly: {exit:?}")
                 });
             }
         });
     }
 }
 
-/// Runs a controller until it exits. Returns `None` if it was killed.
-async fn run_controller(
+/// Runs a captain until it exits. Returns `None` if it was killed.
+async fn run_captain(
     store: &Arc<CheckedStore>,
     sim: &Simulator,
-    options: &ControllerOptions,
-    handle: &Arc<ControllerHandle>,
+    options: &CaptainOptions,
+    handle: &Arc<CaptainHandle>,
 ) -> Option<Result<ExitReason, StoreError>> {
     let transport = CheckedTransport {
         sim: sim.clone(),
@@ -167,7 +167,7 @@ async fn run_controller(
         store: Arc::clone(store),
         handle: Arc::clone(handle),
     });
-    let mut controller = Some(Box::pin(captain(
+    let mut captain = Some(Box::pin(captain(
         killable,
         Arc::new(transport),
         Arc::new(sim.clone()),
@@ -178,9 +178,9 @@ async fn run_controller(
         if handle.is_suspended() {
             return Poll::Pending;
         }
-        let Some(running) = controller.as_mut().filter(|_| !handle.on_poll()) else {
+        let Some(running) = captain.as_mut().filter(|_| !handle.on_poll()) else {
             // Dropping the future aborts all of its tasks.
-            controller = None;
+            captain = None;
             sim.with(|world| world.record_fault("kill anywhere".to_owned()));
             return Poll::Ready(None);
         };
@@ -189,10 +189,10 @@ async fn run_controller(
     .await
 }
 
-/// One controller's view of the store. Rejects commits after that controller is killed.
+/// One captain's view of the store. Rejects commits after that captain is killed.
 struct KillableStore {
     store: Arc<CheckedStore>,
-    handle: Arc<ControllerHandle>,
+    handle: Arc<CaptainHandle>,
 }
 
 impl Store for KillableStore {
@@ -250,7 +250,7 @@ impl Store for KillableStore {
         self.store.renew(epoch)
     }
     fn resign(&self, epoch: Epoch) -> Result<(), StoreError> {
-        // A killed controller cannot release its lease.
+        // A killed captain cannot release its lease.
         if self.handle.dead.load(Ordering::SeqCst) {
             return Ok(());
         }

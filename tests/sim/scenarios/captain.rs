@@ -1,4 +1,4 @@
-//! Controller housekeeping: store reads, pruning, restarts and clock changes.
+//! Captain housekeeping: store reads, pruning, restarts and clock changes.
 
 use std::{
     collections::BTreeSet,
@@ -39,7 +39,7 @@ use crate::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn idle_controller_does_not_reread_store() {
+async fn idle_captain_does_not_reread_store() {
     let site = TestSite::new(18, 3);
     let captain = site.captain();
     tokio::time::sleep(Duration::from_mins(1)).await;
@@ -122,7 +122,7 @@ fn pruned(snapshot: &Snapshot) -> BTreeSet<RunId> {
     runs.map(pooldeck::run::Run::id).collect()
 }
 
-/// Runs a controller with these retention limits and returns the resulting snapshot.
+/// Runs a captain with these retention limits and returns the resulting snapshot.
 async fn prune_with(site: &mut TestSite, details: usize, runs: usize) -> Snapshot {
     site.retention = Retention {
         details,
@@ -228,7 +228,7 @@ async fn run_with_a_full_journal_stops_retrying() {
     captain.abort();
 }
 
-/// Returns whether the next controller pauses a run that was blocked for `blocked_for` before a
+/// Returns whether the next captain pauses a run that was blocked for `blocked_for` before a
 /// clean shutdown lasting `downtime`.
 async fn is_paused_after_restart(blocked_for: Duration, downtime: Duration) -> bool {
     let site = TestSite::new(18, 3);
@@ -264,7 +264,7 @@ async fn probes_continue_after_clock_is_set_back() {
     options.clock =
         Arc::new(move || real_clock() + SignedDuration::from_secs(offset.load(Ordering::SeqCst)));
     let sim = Arc::new(site.sim.clone());
-    let controller = tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
+    let captain = tokio::spawn(captain(site.store.clone(), sim.clone(), sim, options));
     // The release is recorded with a timestamp 50 seconds in the future.
     let run = site.start(remove_worker(&site, "web")).await;
     assert_eq!(site.wait_for_outcome(run).await, Outcome::Succeeded);
@@ -283,7 +283,7 @@ async fn probes_continue_after_clock_is_set_back() {
         observed.error.as_ref().map(drop)
     });
     timeout(Duration::from_secs(20), observed).await.unwrap();
-    controller.abort();
+    captain.abort();
 }
 
 #[tokio::test(start_paused = true)]
